@@ -64,7 +64,8 @@ where
     }
 }
 
-type Waiting = Mutex<HashMap<u64, oneshot::Sender<String>>>;
+/// `None`: the service is dead.
+type Waiting = Mutex<Option<HashMap<u64, oneshot::Sender<String>>>>;
 
 /// The running process; killed when dropped.
 #[derive(Debug)]
@@ -92,21 +93,24 @@ impl Service {
             .spawn()?;
         let orders = child.stdin.take().context("its input")?;
         let told = BufReader::new(child.stdout.take().context("its output")?);
-        let waiting = Arc::new(Waiting::default());
+        let waiting = Arc::new(Waiting::new(Some(HashMap::new())));
         let heard = Arc::clone(&waiting);
         thread::spawn(move || {
             for line in told.lines().map_while(Result::ok) {
                 // The first line of all shares it with what the test harness says.
                 let did = line.split_once(DID).map(|(_, did)| did);
                 if let Some((id, told)) = did.and_then(|did| did.split_once(' '))
-                    && let Some(waits) = id.parse().ok().and_then(|id| locked(&heard).remove(&id))
+                    && let Some(waits) = id
+                        .parse()
+                        .ok()
+                        .and_then(|id| locked(&heard).as_mut()?.remove(&id))
                 {
                     // Whoever asked may be gone.
                     let _ = waits.send(told.to_owned());
                 }
             }
             // It is dead: nobody waits for it any longer.
-            locked(&heard).clear();
+            *locked(&heard) = None;
         });
         Ok(Self {
             child: Mutex::new(child),
@@ -122,11 +126,12 @@ impl Service {
     pub async fn work(&self, xid: Xid, number: i64) -> anyhow::Result<()> {
         let (sender, told) = oneshot::channel();
         let id = number.unsigned_abs();
-        locked(&self.waiting).insert(id, sender);
-        if let Err(error) = writeln!(locked(&self.orders), "{id} {xid} {number}") {
-            locked(&self.waiting).remove(&id);
-            return Err(error.into());
-        }
+        // Its input may still take a line after its output has ended.
+        locked(&self.waiting)
+            .as_mut()
+            .context("the service was killed")?
+            .insert(id, sender);
+        writeln!(locked(&self.orders), "{id} {xid} {number}")?;
         let told = told.await.context("the service was killed")?;
         if told != ALL {
             bail!("the service says {told:?}");

@@ -30,7 +30,7 @@ base=/dev/shm
 dir=$(mktemp -d "$base/accede-rm-test-XXXXXX")
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
-mariadb-install-db --no-defaults --datadir="$dir/data" --skip-test-db \
+mariadb-install-db --no-defaults --datadir="$dir/data" --tmpdir="$dir" --skip-test-db \
   --auth-root-authentication-method=normal >/dev/null
 "#;
 
