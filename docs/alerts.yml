@@ -40,7 +40,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A message has waited for its subscription for more than five minutes.
-          action: accede subscription list, then accede tx why XID
+          action: accede message list, then accede message why ID
+      - alert: AccedeMessagesWaitInDatabase
+        expr: accede_outbox_oldest_seconds > 300
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A message has been unsent or parked in a database for more than five minutes.
+          action: accede message list URL, then accede message why URL ID
       - alert: AccedeDiskNearlyFull
         expr: increase(accede_log_prepare_failures_total[10m]) > 0
         labels: { severity: critical }

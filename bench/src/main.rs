@@ -43,7 +43,7 @@ enum What {
     Core(core::Options),
     /// The coordinator: durable two-branch transactions through the wire.
     Tc(tc::Options),
-    /// Messages through the coordinator: published, durable and delivered.
+    /// Messages: written in a database, sent, and delivered through the coordinator.
     Messages(messages::Options),
     /// AT branches beside plain and hand-made transactions on a throw-away database.
     At(at::Options),
@@ -63,11 +63,13 @@ fn main() -> ExitCode {
     let mut runtime = match arguments.what {
         // The load and the echo server have one thread, as the daemon has: they shall not take
         // more of the machine than they need.
-        What::Core(_) | What::Tc(_) | What::Messages(_) | What::Echo { .. } => {
+        What::Core(_) | What::Tc(_) | What::Echo { .. } => {
             tokio::runtime::Builder::new_current_thread()
         }
         // Services have as many as there are cores.
-        What::At(_) | What::Modes(_) => tokio::runtime::Builder::new_multi_thread(),
+        What::At(_) | What::Modes(_) | What::Messages(_) => {
+            tokio::runtime::Builder::new_multi_thread()
+        }
     };
     let result = runtime.enable_all().build().map_err(anyhow::Error::from);
     let result = result.and_then(|runtime| {

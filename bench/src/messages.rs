@@ -1,49 +1,64 @@
-//! `messages`: from a relay through the coordinator to a subscriber.
+//! `messages`: from the local transaction that writes one to a subscriber, and each part alone.
 
-use std::{collections::VecDeque, path::Path, sync::Arc, time::Duration, time::Instant};
+mod body;
+mod deliver;
+mod idle;
+mod paced;
+mod place;
+mod publish;
+mod relay;
+mod session;
 
-use accede_proto::v1::{
-    self, branch_event, branch_request::Body as Ask, branches_client::BranchesClient,
-    publish_outcome::Outcome,
-};
-use anyhow::{Context as _, bail};
-use clap::Args;
-use futures_util::{StreamExt as _, stream::ReadyChunks};
+use std::{path::Path, time::Duration};
+
+use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
-use prost::Message as _;
 use serde::Serialize;
-use tonic::{Streaming, transport::Endpoint};
+use tempfile::TempDir;
 
 use crate::{
-    branches::{ask, finished},
-    clock,
-    coordinator::Coordinator,
-    report::{self, Row, Sample, median, progress, rounded},
-    tc::{CONNECTION_WINDOW_BYTES, READ_CHUNK, STREAM_WINDOW_BYTES, outbox::Outbox},
+    quiet::Gate,
+    report::{self, Row, Sample, median, rounded},
 };
 
-const TOPIC: &str = "bench.topic";
-const SUBSCRIPTION: &str = "bench.subscription";
-/// Bytes of a body: a small JSON object.
-const BODY_BYTES: usize = 200;
-/// The most messages in one request, as a relay reads them from its table.
-const BATCH: usize = 500;
 /// Load before anything is counted.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// Largest latency that is told apart, in microseconds.
 const MAX_LATENCY_US: u64 = 60_000_000;
 
+const EXPLANATION: &str = "\
+Messages of 200 bytes without a key, one subscription. A throw-away PostgreSQL in the system's
+temporary folder, writes forced to disk; database, coordinator, agent and subscriber share this
+machine. Figures are medians of rounds.
+
+Workloads, and what at_once is:
+  publish   tasks that change a random row and write a message, in one local transaction; per_s are
+            transactions, beside_per_s the same without a message. Nothing is sent meanwhile
+  relay     per_s are messages that the agent sends out of a table with 100,000 of them;
+            beside_per_s the same by hand, with SELECT FOR UPDATE SKIP LOCKED
+  paced     transactions as in publish each second; latency counts from before the local transaction
+            until the message is at the subscriber
+  inserted  the same with nothing but the INSERT of the message, by plain SQL, of which the agent is not told
+  deliver   messages in flight through the coordinator alone: published, durable, delivered; latency
+            counts from the request to publish
+  idle      cpu_percent is what an agent without messages and its sessions in the database take of one core";
+
 /// What `messages` measures.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-A message of 200 bytes without a key is published, durable, ordered to the subscriber and answered
-with finished; then the next one is published in its place, together with others whose turn it is.
-Relay and subscriber share a session and a process.
-
-  messages_per_s   messages that arrived at the subscriber
-  p50_us, p99_us   from the request to publish a message until it arrives")]
+#[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
-    /// Messages on their way, one row for each number.
+    /// Workloads; all of them unless given.
+    #[arg(long, value_delimiter = ',', value_name = "WORKLOAD")]
+    workload: Vec<Workload>,
+    /// Tasks that publish, one row for each number.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 32],
+          value_parser = clap::value_parser!(u32).range(1..=64))]
+    concurrency: Vec<u32>,
+    /// Messages written each second, one row for each number.
+    #[arg(long, value_delimiter = ',', default_values_t = [100, 1000, 5000],
+          value_parser = clap::value_parser!(u64).range(16..=100_000))]
+    pace: Vec<u64>,
+    /// Messages in flight through the coordinator, one row for each number.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 1024],
           value_parser = clap::value_parser!(u64).range(1..=8192))]
     in_flight: Vec<u64>,
@@ -53,180 +68,166 @@ pub(crate) struct Options {
     /// Seconds of each measurement.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
+    /// Seconds that a measurement of `publish` may wait for a quiet disk.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(0..=600))]
+    wait_for_quiet: u64,
+}
+
+impl Options {
+    fn wants(&self, workload: Workload) -> bool {
+        self.workload.is_empty() || self.workload.contains(&workload)
+    }
+
+    fn time(&self) -> Duration {
+        Duration::from_secs(self.seconds)
+    }
+}
+
+/// A part of what `messages` measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Workload {
+    Publish,
+    Relay,
+    Paced,
+    Inserted,
+    Deliver,
+    Idle,
 }
 
 #[derive(Debug, Serialize)]
 struct Figures {
-    in_flight: u64,
-    messages_per_s: f64,
-    p50_us: f64,
-    p99_us: f64,
+    workload: Workload,
+    at_once: u64,
+    per_s: f64,
+    beside_per_s: Option<f64>,
+    ratio: Option<f64>,
+    p50_us: Option<f64>,
+    p99_us: Option<f64>,
+    cpu_percent: Option<f64>,
 }
 
 impl Row for Figures {
     fn head() -> Vec<&'static str> {
-        vec!["in flight", "messages/s", "p50 µs", "p99 µs"]
+        vec![
+            "workload",
+            "at once",
+            "/s",
+            "beside /s",
+            "ratio",
+            "p50 µs",
+            "p99 µs",
+            "CPU %",
+        ]
     }
 
     fn cells(&self) -> Vec<String> {
+        let whole =
+            |value: Option<f64>| value.map_or_else(String::new, |value| format!("{value:.0}"));
+        let exact =
+            |value: Option<f64>| value.map_or_else(String::new, |value| format!("{value:.2}"));
         vec![
-            self.in_flight.to_string(),
-            format!("{:.0}", self.messages_per_s),
-            format!("{:.0}", self.p50_us),
-            format!("{:.0}", self.p99_us),
+            format!("{:?}", self.workload).to_lowercase(),
+            self.at_once.to_string(),
+            whole(Some(self.per_s)),
+            whole(self.beside_per_s),
+            exact(self.ratio),
+            whole(self.p50_us),
+            whole(self.p99_us),
+            exact(self.cpu_percent),
         ]
     }
 }
 
-struct Round {
-    messages_per_s: f64,
-    latency: Histogram<u64>,
-}
-
-/// Runs `messages` and prints its table or JSON.
-///
-/// # Errors
-/// When the coordinator does not come up, or refuses a message.
-pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
-    let mut rows = Vec::new();
-    for &in_flight in &options.in_flight {
-        let coordinator = Coordinator::start(accede).await?;
-        let mut rounds = Vec::new();
-        let mut session = Session::open(&coordinator.address, in_flight).await?;
-        session.run_for(WARM_UP).await?;
-        for round in 1..=options.rounds {
-            let time = Duration::from_secs(options.seconds);
-            let measured = session.run_for(time).await?;
-            progress(format!(
-                "messages, {in_flight} in flight, round {round} of {}: {:.0} messages/s",
-                options.rounds, measured.messages_per_s
-            ));
-            rounds.push(measured);
+impl Figures {
+    fn new(workload: Workload, at_once: u64, per_s: f64) -> Self {
+        Self {
+            workload,
+            at_once,
+            per_s: rounded(per_s),
+            beside_per_s: None,
+            ratio: None,
+            p50_us: None,
+            p99_us: None,
+            cpu_percent: None,
         }
-        session.outbox.close();
-        coordinator.stop().await?;
+    }
+
+    /// Beside another way to do the same.
+    fn compared(workload: Workload, at_once: u64, per_s: f64, beside_per_s: f64) -> Self {
+        Self {
+            beside_per_s: Some(rounded(beside_per_s)),
+            ratio: Some(rounded(per_s / beside_per_s)),
+            ..Self::new(workload, at_once, per_s)
+        }
+    }
+
+    /// The medians of these rounds.
+    fn of(workload: Workload, at_once: u64, rounds: &[Round]) -> Self {
         let of = |value: fn(&Round) -> f64| {
             let noisy = false;
             let samples = rounds.iter().map(value);
             rounded(median(samples.map(|value| Sample { value, noisy })))
         };
-        rows.push(Figures {
-            in_flight,
-            messages_per_s: of(|round| round.messages_per_s),
-            p50_us: of(|round| round.latency.value_at_quantile(0.50) as f64),
-            p99_us: of(|round| round.latency.value_at_quantile(0.99) as f64),
-        });
+        Self {
+            p50_us: Some(of(|round| round.latency.value_at_quantile(0.50) as f64)),
+            p99_us: Some(of(|round| round.latency.value_at_quantile(0.99) as f64)),
+            ..Self::new(workload, at_once, of(|round| round.per_s))
+        }
+    }
+}
+
+/// Messages that have arrived in a round.
+struct Round {
+    per_s: f64,
+    latency: Histogram<u64>,
+}
+
+impl Round {
+    fn new() -> anyhow::Result<Self> {
+        Ok(Self {
+            per_s: 0.0,
+            latency: Histogram::new_with_bounds(1, MAX_LATENCY_US, 3)?,
+        })
+    }
+
+    fn record(&mut self, latency: Duration) {
+        let micros = latency.as_micros() as u64;
+        self.latency.saturating_record(micros.max(1));
+    }
+
+    fn over(mut self, time: Duration) -> Self {
+        self.per_s = self.latency.len() as f64 / time.as_secs_f64();
+        self
+    }
+}
+
+/// Runs `messages` and prints its table or JSON.
+///
+/// # Errors
+/// When the database or the coordinator does not come up, or refuses a message.
+pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
+    let mut rows = Vec::new();
+    if options.wants(Workload::Publish) {
+        let folder = TempDir::with_prefix("accede-bench-")?;
+        let patience = Duration::from_secs(options.wait_for_quiet);
+        let mut gate = Gate::new(folder.path(), patience).await?;
+        rows.extend(publish::rows(options, accede, &mut gate).await?);
+        gate.summary();
+    }
+    if options.wants(Workload::Relay) {
+        rows.extend(relay::rows(options, accede).await?);
+    }
+    for workload in [Workload::Paced, Workload::Inserted] {
+        if options.wants(workload) {
+            rows.extend(paced::rows(options, accede, workload).await?);
+        }
+    }
+    if options.wants(Workload::Deliver) {
+        rows.extend(deliver::rows(options, accede).await?);
+    }
+    if options.wants(Workload::Idle) {
+        rows.push(idle::row(options, accede).await?);
     }
     report::print(&rows, json)
-}
-
-/// The relay's and the subscriber's session.
-struct Session {
-    outbox: Arc<Outbox<v1::BranchRequest>>,
-    events: ReadyChunks<Streaming<v1::BranchEvent>>,
-    /// Places whose message has arrived: the next one can be published.
-    free: VecDeque<u64>,
-    /// When the message of each place was published.
-    published: Vec<Instant>,
-}
-
-impl Session {
-    async fn open(address: &str, in_flight: u64) -> anyhow::Result<Self> {
-        let outbox = Outbox::new();
-        let open = v1::OpenBranchSession {
-            agent_name: "bench".to_owned(),
-            agent: 1,
-            resources: vec![v1::Resource {
-                name: SUBSCRIPTION.to_owned(),
-                ..Default::default()
-            }],
-            subscriptions: vec![v1::Subscription {
-                topic: TOPIC.to_owned(),
-                name: SUBSCRIPTION.to_owned(),
-            }],
-            ..Default::default()
-        };
-        outbox.push(ask(1, Ask::Open(open)));
-        let endpoint = Endpoint::from_shared(address.to_owned())?
-            .tcp_nodelay(true)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let mut client = BranchesClient::new(endpoint.connect().await?);
-        let mut events = client.session(outbox.drain()).await?.into_inner();
-        match events.message().await?.and_then(|event| event.body) {
-            Some(branch_event::Body::Attached(_)) => {}
-            other => bail!("the session was not opened: {other:?}"),
-        }
-        Ok(Self {
-            outbox,
-            events: events.ready_chunks(READ_CHUNK),
-            free: (0..in_flight).collect(),
-            published: (0..in_flight).map(|_| clock::now()).collect(),
-        })
-    }
-
-    /// Lets messages pass for a while.
-    async fn run_for(&mut self, time: Duration) -> anyhow::Result<Round> {
-        let mut latency = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3)?;
-        let start = clock::now();
-        while clock::now() - start < time {
-            self.publish();
-            let chunk = self.events.next().await.context("the session has ended")?;
-            for event in chunk {
-                if let Some(place) = self.take(event?)? {
-                    let since = self.published.get(place as usize);
-                    let since = since.context("a message that was not sent")?;
-                    let micros = (clock::now() - *since).as_micros() as u64;
-                    latency.saturating_record(micros.max(1));
-                    self.free.push_back(place);
-                }
-            }
-        }
-        let seconds = (clock::now() - start).as_secs_f64();
-        Ok(Round {
-            messages_per_s: latency.len() as f64 / seconds,
-            latency,
-        })
-    }
-
-    fn publish(&mut self) {
-        while !self.free.is_empty() {
-            let places = self.free.drain(..self.free.len().min(BATCH));
-            let now = clock::now();
-            let messages = places.map(|place| {
-                self.published[place as usize] = now;
-                v1::OutgoingMessage {
-                    message_id: u128::from(place).to_be_bytes().to_vec().into(),
-                    topic: TOPIC.to_owned(),
-                    body: vec![b'x'; BODY_BYTES].into(),
-                    ..Default::default()
-                }
-            });
-            let messages = messages.collect();
-            self.outbox
-                .push(ask(2, Ask::Publish(v1::Publish { messages })));
-        }
-    }
-
-    /// The place of the message that an event delivers, if it does.
-    fn take(&self, event: v1::BranchEvent) -> anyhow::Result<Option<u64>> {
-        match event.body {
-            Some(branch_event::Body::Published(published)) => {
-                let accepted = |outcome: &v1::PublishOutcome| {
-                    matches!(outcome.outcome, Some(Outcome::Accepted(_)))
-                };
-                match published.outcomes.iter().find(|o| !accepted(o)) {
-                    None => Ok(None),
-                    Some(refused) => bail!("a message was refused: {refused:?}"),
-                }
-            }
-            Some(branch_event::Body::Order(order)) => {
-                let delivery = v1::MessageDelivery::decode(order.payload.clone())?;
-                let id: [u8; 16] = (delivery.message_id[..].try_into()).context("no UUID")?;
-                self.outbox.push(ask(0, finished(order)));
-                Ok(u64::try_from(u128::from_be_bytes(id)).ok())
-            }
-            other => bail!("the session said {other:?}"),
-        }
-    }
 }

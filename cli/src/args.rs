@@ -16,7 +16,7 @@ use clap::{
 use clap_complete::Shell;
 
 pub(crate) use self::{
-    message::Message,
+    message::{Message, Relay, Which},
     subscription::{Remove, Subscription},
 };
 use crate::{text, view};
@@ -113,12 +113,14 @@ Examples:
     /// Look at the names of databases and actions, and free one.
     #[command(subcommand)]
     Resource(Resource),
-    /// Look at the subscriptions to messages, and end one.
+    /// Look at the subscriptions to messages, add one for a URL, or end one.
     #[command(subcommand)]
     Subscription(Subscription),
-    /// Look at messages that a database still holds, and repair them.
+    /// Look at messages that wait, in the coordinator or in a database, and repair them.
     #[command(subcommand)]
     Message(Message),
+    /// Send the messages of a database whose services have no agent.
+    Relay(Relay),
     /// Prepare a database for AT mode, or hand it to another coordinator.
     #[command(subcommand)]
     Schema(Schema),

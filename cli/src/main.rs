@@ -11,6 +11,7 @@ mod lock;
 mod manual;
 mod message;
 mod output;
+mod relay;
 mod resource;
 mod schema;
 mod serve;
@@ -95,7 +96,8 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Subscription(what) => {
                 subscription::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
             }
-            Verb::Message(what) => message::run(what, output).await,
+            Verb::Message(what) => message::run(what, &cli.coordinator, output).await,
+            Verb::Relay(given) => relay::run(&given, &cli.coordinator, output).await,
             Verb::Schema(what) => schema::run(&what, &cli.coordinator, output).await,
             Verb::Completions { shell } => manual::completions(shell, output),
             Verb::Manual { folder } => manual::write(&folder, output),

@@ -1,45 +1,204 @@
 //! `accede message …`.
 
-use accede_rm_agent::message::{Repair, repair, unsent};
-use serde::Serialize;
+use accede_proto::v1::{
+    DropMessageRequest, ListMessagesRequest, ListMessagesResponse, RepairRequest, RepairVerb,
+    WaitingMessage, waiting_message::For,
+};
+use accede_rm_agent::message::{Repair, repair, waiting};
+use serde_json::json;
 
 use crate::{
-    args::Message, failure::Failure, output::Output, schema::failure, view::UnsentMessagesView,
+    args::{Message, Which},
+    client::Coordinator,
+    failure::Failure,
+    output::Output,
+    schema::failure,
+    view::WaitingMessagesView,
 };
 
-/// What `accede message retry` and `drop` print with `--json`.
-#[derive(Serialize)]
-struct Repaired {
-    done: &'static str,
-    id: i64,
-}
+/// More deliveries than one message has, its repeats included.
+const DELIVERIES: u32 = 100;
 
 /// `accede message …`.
 ///
 /// # Errors
-/// When the URL is none, the database cannot be reached, or has no such message.
-pub(crate) async fn run(what: Message, output: Output) -> Result<(), Failure> {
-    let (url, id, verb) = match what {
-        Message::List { url, limit } => {
-            let found = unsent(&url, limit).await.map_err(|error| failure(&error))?;
-            let view = UnsentMessagesView::from(found);
-            return output.write(&view, &view.to_text(output));
+/// When the coordinator or the database cannot be asked, or has no such message.
+pub(crate) async fn run(what: Message, coordinator: &str, output: Output) -> Result<(), Failure> {
+    match what {
+        Message::List {
+            url,
+            topic,
+            key,
+            subscription,
+            stuck,
+            limit,
+        } => {
+            let wanted = ListMessagesRequest {
+                message_id: None,
+                topic,
+                key,
+                subscription,
+                stuck,
+                limit,
+            };
+            let view = WaitingMessagesView::from(list(url.as_deref(), coordinator, wanted).await?);
+            output.write(&view, &view.table(output))
         }
-        Message::Retry { url, id } => (url, id, Repair::Retry),
-        Message::Drop { url, id } => (url, id, Repair::Drop),
+        Message::Show(which) => {
+            let view = WaitingMessagesView::from(find(&which, coordinator).await?);
+            output.write(&view, &view.contents())
+        }
+        Message::Why(which) => {
+            let view = WaitingMessagesView::from(find(&which, coordinator).await?);
+            output.write(&view, &view.reasons())
+        }
+        Message::Retry { which, by, reason } => {
+            retry(&which, coordinator, by, reason).await?;
+            output.write(
+                &json!({"done": "retry", "id": which.id}),
+                &format!("Message {} is tried again.", which.id),
+            )
+        }
+        Message::Drop {
+            which,
+            compensate,
+            by,
+            reason,
+        } => {
+            give_up(&which, coordinator, compensate, by, reason).await?;
+            output.write(
+                &json!({"done": "drop", "id": which.id}),
+                &format!("Message {} is dropped.", which.id),
+            )
+        }
+    }
+}
+
+async fn list(
+    url: Option<&str>,
+    coordinator: &str,
+    wanted: ListMessagesRequest,
+) -> Result<ListMessagesResponse, Failure> {
+    if let Some(url) = url {
+        return waiting(url, &wanted).await.map_err(|error| failure(&error));
+    }
+    let mut from = Coordinator::connect(coordinator).await?;
+    let answer = from.operator.list_messages(wanted).await;
+    Ok(answer.map_err(|status| from.failure(&status))?.into_inner())
+}
+
+async fn find(which: &Which, coordinator: &str) -> Result<ListMessagesResponse, Failure> {
+    let wanted = ListMessagesRequest {
+        message_id: Some(which.id.clone()),
+        subscription: which.subscription.clone(),
+        limit: DELIVERIES,
+        ..ListMessagesRequest::default()
     };
-    let found = repair(&url, id, verb).await;
-    if !found.map_err(|error| failure(&error))? {
+    let found = list(which.url.as_deref(), coordinator, wanted).await?;
+    if found.messages.is_empty() {
+        let (here, elsewhere) = match which.url {
+            Some(_) => ("this database", "leave the URL out to ask the coordinator"),
+            None => (
+                "the coordinator",
+                "put a database's URL before the id to look there",
+            ),
+        };
         return Err(Failure::failed(format!(
-            "there is no message {id} with a problem; `accede message list` shows all that wait"
+            "no message {} waits in {here}: it has arrived, or is elsewhere; {elsewhere}",
+            which.id
         )));
     }
-    let (done, text) = match verb {
-        Repair::Retry => (
-            "retry",
-            format!("Message {id} is sent as soon as an agent serves the database."),
-        ),
-        Repair::Drop => ("drop", format!("Message {id} is deleted.")),
+    Ok(found)
+}
+
+/// The one delivery of a message that is stuck, or that is `or_unsent`.
+async fn to_repair(
+    which: &Which,
+    coordinator: &str,
+    or_unsent: bool,
+) -> Result<WaitingMessage, Failure> {
+    let mut all = find(which, coordinator).await?.messages;
+    all.retain(|found| {
+        found.waits_for() == For::Person || (or_unsent && found.subscription.is_empty())
+    });
+    let id = &which.id;
+    if all
+        .windows(2)
+        .any(|pair| pair[0].subscription != pair[1].subscription)
+    {
+        return Err(Failure::usage(format!(
+            "message {id} is stuck for several subscriptions; choose one with --subscription"
+        )));
+    }
+    let not_stuck = || {
+        Failure::failed(format!(
+            "message {id} is not stuck; `accede message why` says what it waits for"
+        ))
     };
-    output.write(&Repaired { done, id }, &text)
+    all.into_iter().next().ok_or_else(not_stuck)
+}
+
+async fn retry(
+    which: &Which,
+    coordinator: &str,
+    by: String,
+    reason: String,
+) -> Result<(), Failure> {
+    let found = to_repair(which, coordinator, false).await?;
+    if let Some(url) = &which.url {
+        return repair(url, &found, &Repair::Retry)
+            .await
+            .map_err(|error| failure(&error));
+    }
+    let request = RepairRequest {
+        xid: found.xid,
+        branch: found.branch,
+        verb: RepairVerb::Retry.into(),
+        by,
+        reason,
+    };
+    let mut at = Coordinator::connect(coordinator).await?;
+    let answer = at.operator.repair(request).await;
+    answer.map(drop).map_err(|status| at.failure(&status))
+}
+
+async fn give_up(
+    which: &Which,
+    coordinator: &str,
+    compensate: bool,
+    by: String,
+    reason: String,
+) -> Result<(), Failure> {
+    // One that is not stuck may be on its way, so its sender must not take its work back.
+    let found = to_repair(which, coordinator, !compensate).await?;
+    if let Some(url) = &which.url {
+        let how = Repair::Drop {
+            by,
+            reason,
+            compensate,
+        };
+        return repair(url, &found, &how)
+            .await
+            .map_err(|error| failure(&error));
+    }
+    let all = find(which, coordinator).await?.messages;
+    let is_copy =
+        |other: &WaitingMessage| other.subscription == found.subscription && other.xid != found.xid;
+    if compensate && all.iter().any(is_copy) {
+        return Err(Failure::failed(format!(
+            "message {} was sent twice, and its copy could still take effect; drop this one without \
+             --compensate, and the copy with it when that is stuck",
+            which.id
+        )));
+    }
+    let request = DropMessageRequest {
+        xid: found.xid,
+        branch: found.branch,
+        by,
+        reason,
+        compensate,
+    };
+    let mut at = Coordinator::connect(coordinator).await?;
+    let answer = at.operator.drop_message(request).await;
+    answer.map(drop).map_err(|status| at.failure(&status))
 }

@@ -62,7 +62,7 @@ pub(crate) async fn until_ended(
     settings: Settings,
     serving: impl FnOnce(SocketAddr),
 ) -> Result<Left, Failure> {
-    log_to_stderr(&settings)?;
+    log_to_stderr(&settings.log_filter, settings.log_format)?;
     let mut signals = Signals::new()?;
     let data_dir = settings.server.data_dir.display().to_string();
     tracing::info!(data_dir, version = env!("ACCEDE_VERSION"), "starting");
@@ -119,13 +119,13 @@ fn failure(error: Error) -> Failure {
     }
 }
 
-fn log_to_stderr(settings: &Settings) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", settings.log_filter))
+pub(crate) fn log_to_stderr(filter: &str, format: LogFormat) -> Result<(), Failure> {
+    let filter = EnvFilter::try_new(format!("{QUIET},{filter}"))
         .map_err(|error| Failure::usage(format!("log_filter: {error}")))?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr);
-    let set = match settings.log_format {
+    let set = match format {
         LogFormat::Json => log.json().try_init(),
         LogFormat::Text => {
             let colour = io::stderr().is_terminal() && !output::no_colour();
@@ -136,13 +136,13 @@ fn log_to_stderr(settings: &Settings) -> Result<(), Failure> {
 }
 
 /// The signals that end the daemon.
-struct Signals {
+pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl Signals {
-    fn new() -> Result<Self, Failure> {
+    pub(crate) fn new() -> Result<Self, Failure> {
         let listen = |kind| {
             signal(kind).map_err(|error| Failure::failed(format!("cannot await signals: {error}")))
         };
@@ -164,7 +164,7 @@ impl Signals {
     }
 
     /// The name of the next one.
-    async fn next(&mut self) -> &'static str {
+    pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

@@ -1,6 +1,8 @@
 //! `accede subscription …`.
 
-use accede_proto::v1::{ListSubscriptionsRequest, RemoveSubscriptionRequest};
+use accede_proto::v1::{
+    self, AddSubscriptionRequest, ListSubscriptionsRequest, RemoveSubscriptionRequest,
+};
 use serde::Serialize;
 
 use crate::{
@@ -25,11 +27,22 @@ struct Removed {
 /// When the coordinator cannot be asked, or refuses.
 pub(crate) async fn run(
     what: Subscription,
-    from: Coordinator,
+    mut from: Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
     match what {
         Subscription::List => list(from, output).await,
+        Subscription::Add { topic, name, url } => {
+            let text = format!("Subscription {name:?} gets the messages of {topic:?} at {url}.");
+            let added = serde_json::json!({"name": name, "topic": topic, "url": url});
+            let subscription = Some(v1::Subscription { topic, name });
+            let answer = from
+                .operator
+                .add_subscription(AddSubscriptionRequest { subscription, url })
+                .await;
+            answer.map_err(|status| from.failure(&status))?;
+            output.write(&added, &text)
+        }
         Subscription::Remove(what) => remove(what, from, output).await,
     }
 }

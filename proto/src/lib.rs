@@ -5,6 +5,8 @@
 //! their documentation. This is the only crate where they are generated.
 
 pub mod callback;
+pub mod cloud_event;
+pub mod message;
 mod xid;
 
 pub use xid::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid, XidParts};

@@ -282,6 +282,12 @@ impl Error {
     }
 }
 
+impl From<accede_brokers::Error> for Error {
+    fn from(error: accede_brokers::Error) -> Self {
+        Self::Configuration(error.to_string())
+    }
+}
+
 impl From<Error> for sqlx::Error {
     fn from(error: Error) -> Self {
         match error {

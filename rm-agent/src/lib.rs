@@ -16,6 +16,7 @@ mod clock;
 mod context;
 mod error;
 mod global_lock;
+pub mod idempotency;
 pub mod limits;
 pub mod message;
 mod registrar;

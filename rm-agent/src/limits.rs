@@ -288,3 +288,25 @@ pub(crate) const MAX_MESSAGE_HEADER_BYTES: usize = 16 * 1024;
 
 /// Maximum size of a message's body, in bytes. As the coordinator has it.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 64 * 1024;
+
+/// Maximum number of rows of `accede_unsettled` that are read at once.
+pub(crate) const UNSETTLED_BATCH: usize = 32;
+
+/// Maximum number of parked messages that are read, and tried again, at once.
+pub(crate) const PARKED_BATCH: usize = 256;
+
+/// Number of old rows of `accede_inbox` that one statement deletes.
+pub(crate) const INBOX_DELETE_BATCH: usize = 10_000;
+
+/// The answer to a request is deleted this much earlier than its key, so that a key which is free
+/// again has no old answer.
+pub(crate) const ANSWERS_GO_EARLIER: Duration = Duration::from_secs(3600);
+
+/// Maximum size of an `Idempotency-Key`, in bytes.
+pub(crate) const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
+
+/// Maximum size of the body of a request with an `Idempotency-Key`, and of its answer, in bytes.
+pub(crate) const MAX_IDEMPOTENT_BODY_BYTES: usize = 4 * 1024 * 1024;
+
+/// How long the work of a half message may be answered as still running before the message is stuck.
+pub(crate) const HALF_MESSAGE_PATIENCE: Duration = Duration::from_secs(3600);

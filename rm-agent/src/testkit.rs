@@ -4,13 +4,18 @@
 use std::{fmt, sync::Arc};
 
 use accede_core::alone::Knows;
-use accede_proto::{Xid, v1::StepOrder};
+use accede_proto::{
+    Xid,
+    v1::{MessageDelivery, StepOrder},
+};
 use bytes::Bytes;
+use prost::Message as _;
 
 use crate::{
     AtPool, Error, Registrar,
-    agent::{DoStep, Ended, Finish, Job, Pools},
+    agent::{DoStep, Ended, Finish, Job, Pools, Receive},
     mariadb,
+    message::{Message, Subscriber},
     saga::SagaAction,
     sqlite,
     store::finish::{BranchKey, PhaseTwoError, UndoPolicy},
@@ -279,6 +284,34 @@ impl Step {
         let key = BranchKey { xid, branch };
         let compensated = self.0.compensate(key, undo, input, order).await;
         compensated.map_err(trouble)
+    }
+}
+
+/// A subscriber that can be given messages.
+pub struct Recipient(Arc<dyn Receive>);
+
+impl fmt::Debug for Recipient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Recipient").field(&self.0.topic()).finish()
+    }
+}
+
+impl Recipient {
+    /// Ties a subscriber to its place. Once only.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if it is tied already, or its handler works in another kind of place.
+    pub fn bind(subscriber: &Subscriber, place: &Place) -> Result<Self, Error> {
+        subscriber.unbound().bind(&place.pools(), NAME).map(Self)
+    }
+
+    /// Delivers a message.
+    ///
+    /// # Errors
+    /// What the agent would tell the coordinator.
+    pub async fn receive(&self, message: &Message) -> Result<(), Trouble> {
+        let payload = MessageDelivery::from(message.clone().into_wire()).encode_to_vec();
+        self.0.receive(None, &payload).await.map_err(trouble)
     }
 }
 

@@ -126,6 +126,12 @@
 //! # }
 //! ```
 //!
+//! # Subscribers
+//!
+//! [`TestKit::subscriber`] delivers one or two messages in each case: cut off after so many steps,
+//! again, twice at once, and late. What is observed must be what one undisturbed delivery of each
+//! leaves. That finds work which a handler does outside of its transaction.
+//!
 //! # Whole services
 //!
 //! With the feature `coordinator`, `LocalCoordinator` is a real one in the test's process, for tests
@@ -141,6 +147,7 @@ mod clock;
 mod coordinator;
 #[cfg(feature = "coordinator")]
 mod local;
+mod messages;
 mod play;
 mod report;
 mod saga;
@@ -151,10 +158,11 @@ use std::sync::Arc;
 
 use accede_rm_agent::{
     AtPool, Error, mariadb,
+    message::Subscriber,
     saga::SagaAction,
     schema, sqlite,
     tcc::Tcc,
-    testkit::{Callable, Place, bind},
+    testkit::{Callable, Place, Recipient, bind},
     three_phase::Participant,
 };
 
@@ -162,6 +170,7 @@ pub use accede_proto::callback::{Call as StepCall, Direction};
 pub use calls::Calls;
 #[cfg(feature = "coordinator")]
 pub use local::LocalCoordinator;
+pub use messages::Messages;
 pub use report::{Broken, Call, Report, Rule};
 pub use saga::{StepAnswer, Steps};
 pub use trial::{BoxError, Trial};
@@ -293,6 +302,18 @@ impl TestKit {
     ) -> Result<Trial<Steps>, Error> {
         let trial = Trial::new(Arc::clone(&self.coordinator), Steps::default());
         trial.steps(self, steps)
+    }
+
+    /// Tries out a subscriber whose handler works in one local transaction.
+    ///
+    /// # Errors
+    /// As [`tcc`](Self::tcc).
+    pub fn subscriber(&self, subscriber: &Subscriber) -> Result<Trial<Messages>, Error> {
+        let recipient = Recipient::bind(subscriber, &self.place)?;
+        Ok(Trial::new(
+            Arc::clone(&self.coordinator),
+            Messages(recipient),
+        ))
     }
 
     fn trial<A, E, O>(&self, action: Callable<A, E, O>) -> Result<Trial<Calls<A, E, O>>, Error>

@@ -1,5 +1,6 @@
 //! Reliable messages whoever is killed: orders that are placed in PostgreSQL, and two subscriptions, in
 //! MariaDB and in SQLite, that must hear of each that was committed, once, and in each customer's order.
+//! A third one works in a global transaction over two databases.
 
 #[path = "messages/service.rs"]
 mod service;
@@ -29,6 +30,7 @@ const A_FEW: i64 = 5;
 
 /// A customer's version is the number of their orders that stand.
 const PLACED: &str = "SELECT id, version FROM customers ORDER BY id";
+const PLANNED: &str = "SELECT customer, version FROM parcels ORDER BY customer";
 const HEARD: &str = "SELECT customer, version FROM heard ORDER BY customer";
 
 /// The process that the tests start is this one once more, with this test alone.
@@ -62,6 +64,8 @@ async fn what_is_committed_is_heard_once_and_in_order_whoever_is_killed() -> any
     sqlx::raw_sql(service::ORDERS).execute(&placed).await?;
     sqlx::raw_sql(service::HEARD).execute(&reserved).await?;
     sqlx::raw_sql(service::HEARD).execute(&mailed).await?;
+    sqlx::raw_sql(service::PARCELS).execute(&placed).await?;
+    sqlx::raw_sql(service::PARCELS).execute(&reserved).await?;
 
     let words = [&*url, &orders, &stock, &mails];
     let service = Arc::new(RwLock::new(Service::start(&words)?));
@@ -94,11 +98,16 @@ async fn what_is_committed_is_heard_once_and_in_order_whoever_is_killed() -> any
         clients.join_all().await;
     }
 
-    let agreed = eventually("both have heard of all orders", SOON, async || {
+    let agreed = eventually("all have heard of all orders", SOON, async || {
         let versions: Vec<(i64, i64)> = sqlx::query_as(PLACED).fetch_all(&placed).await.ok()?;
         let stock: Vec<(i64, i64)> = sqlx::query_as(HEARD).fetch_all(&reserved).await.ok()?;
         let mails: Vec<(i64, i64)> = sqlx::query_as(HEARD).fetch_all(&mailed).await.ok()?;
-        (versions == stock && stock == mails).then_some(versions)
+        let here = sqlx::query_as(PLANNED).fetch_all(&placed).await.ok()?;
+        let there = sqlx::query_as(PLANNED).fetch_all(&reserved).await.ok()?;
+        [stock, mails, here, there]
+            .iter()
+            .all(|heard| *heard == versions)
+            .then_some(versions)
     });
     let versions = agreed.await?;
     let total: i64 = versions.iter().map(|(_, version)| version).sum();

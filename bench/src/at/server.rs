@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::child::Running;
 
 /// Rows of the table.
-pub(super) const ROWS: i64 = 10_000;
+pub(crate) const ROWS: i64 = 10_000;
 
 /// How long a database may take to come up.
 const START: Duration = Duration::from_secs(60);
@@ -64,7 +64,7 @@ impl Database {
     }
 
     /// The URL of the database.
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         self.url_at(&self.address)
     }
 

@@ -153,7 +153,9 @@ fn branch(request: v1::BranchRequest) -> Option<v1::BranchEvent> {
         | Body::AskName(_)
         | Body::Finished(_) => branch_event::Body::Accepted(v1::Empty {}),
         Body::AskStanding(_) => branch_event::Body::Standing(v1::Standing::default()),
-        Body::Publish(_) => branch_event::Body::Published(v1::Published::default()),
+        Body::Publish(_) | Body::PrepareMessage(_) | Body::MessagesSeen(_) => {
+            branch_event::Body::Published(v1::Published::default())
+        }
         Body::AskEnded(_) => branch_event::Body::Ended(v1::Ended::default()),
     };
     Some(v1::BranchEvent {

@@ -13,6 +13,21 @@ Examples:
   accede subscription list
   accede subscription list --json")]
     List,
+    /// Have a topic's messages delivered to a service by HTTP or gRPC, or change where they go.
+    #[command(after_help = "\
+The URL must be below a prefix of the coordinator's setting saga_callbacks.
+
+Example:
+  accede subscription add order.placed mail.thank --url https://mail.internal/events")]
+    Add {
+        /// What the messages are about.
+        topic: String,
+        /// The subscription's name.
+        name: String,
+        /// http://…, https://…, grpc://host:port or grpcs://host:port.
+        #[arg(long)]
+        url: String,
+    },
     /// End a subscription and drop the messages that wait for it. It is logged who did it, and why.
     #[command(after_help = "\
 Refused as long as an agent serves the subscription: stop that service, or deploy it without the

@@ -7,14 +7,14 @@ mod row_locks;
 mod status;
 mod subscriptions;
 mod transactions;
-mod unsent;
+mod waiting;
 
 pub(crate) use resources::ResourcesView;
 pub(crate) use row_locks::RowLocksView;
 pub(crate) use status::StatusView;
 pub(crate) use subscriptions::SubscriptionsView;
 pub(crate) use transactions::{DetailView, ListView};
-pub(crate) use unsent::UnsentMessagesView;
+pub(crate) use waiting::WaitingMessagesView;
 
 use accede_proto::v1::{Decision, Mode, RepairVerb, RollBackReason, Status, roll_back_reason};
 

@@ -19,6 +19,8 @@ struct SubscriptionView {
     name: String,
     topic: String,
     agents: Vec<String>,
+    /// Where its messages go, unless agents serve it.
+    url: Option<String>,
     waiting: u64,
     waiting_bytes: u64,
     /// How long the first of them has waited.
@@ -34,6 +36,7 @@ impl From<SubscriptionUse> for SubscriptionView {
             name: subscription.name,
             topic: subscription.topic,
             agents: subscription.agents,
+            url: Some(subscription.url).filter(|url| !url.is_empty()),
             waiting: subscription.waiting,
             waiting_bytes: subscription.waiting_bytes,
             oldest_ms: subscription.oldest_ms,
@@ -75,7 +78,7 @@ impl SubscriptionsView {
                 subscription.name.clone(),
                 subscription.topic.clone(),
                 match subscription.agents.as_slice() {
-                    [] => "none".to_owned(),
+                    [] => subscription.url.as_deref().unwrap_or("none").to_owned(),
                     agents => agents.join(", "),
                 },
                 match subscription.waiting {
@@ -94,7 +97,7 @@ impl SubscriptionsView {
         let mut text = trimmed(&table);
         if self.subscriptions.iter().any(|known| known.stuck > 0) {
             text.push_str(
-                "\n\nStuck messages need a person: `accede tx list --status stuck` shows them.",
+                "\n\nStuck messages need a person: `accede message list --stuck` shows them.",
             );
         }
         text

@@ -47,7 +47,12 @@ impl Why {
             )
         } else if branch.next_attempt_in_ms > 0 {
             let next = text::duration(branch.next_attempt_in_ms);
-            format!("is tried again in {next}")
+            match branch.attempt {
+                0 if branch.mode() == Mode::Message => {
+                    format!("is asked about a half message in {next}")
+                }
+                _ => format!("is tried again in {next}"),
+            }
         } else if branch.mode() == Mode::Message && branch.attempt > 0 && branch.agent.is_empty() {
             "waits until its subscriber is done with earlier messages".to_owned()
         } else if branch.attempt > 0 {

@@ -50,6 +50,9 @@ impl State {
             Command::Subscribe(c) => cx.subscribe(&c),
             Command::Publish(c) => cx.publish(c),
             Command::RemoveSubscription(c) => cx.remove_subscription(&c),
+            Command::SubscribeUrl(c) => cx.subscribe_url(&c),
+            Command::PrepareMessage(c) => cx.prepare_message(c),
+            Command::DropMessage(c) => cx.drop_message(c),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What can be asked of the state machine: one plain struct per verb.
 
-use alloc::{string::String, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 use crate::{
     id::{
@@ -74,6 +74,12 @@ pub enum Command {
     Publish(Publish),
     /// An operator ends a subscription.
     RemoveSubscription(RemoveSubscription),
+    /// Makes a subscription that is served at a URL.
+    SubscribeUrl(SubscribeUrl),
+    /// Keeps a half message.
+    PrepareMessage(PrepareMessage),
+    /// An operator drops a message that is stuck.
+    DropMessage(DropMessage),
 }
 
 impl Command {
@@ -92,6 +98,7 @@ impl Command {
             Self::RollBack(c) => Some(c.xid),
             Self::FinishBranch(c) => Some(c.xid),
             Self::Repair(c) => Some(c.xid),
+            Self::DropMessage(c) => Some(c.xid),
             Self::StartSaga(c) => Some(c.xid),
             Self::TakeOffice(_)
             | Self::LeaseWorker(_)
@@ -102,6 +109,8 @@ impl Command {
             | Self::Subscribe(_)
             | Self::Publish(_)
             | Self::RemoveSubscription(_)
+            | Self::SubscribeUrl(_)
+            | Self::PrepareMessage(_)
             | Self::Expire => None,
         }
     }
@@ -419,4 +428,40 @@ pub struct RemoveSubscription {
     pub by: String,
     /// Why.
     pub reason: String,
+}
+
+/// Makes a subscription whose messages the leader delivers to a URL, or changes its URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubscribeUrl {
+    /// Its topic, and a name that nothing else has.
+    pub subscribe: Subscribe,
+    /// Opaque here.
+    pub url: Arc<str>,
+}
+
+/// Keeps a half message as a question to its sender's service, which is delivered like a message unless
+/// its branch is finished before.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrepareMessage {
+    /// The topic of whoever answers.
+    pub topic: Arc<str>,
+    /// The half message. Opaque here.
+    pub payload: Payload,
+    /// When to ask.
+    pub ask_after_ms: u32,
+}
+
+/// Ends a delivery that is stuck.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DropMessage {
+    /// The message's transaction.
+    pub xid: Xid,
+    /// The delivery.
+    pub branch: BranchId,
+    /// Who says so.
+    pub by: String,
+    /// Why.
+    pub reason: String,
+    /// Tells the sender. If this is refused, nothing is dropped.
+    pub notice: Option<Box<Message>>,
 }

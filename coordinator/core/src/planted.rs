@@ -84,11 +84,21 @@ pub enum Bug {
     KeysIgnored,
     /// A message that is stuck is dropped, and nobody counts it.
     StuckMessageDropped,
+    /// A half message whose first question finds no answer is dropped.
+    HalfMessageExpires,
+    /// The simulated relay sends a message before its transaction is decided.
+    HeldMessageSent,
+    /// The simulated relay reads on into rows that were written after its pass began.
+    PassWithoutEnd,
+    /// The simulated relay leaves a message that was rolled back in the outbox.
+    TakenBackMessageStays,
+    /// The simulated relay locks the rows that it is sending.
+    RelayLocksRows,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 42] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -126,6 +136,11 @@ impl Bug {
         Self::FailedDeliveryCounts,
         Self::KeysIgnored,
         Self::StuckMessageDropped,
+        Self::HalfMessageExpires,
+        Self::HeldMessageSent,
+        Self::PassWithoutEnd,
+        Self::TakenBackMessageStays,
+        Self::RelayLocksRows,
     ];
 
     /// Its name for people.
@@ -169,6 +184,11 @@ impl Bug {
             Self::FailedDeliveryCounts => "failed-delivery-counts",
             Self::KeysIgnored => "keys-ignored",
             Self::StuckMessageDropped => "stuck-message-dropped",
+            Self::HalfMessageExpires => "half-message-expires",
+            Self::HeldMessageSent => "held-message-sent",
+            Self::PassWithoutEnd => "pass-without-end",
+            Self::TakenBackMessageStays => "taken-back-message-stays",
+            Self::RelayLocksRows => "relay-locks-rows",
         }
     }
 }

@@ -39,6 +39,8 @@ pub enum Reply {
     Repaired(Vec<BranchId>),
     /// To `Publish`, in the order of its messages: accepted, or why not.
     Published(Vec<Result<(), Rejection>>),
+    /// To `PrepareMessage`: the transaction whose only branch asks about it.
+    MessagePrepared(Xid),
     /// To `RemoveSubscription`.
     SubscriptionRemoved {
         /// How many messages it did not get.

@@ -25,8 +25,8 @@ use crate::{
 };
 
 /// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
-/// last one of 3PC and plans of sagas, 5 subscriptions and messages.
-const SNAPSHOT_VERSION: u8 = 5;
+/// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions.
+const SNAPSHOT_VERSION: u8 = 6;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -35,6 +35,7 @@ const WITH_PAYLOADS: u8 = 3;
 const WITH_PRE_COMMIT: u8 = 4;
 const WITH_SAGAS: u8 = 4;
 const WITH_MESSAGES: u8 = 5;
+const WITH_URLS: u8 = 6;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -109,7 +110,7 @@ impl State {
             sound(!state.actions.iter().any(known), "name of an action")?;
         }
         if version >= WITH_MESSAGES {
-            state.subscriptions = get_subscriptions(&mut r)?;
+            state.subscriptions = get_subscriptions(&mut r, version)?;
             let mut names = state.subscriptions.all().map(|(_, name, _)| name);
             let actions = names.all(|name| state.actions.contains(name));
             sound(actions, "name of a subscription")?;

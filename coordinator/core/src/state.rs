@@ -408,6 +408,12 @@ impl State {
         self.subscriptions.all()
     }
 
+    /// Where the messages of a subscription go, unless agents serve it.
+    #[must_use]
+    pub fn url_of(&self, subscription: &str) -> Option<&Arc<str>> {
+        self.subscriptions.urls.get(subscription)
+    }
+
     /// The message that must be delivered before this one: an earlier one of the same key.
     #[must_use]
     pub fn held_back_by(&self, transaction: &Transaction, branch: &Branch) -> Option<Xid> {

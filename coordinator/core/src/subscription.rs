@@ -18,6 +18,8 @@ pub(crate) struct Subscriptions {
     /// Whose XIDs messages have. Reserved by the first subscription, and never leased again.
     pub(crate) worker: Option<WorkerId>,
     pub(crate) topics: BTreeMap<Arc<str>, BTreeMap<Resource, Subscription>>,
+    /// Of those that no agent serves: where their messages go.
+    pub(crate) urls: BTreeMap<Resource, Arc<str>>,
     /// Deliveries that are not over, of all subscriptions.
     pub(crate) waiting: u64,
     /// Bytes of their payloads.

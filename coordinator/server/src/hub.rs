@@ -18,12 +18,13 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Error, ServerConfig,
     archive::Archive,
+    backlog::Outboxes,
     callbacks::Callbacks,
     clock::{self, Clock},
     convert::{self, Checked},
     intake::{Intake, Job},
     machine::{Machine, SharedState},
-    metrics::{Metrics, Reading, read_subscriptions},
+    metrics::{MessageReading, Metrics, Reading},
     orders::Orders,
     refusal,
     reply_to::ReplyTo,
@@ -40,6 +41,7 @@ pub(crate) struct Hub {
     pub(crate) intake: Intake,
     pub(crate) orders: Arc<Orders>,
     pub(crate) callbacks: Callbacks,
+    pub(crate) outboxes: Outboxes,
     pub(crate) archive: Option<Archive>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
@@ -74,6 +76,7 @@ impl Hub {
             intake: Intake::new(),
             orders: Orders::new(),
             callbacks,
+            outboxes: Outboxes::default(),
             metrics,
             archive,
             started: clock::now(),
@@ -170,14 +173,14 @@ impl Hub {
     }
 
     pub(crate) fn render_metrics(&self) -> String {
-        let (counts, subscriptions) = {
+        let (counts, messages) = {
             let state = self.state.read();
-            let subscriptions = read_subscriptions(&state, self.clock.moment());
-            (state.counts(), subscriptions)
+            let messages = MessageReading::new(&state, &self.outboxes, self.clock.moment());
+            (state.counts(), messages)
         };
         self.metrics.render(&Reading {
             counts,
-            subscriptions,
+            messages,
             orders: self.orders.counts(),
             log: self.log.stats(),
             queued: self.intake.len(),

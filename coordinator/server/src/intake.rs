@@ -275,6 +275,7 @@ fn is_new_work(command: &Command) -> bool {
         | Command::RegisterBranch(_)
         | Command::CheckLocks(_)
         | Command::StartSaga(_)
+        | Command::PrepareMessage(_)
         | Command::Publish(_) => true,
         Command::LeaseWorker(lease) => lease.worker.is_none(),
         Command::TakeOffice(_)
@@ -284,6 +285,8 @@ fn is_new_work(command: &Command) -> bool {
         | Command::ForgetResource(_)
         | Command::Subscribe(_)
         | Command::RemoveSubscription(_)
+        | Command::SubscribeUrl(_)
+        | Command::DropMessage(_)
         | Command::BranchDone(_)
         | Command::WithdrawBranch(_)
         | Command::DoomBranch(_)

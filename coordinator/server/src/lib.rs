@@ -20,6 +20,7 @@
 //! answers and carries out the effects, in log order.
 
 mod archive;
+mod backlog;
 mod callbacks;
 mod clock;
 pub mod config;

@@ -65,6 +65,17 @@ pub const HEADER_BYTES: usize = 16 * 1024;
 /// Maximum number of messages of one subscription that an agent has at once. Further ones wait in the
 /// coordinator until it has finished some.
 pub const DELIVERIES_AT_ONCE: usize = 1024;
+/// Maximum number of messages that are delivered to the URL of one subscription at once.
+pub const URL_DELIVERIES_AT_ONCE: usize = 8;
+/// How long the service at a URL may take for one message.
+pub const URL_DELIVERY: Duration = Duration::from_secs(30);
+/// Shortest pause after the service at a URL was not there for a message. Without it, a large backlog
+/// would fill the log with failures.
+pub const URL_DELIVERY_PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of databases whose waiting messages are shown in the metrics.
+pub const OUTBOX_REPORTS: usize = 4096;
+/// How long the metrics show the waiting messages of a database after a relay last told of them.
+pub const OUTBOX_REPORT_STALE: Duration = Duration::from_secs(3600);
 /// If an attached agent says nothing about an order for this long, the order is sent again. This is
 /// longer than the agent's time-out for one step of phase two.
 pub const ORDER_SILENCE: Duration = Duration::from_secs(60);

@@ -9,10 +9,10 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, Prometheu
 
 use crate::orders::OrderCounts;
 
-mod subscriptions;
+mod messages;
 mod table;
 
-pub(crate) use subscriptions::{SubscriptionReading, read as read_subscriptions};
+pub(crate) use messages::MessageReading;
 use table::{
     AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, COMMANDS, DECIDED, ENTRIES, FLUSH,
     FLUSH_MAX, FLUSH_SUM, FORCED, LEADER, LOG_BYTES, LOG_INDEX, OPEN_ORDERS, PAYLOAD_BYTES,
@@ -23,7 +23,7 @@ use table::{
 pub use table::{Kind, Metric, TABLE};
 
 /// The verbs of commands, in the order of [`verb`].
-const VERBS: [&str; 22] = [
+const VERBS: [&str; 25] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -46,6 +46,9 @@ const VERBS: [&str; 22] = [
     "subscribe",
     "publish",
     "remove_subscription",
+    "subscribe_url",
+    "prepare_message",
+    "drop_message",
 ];
 
 fn verb(command: &Command) -> usize {
@@ -72,6 +75,9 @@ fn verb(command: &Command) -> usize {
         Command::Subscribe(_) => 19,
         Command::Publish(_) => 20,
         Command::RemoveSubscription(_) => 21,
+        Command::SubscribeUrl(_) => 22,
+        Command::PrepareMessage(_) => 23,
+        Command::DropMessage(_) => 24,
     }
 }
 
@@ -158,7 +164,7 @@ pub(crate) struct Metrics {
 #[cfg_attr(test, derive(Default))]
 pub(crate) struct Reading {
     pub(crate) counts: Counts,
-    pub(crate) subscriptions: Vec<SubscriptionReading>,
+    pub(crate) messages: MessageReading,
     pub(crate) orders: OrderCounts,
     pub(crate) log: LogStats,
     pub(crate) queued: usize,
@@ -306,7 +312,7 @@ impl Metrics {
         }
         let mut text = self.render.render();
         text += &with_fraction(&FLUSH, log.flush_time.as_secs_f64());
-        subscriptions::render(&mut text, &reading.subscriptions);
+        reading.messages.render(&mut text);
         text
     }
 
@@ -352,7 +358,7 @@ mod tests {
                 stuck: 3,
                 ..Counts::default()
             },
-            subscriptions: Vec::new(),
+            messages: MessageReading::default(),
             orders: OrderCounts::default(),
             log,
             queued: 7,

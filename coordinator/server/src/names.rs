@@ -118,7 +118,7 @@ pub(crate) fn leads(hub: &Hub) -> Checked<()> {
     office.ok_or_else(|| Box::new(refusal::of_trouble(&Trouble::NotLeader(None))))
 }
 
-fn done(reply: Reply) -> Result<(), Reply> {
+pub(crate) fn done(reply: Reply) -> Result<(), Reply> {
     match reply {
         Reply::Ok => Ok(()),
         other => Err(other),

@@ -1,6 +1,7 @@
 //! Rejections and troubles as the wire tells them: a code for programs, a sentence for people.
 
 use accede_core::{Decision, Rejection, Reply, Xid};
+use accede_proto::message::QUESTIONS;
 use accede_proto::v1::{self, Refusal, refusal::Code};
 use bytes::Bytes;
 use prost::Message as _;
@@ -265,6 +266,8 @@ pub(crate) fn of_rejection(
             Code::BranchState,
             format!("{it}: there is nothing stuck to repair"),
         ),
+Rejection::NobodyListens { topic } if topic.starts_with(QUESTIONS) => (Code::ResourceUnknown,
+format!("nobody answers for {:?}; start a service that does, before any half message", &topic[QUESTIONS.len()..])),
         Rejection::NobodyListens { topic } => (
             Code::ResourceUnknown,
             format!(

@@ -145,6 +145,8 @@ pub(crate) enum BranchAsk {
     Note(Xid),
     /// To take messages over. These were refused before.
     Publish(RefusedEarly),
+    /// To keep a half message.
+    PrepareMessage,
     /// To take note of what came of an order.
     Finish {
         xid: Xid,
@@ -181,7 +183,7 @@ impl BranchCall {
         let Self { session, tag, ask } = self;
         let xid = match &ask {
             BranchAsk::Join(xid, _) | BranchAsk::Note(xid) => Some(*xid),
-            BranchAsk::Publish(_) => None,
+            BranchAsk::Publish(_) | BranchAsk::PrepareMessage => None,
             BranchAsk::Finish {
                 xid,
                 branch,
@@ -225,6 +227,10 @@ impl BranchCall {
             (BranchAsk::Publish(refused), Ok(Reply::Published(outcomes))) => {
                 let published = convert::messages::published(refused, outcomes);
                 session.push(tag, branch_event::Body::Published(published));
+            }
+            (BranchAsk::PrepareMessage, Ok(Reply::MessagePrepared(xid))) => {
+                let prepared = accede_proto::v1::MessagePrepared { xid: xid.get() };
+                session.push(tag, branch_event::Body::MessagePrepared(prepared));
             }
             (BranchAsk::Join(_, resource), other) => {
                 session.refuse(tag, refusal::of_answer(other, xid, Some(&resource)));

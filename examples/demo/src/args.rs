@@ -87,11 +87,9 @@ fn mode_names() -> impl TypedValueParser<Value = ShopMode> {
 }
 
 fn scenario_names() -> PossibleValuesParser {
-    scenarios::ALL
-        .iter()
-        .map(|scenario| scenario.name)
-        .collect::<Vec<_>>()
-        .into()
+    let all = ShopMode::ALL.into_iter().flat_map(scenarios::of);
+    let names: std::collections::BTreeSet<_> = all.map(|scenario| scenario.name).collect();
+    names.into()
 }
 
 fn wrong(text: String) -> clap::Error {
@@ -127,8 +125,28 @@ fn place(
 }
 
 impl Args {
+    fn check_scenarios(&self) -> Result<(), clap::Error> {
+        let known: Vec<&str> = scenarios::of(self.mode)
+            .iter()
+            .map(|one| one.name)
+            .collect();
+        match self
+            .scenario
+            .iter()
+            .find(|name| !known.contains(&name.as_str()))
+        {
+            None => Ok(()),
+            Some(name) => Err(wrong(format!(
+                "the mode {} has no scenario {name}, it has {}",
+                self.mode.name(),
+                known.join(", ")
+            ))),
+        }
+    }
+
     /// The database to use. The user's own are all three, different ones and of one kind.
     pub(crate) fn chosen(&self) -> Result<Chosen, clap::Error> {
+        self.check_scenarios()?;
         let given = [
             ("ORDER_DATABASE_URL", &self.order_database_url),
             ("STOCK_DATABASE_URL", &self.stock_database_url),

@@ -14,7 +14,7 @@ use crate::{
 
 /// The tables that the demo needs to have for itself, in an order in which they
 /// can be dropped.
-const TABLES: [&str; 8] = [
+const TABLES: [&str; 16] = [
     "order_items",
     "orders",
     "stock",
@@ -23,6 +23,14 @@ const TABLES: [&str; 8] = [
     "undo_log",
     "accede_fence",
     "accede_meta",
+    "accede_outbox",
+    "accede_relay",
+    "accede_inbox",
+    "accede_unsettled",
+    "accede_reader",
+    "accede_parked",
+    "accede_dropped",
+    "accede_answer",
 ];
 
 /// Reference, user, paid, and one of its products with its count.
@@ -153,14 +161,26 @@ impl Databases {
         })
     }
 
+    /// How many messages are unsent or parked.
+    pub(crate) async fn messages(&self) -> Result<usize> {
+        let mut all = 0;
+        for (_, pool) in self.each() {
+            let sql = "SELECT id FROM accede_outbox UNION ALL SELECT id FROM accede_parked";
+            all += pool.rows::<(i64,)>(sql).await?.len();
+        }
+        Ok(all)
+    }
+
     /// Whether a branch of the stock is prepared and not ended.
     pub(crate) async fn stock_is_prepared(&self) -> Result<bool> {
         Ok(prepared(&self.stock).await? > 0)
     }
 
     /// Fails while some branch's undo record, try or promise is left over, or one is prepared, or
-    /// goods or money are frozen.
+    /// goods or money are frozen, or a message waits.
     pub(crate) async fn nothing_left(&self) -> Result<()> {
+        let left = self.messages().await?;
+        ensure!(left == 0, "{left} messages are left in the databases");
         for (name, pool) in self.each() {
             // 0: can still be undone. Marks of undone branches stay for a while.
             let left: Vec<(i64,)> = pool

@@ -2,6 +2,7 @@
 
 mod args;
 mod books;
+mod broker;
 mod clock;
 mod databases;
 mod keep;
@@ -56,7 +57,7 @@ async fn main() -> ExitCode {
 async fn run(args: &Args, on: Chosen) -> Result<bool> {
     let interrupted = interrupted()?;
     tokio::pin!(interrupted);
-    let chosen: Vec<&Scenario> = scenarios::ALL
+    let chosen: Vec<&Scenario> = scenarios::of(on.mode)
         .iter()
         .filter(|one| args.scenario.is_empty() || args.scenario.iter().any(|name| name == one.name))
         .collect();

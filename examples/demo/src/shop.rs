@@ -78,6 +78,8 @@ struct Plan {
     ports: [u16; 5],
     /// Where steps of orders are told, see [`Observers`].
     observers: String,
+    /// What carries the messages, unless the coordinator does.
+    broker: Option<String>,
     keep: bool,
 }
 
@@ -140,6 +142,7 @@ impl Shop {
                 free_port()?,
             ],
             observers: observers.callback(),
+            broker: None,
             keep: choices.keep,
         };
         let databases = Databases::connect(&plan.databases, plan.mode).await?;
@@ -233,6 +236,15 @@ impl Shop {
     pub(crate) fn restart(&mut self, part: Part) -> Result<()> {
         self.processes[part as usize] = Some(self.plan.start(part)?);
         Ok(())
+    }
+
+    /// Starts the services anew, with this broker or without one.
+    pub(crate) async fn use_broker(&mut self, url: Option<String>) -> Result<()> {
+        self.plan.broker = url;
+        for part in Part::SERVICES {
+            self.process(part)?.stop().await?;
+        }
+        self.mend().await
     }
 
     /// SIGSTOP: it neither answers nor dies.
@@ -389,7 +401,9 @@ impl Plan {
             command
                 .args(["--listen", &self.listen(part)])
                 .args(["--coordinator", &self.url(Part::Coordinator)])
-                .env("SHOP_MODE", self.mode.name());
+                .env("SHOP_MODE", self.mode.name())
+                .env_remove("SHOP_BROKER")
+                .envs(self.broker.iter().map(|url| ("SHOP_BROKER", url)));
         }
         match part {
             Part::Coordinator => {}

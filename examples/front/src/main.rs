@@ -4,6 +4,7 @@
 //! services do for one order all or nothing. What it does instead in a saga, and
 //! beside it in mixed modes, is in files of their own.
 
+mod message;
 mod mixed;
 mod observer;
 mod saga;
@@ -56,7 +57,7 @@ struct Options {
         default_value = "http://127.0.0.1:7700"
     )]
     coordinator: String,
-    /// How orders are made all or nothing: at, xa, tcc, saga, 3pc or mixed, as the services do.
+    /// How orders are made all or nothing: at, xa, tcc, saga, 3pc, mixed or message, as the services do.
     #[arg(long, env = "SHOP_MODE", default_value = "at", value_parser = mode::parse)]
     mode: ShopMode,
     /// Lets an order name an observer that is told about each step and may hold
@@ -164,6 +165,7 @@ impl Shop {
         };
         let mut observer = Observer::new(&order)?;
         match self.mode {
+            ShopMode::Message => message::place(self, order, &mut observer).await,
             ShopMode::Saga => saga::place(self, order, patience).await,
             ShopMode::Mixed => mixed::place(self, order, patience, true, &mut observer).await,
             _ if patience != PATIENCE => {

@@ -39,7 +39,7 @@ struct Options {
         default_value = "http://127.0.0.1:7700"
     )]
     coordinator: String,
-    /// How it takes part in transactions: at, xa, tcc, saga, 3pc or mixed.
+    /// How it takes part in transactions: at, xa, tcc, saga, 3pc, mixed or message.
     #[arg(long, env = "SHOP_MODE", default_value = "at", value_parser = mode::parse)]
     mode: ShopMode,
 }

@@ -7,6 +7,8 @@ pub mod database;
 pub mod home;
 pub mod mode;
 #[cfg(feature = "service")]
+pub mod news;
+#[cfg(feature = "service")]
 pub mod service;
 pub mod steps;
 

@@ -18,17 +18,20 @@ pub enum ShopMode {
     ThreePhase,
     /// All of them in each order: whatever suits what is changed.
     Mixed,
+    /// The order is written down; goods and money follow by messages.
+    Message,
 }
 
 impl ShopMode {
     /// All of them, the default first.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::At,
         Self::Xa,
         Self::Tcc,
         Self::Saga,
         Self::ThreePhase,
         Self::Mixed,
+        Self::Message,
     ];
 
     /// The one of this name.
@@ -66,6 +69,7 @@ impl ShopMode {
             Self::Saga => "saga",
             Self::ThreePhase => "3pc",
             Self::Mixed => "mixed",
+            Self::Message => "message",
         }
     }
 }

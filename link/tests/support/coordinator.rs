@@ -32,10 +32,21 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) async fn next(&mut self) -> BranchRequest {
-        soon(self.requests.message())
-            .await
-            .expect("a sound stream")
-            .expect("one more request")
+        let next = async {
+            loop {
+                let request = self
+                    .requests
+                    .message()
+                    .await
+                    .expect("a sound stream")
+                    .expect("one more request");
+                // Agents say this every few seconds, whatever a test is about.
+                if !matches!(request.body, Some(Ask::MessagesSeen(_))) {
+                    return request;
+                }
+            }
+        };
+        soon(next).await
     }
 
     pub(crate) async fn answer(&self, tag: u64, body: Body) {

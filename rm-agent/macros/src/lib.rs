@@ -253,6 +253,8 @@ pub fn saga_step(arguments: TokenStream, item: TokenStream) -> TokenStream {
 /// end: it takes the service in an `Arc` and returns a `Subscriber`, to be given to the agent's builder.
 /// The method takes `&self`, the transaction (`&mut FencedTransaction` of the database) and a
 /// `Received<…>` with the type of the message's body. Its error becomes a `HandlerError`.
+///
+/// A method that also has `#[global_transaction]` takes `&self` and an `Envelope<…>`, which it opens first.
 #[proc_macro_attribute]
 pub fn subscriber(arguments: TokenStream, item: TokenStream) -> TokenStream {
     subscriber::expand(arguments.into(), &item.into()).into()

@@ -9,7 +9,8 @@ use syn::{
 
 /// What is read from the method's signature.
 pub(crate) struct PhaseOne {
-    pub(crate) transaction: Type,
+    /// `None`: the method begins one itself, which only some [`Shape`]s allow.
+    pub(crate) transaction: Option<Type>,
     pub(crate) arguments: Type,
     pub(crate) output: Type,
 }
@@ -33,6 +34,8 @@ pub(crate) struct Shape {
     pub(crate) role: &'static str,
     /// What it must take.
     pub(crate) inputs: &'static str,
+    /// Whether it may go without a transaction.
+    pub(crate) may_begin: bool,
 }
 
 impl Shape {
@@ -43,6 +46,7 @@ impl Shape {
             role,
             inputs: "the method must take `&self`, the transaction (`tx: &mut FencedTransaction`) \
                      and the arguments by value",
+            may_begin: false,
         }
     }
 }
@@ -86,25 +90,30 @@ fn read(shape: &Shape, signature: &Signature) -> syn::Result<PhaseOne> {
         let text = format!("an action has one name, so its {role} cannot be generic");
         return wrong(signature.generics.span(), &text);
     }
-    let shape = shape.inputs;
     let inputs: Vec<&FnArg> = signature.inputs.iter().collect();
-    let [
-        FnArg::Receiver(receiver),
-        FnArg::Typed(tx),
-        FnArg::Typed(arguments),
-    ] = inputs[..]
-    else {
-        return wrong(signature.ident.span(), shape);
+    let (receiver, tx, arguments) = match inputs[..] {
+        [
+            FnArg::Receiver(receiver),
+            FnArg::Typed(tx),
+            FnArg::Typed(arguments),
+        ] => (receiver, Some(tx), arguments),
+        [FnArg::Receiver(receiver), FnArg::Typed(arguments)] if shape.may_begin => {
+            (receiver, None, arguments)
+        }
+        _ => return wrong(signature.ident.span(), shape.inputs),
     };
     if !matches!(receiver.kind, ReceiverKind::Reference(_, _, None)) {
-        return wrong(receiver.span(), shape);
+        return wrong(receiver.span(), shape.inputs);
     }
-    let transaction = match &*tx.ty {
-        Type::Reference(reference) if reference.mutability.is_some() => (*reference.elem).clone(),
-        other => return wrong(other.span(), shape),
+    let transaction = match tx.map(|tx| &*tx.ty) {
+        None => None,
+        Some(Type::Reference(reference)) if reference.mutability.is_some() => {
+            Some((*reference.elem).clone())
+        }
+        Some(other) => return wrong(other.span(), shape.inputs),
     };
     if let Type::Reference(reference) = &*arguments.ty {
-        return wrong(reference.span(), shape);
+        return wrong(reference.span(), shape.inputs);
     }
     let ReturnType::Type(_, output) = &signature.output else {
         let text = "the method must return a `Result`: on `Err` nothing has taken effect";

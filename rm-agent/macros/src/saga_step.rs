@@ -20,6 +20,7 @@ const SHAPE: Shape = Shape {
     role: "step",
     inputs: "the method must take `&self`, the transaction (`tx: &mut FencedTransaction`) and the \
              input (`input: StepInput<…>`)",
+    may_begin: false,
 };
 
 pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream {

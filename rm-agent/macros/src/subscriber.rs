@@ -16,7 +16,9 @@ const SHAPE: Shape = Shape {
     attribute: "subscriber",
     role: "subscriber",
     inputs: "the method must take `&self`, the transaction (`tx: &mut FencedTransaction`) and the \
-             message (`message: Received<…>`)",
+             message (`message: Received<…>`); one that begins a global transaction takes `&self` and \
+             `message: Envelope<…>`",
+    may_begin: true,
 };
 
 /// What stands in the parentheses.
@@ -27,7 +29,11 @@ struct Subscription {
 
 pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream {
     phase_one::expand(&SHAPE, item, |found, method| {
-        let body = phase_one::inside_of(&found.arguments, "Received", &SHAPE)?;
+        let outside = match found.transaction {
+            Some(_) => "Received",
+            None => "Envelope",
+        };
+        let body = phase_one::inside_of(&found.arguments, outside, &SHAPE)?;
         let subscription = read.parse2(arguments)?;
         Ok(subscriber(&subscription, found, &body, method))
     })
@@ -73,7 +79,6 @@ fn subscriber(
     body: &Type,
     method: &ItemFn,
 ) -> TokenStream {
-    let transaction = &found.transaction;
     let (handler, visibility) = (&method.sig.ident, &method.vis);
     let function = format_ident!("{}_subscriber", handler, span = handler.span());
     let about = format!(
@@ -82,10 +87,21 @@ fn subscriber(
         name.value(),
         topic.value()
     );
+    // Without a transaction of ours it begins its own.
+    let (tx, kind, make, types) = match &found.transaction {
+        Some(transaction) => (
+            Some(quote! { tx, }),
+            "MessageHandlers",
+            "of_service",
+            quote! { #transaction, #body },
+        ),
+        None => (None, "EnvelopeHandlers", "of_envelopes", quote! { #body }),
+    };
+    let (kind, make) = (format_ident!("{kind}"), format_ident!("{make}"));
     let handle = quote_spanned! {handler.span()=>
-        |service, tx, message| ::std::boxed::Box::pin(async move {
+        |service, #tx message| ::std::boxed::Box::pin(async move {
             ::accede_rm_agent::message::__macros::ended(
-                Self::#handler(service, tx, message).await,
+                Self::#handler(service, #tx message).await,
             )
         })
     };
@@ -94,13 +110,13 @@ fn subscriber(
         #visibility fn #function(
             service: &::std::sync::Arc<Self>,
         ) -> ::accede_rm_agent::message::Subscriber {
-            let handlers: ::accede_rm_agent::message::MessageHandlers<Self, #transaction, #body> =
-                ::accede_rm_agent::message::MessageHandlers {
+            let handlers: ::accede_rm_agent::message::#kind<Self, #types> =
+                ::accede_rm_agent::message::#kind {
                     topic: #topic,
                     name: #name,
                     handle: #handle,
                 };
-            ::accede_rm_agent::message::Subscriber::of_service(service, handlers)
+            ::accede_rm_agent::message::Subscriber::#make(service, handlers)
         }
     }
 }

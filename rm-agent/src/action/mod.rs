@@ -116,6 +116,20 @@ pub enum HandlerError {
     Database(#[from] sqlx::Error),
 }
 
+/// For handlers that return errors of many kinds. May work later, unless it is a [`HandlerError`] that
+/// says otherwise.
+impl From<Box<dyn std::error::Error + Send + Sync>> for HandlerError {
+    fn from(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
+        match error.downcast::<Self>() {
+            Ok(error) => *error,
+            Err(error) => match error.downcast::<sqlx::Error>() {
+                Ok(error) => Self::Database(*error),
+                Err(error) => Self::Retry(error.to_string()),
+            },
+        }
+    }
+}
+
 impl HandlerError {
     /// May work later.
     pub fn retry(reason: impl Into<String>) -> Self {

@@ -8,15 +8,16 @@ use super::{
     AgentLimits, Pools, RmAgent,
     database::Database,
     limits::{MAX_NAME_BYTES, MAX_RESOURCES},
+    messages::{Messaging, Reader},
     participant::Participant,
     pools::{Built, Described},
     running::{Prepared, Rooms, Served},
 };
 use crate::{
-    AtPool, AtPoolBuilder, Error, Registrar,
+    AtPool, AtPoolBuilder, Error,
     action::Unbound,
     mariadb,
-    message::{Subscriber, UnboundSubscriber},
+    message::{Answer, Answerer, Broker, HandlerError, Question, Subscriber, UnboundSubscriber},
     saga::{SagaAction, UnboundStep},
     sqlite,
     tcc::Tcc,
@@ -36,6 +37,39 @@ enum Unstarted {
     Promise(Arc<dyn Unbound>),
     Step(Arc<dyn UnboundStep>),
     Subscriber(Arc<dyn UnboundSubscriber>),
+    Answerer(Answerer),
+}
+
+impl Unstarted {
+    /// `names`: its own, and that of its database.
+    fn bind(
+        self,
+        names: (&str, Option<&str>),
+        prepared: &Prepared,
+        pools: &Pools,
+        database: Option<Arc<dyn Database>>,
+    ) -> Result<Participant, Error> {
+        let (resource, name) = names;
+        let of = name.unwrap_or_default();
+        Ok(match self {
+            Self::Promise(action) => Participant::Action {
+                finish: action.bind(pools, name, Arc::clone(prepared.registrar()) as _)?,
+                database,
+            },
+            Self::Step(action) => Participant::Step {
+                step: action.bind(pools, of)?,
+                database: database.ok_or_else(|| pools.unknown(None, of))?,
+            },
+            Self::Subscriber(subscriber) => Participant::Subscriber {
+                receive: subscriber.bind(pools, of)?,
+                database,
+            },
+            Self::Answerer(answerer) => Participant::Subscriber {
+                receive: answerer.bind(resource, prepared.coordinator()),
+                database,
+            },
+        })
+    }
 }
 
 impl std::fmt::Debug for Act {
@@ -56,6 +90,7 @@ pub struct RmAgentBuilder {
     coordinators: Vec<String>,
     databases: Vec<(String, Box<dyn Described>)>,
     actions: Vec<Act>,
+    broker: Option<Broker>,
     requires_transactions: bool,
     limits: AgentLimits,
     session_limits: SessionLimits,
@@ -68,6 +103,7 @@ impl RmAgentBuilder {
             coordinators: Vec::new(),
             databases: Vec::new(),
             actions: Vec::new(),
+            broker: None,
             requires_transactions: false,
             limits: AgentLimits::default(),
             session_limits: SessionLimits::default(),
@@ -167,6 +203,31 @@ impl RmAgentBuilder {
         self
     }
 
+    /// Sends the messages of this agent's databases to a broker, and has its subscribers read from there,
+    /// in place of the coordinator. All agents of one database must agree on that.
+    pub fn broker(mut self, broker: Broker) -> Self {
+        self.broker = Some(broker);
+        self
+    }
+
+    /// Answers for the half messages that were [prepared](RmAgent::prepare) under this name, by any
+    /// process, and were neither confirmed nor cancelled in time.
+    pub fn answers<F>(
+        mut self,
+        name: &str,
+        answer: impl Fn(Question) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Answer, HandlerError>> + Send + 'static,
+    {
+        self.actions.push(Act {
+            resource: name.to_owned(),
+            database: None,
+            action: Unstarted::Answerer(Answerer::new(answer)),
+        });
+        self
+    }
+
     /// Adds a participant of 3PC that keeps its promises in the database of this name, which this
     /// agent has, too. The action's name must be the same in all services that can finish it.
     /// After [`AgentLimits::three_phase_timeout`] without news of a promise it asks, and does
@@ -217,7 +278,7 @@ impl RmAgentBuilder {
     ///
     /// # Errors
     /// [`Error::Configuration`] names the setting that is missing or wrong, or the resource that
-    /// the coordinator knows as something else;
+    /// the coordinator knows as something else, or why the broker would lose messages;
     /// [`Error::Schema`] when a database is up but not prepared;
     /// [`Error::OtherCluster`] when two databases belong to different clusters.
     pub async fn start(self) -> Result<RmAgent, Error> {
@@ -226,14 +287,19 @@ impl RmAgentBuilder {
         let mut pools = Pools::default();
         let mut served = Vec::with_capacity(self.databases.len() + self.actions.len());
         let mut databases: BTreeMap<String, (Arc<dyn Database>, Rooms)> = BTreeMap::new();
-        for (name, described) in self.databases {
+        let mut messaging = Messaging {
+            coordinator: prepared.coordinator(),
+            broker: self.broker,
+            databases: Vec::new(),
+            readers: Vec::new(),
+        };
+        for ((name, described), resource) in self.databases.into_iter().zip(prepared.resources()) {
             let has_actions = self
                 .actions
                 .iter()
                 .any(|act| act.database.as_ref() == Some(&name));
             let Built {
                 database,
-                outbox,
                 rooms,
                 prepares,
             } = described.build(
@@ -243,43 +309,51 @@ impl RmAgentBuilder {
                 &self.limits,
                 &mut pools,
             )?;
+            messaging
+                .databases
+                .push((Arc::clone(resource), pools.message_tables(&name)?));
             databases.insert(name, (Arc::clone(&database), rooms.clone()));
             served.push(Served {
                 participant: Participant::Database(database),
                 rooms,
                 keeps_fences: has_actions || prepares,
-                outbox: Some(outbox),
             });
         }
         for act in self.actions {
-            let registrar: Arc<dyn Registrar> = Arc::clone(prepared.registrar()) as _;
-            let name = act.database.as_deref();
-            let place = name.and_then(|name| databases.get(name).cloned());
+            let place = act
+                .database
+                .as_ref()
+                .and_then(|name| databases.get(name).cloned());
             let (database, rooms) = place.unzip();
-            let of = name.unwrap_or_default();
-            let known = |database: Option<_>| database.ok_or_else(|| pools.unknown(None, of));
-            let participant = match act.action {
-                Unstarted::Promise(action) => Participant::Action {
-                    finish: action.bind(&pools, name, registrar)?,
+            let rooms =
+                rooms.unwrap_or_else(|| Rooms::new(self.limits.rollbacks, self.limits.steps));
+            match (
+                act.action.bind(
+                    (&act.resource, act.database.as_deref()),
+                    &prepared,
+                    &pools,
                     database,
-                },
-                Unstarted::Subscriber(subscriber) => Participant::Subscriber {
-                    receive: subscriber.bind(&pools, of)?,
-                    database: known(database)?,
-                },
-                Unstarted::Step(action) => Participant::Step {
-                    step: action.bind(&pools, of)?,
-                    database: known(database)?,
-                },
-            };
-            let alone = || Rooms::new(self.limits.rollbacks, self.limits.steps);
-            served.push(Served {
-                participant,
-                rooms: rooms.unwrap_or_else(alone),
-                keeps_fences: false,
-                outbox: None,
-            });
+                )?,
+                &messaging.broker,
+            ) {
+                (Participant::Subscriber { receive, .. }, Some(broker)) => {
+                    messaging.readers.push(Reader {
+                        subscription: act.resource,
+                        broker: broker.clone(),
+                        receive,
+                        tables: pools.message_tables(&act.database.unwrap_or_default())?,
+                        room: rooms.steps,
+                        limit: self.limits.phase_two,
+                    })
+                }
+                (participant, _) => served.push(Served {
+                    participant,
+                    rooms,
+                    keeps_fences: false,
+                }),
+            }
         }
+        messaging.check().await?;
         let options = SessionOptions {
             addresses: coordinators,
             cluster: None,
@@ -287,15 +361,20 @@ impl RmAgentBuilder {
         };
         let shown_name = at_host(&self.name);
         let running = prepared
-            .start(shown_name, served, options, self.limits)
+            .start(shown_name.clone(), served, options, self.limits)
             .await?;
         running.first_answer().await?;
+        running.start_messaging(&shown_name, messaging);
         Ok(RmAgent::new(running, pools))
     }
 
-    /// The names of all resources.
+    /// The names of the resources that the coordinator sees. Subscriptions at a broker are none of them.
     fn names(&self) -> impl Iterator<Item = &str> {
-        self.kinds().map(|(name, _)| name)
+        let at_broker =
+            |act: &Act| self.broker.is_some() && matches!(act.action, Unstarted::Subscriber(_));
+        let actions = self.actions.iter().filter(move |act| !at_broker(act));
+        let databases = self.databases.iter().map(|(name, _)| name.as_str());
+        databases.chain(actions.map(|act| act.resource.as_str()))
     }
 
     /// The names of all resources, and what they are.
@@ -340,6 +419,11 @@ impl RmAgentBuilder {
                      and each action a name of its own"
                 ));
             }
+        }
+        let answers = |act: &Act| matches!(act.action, Unstarted::Answerer(_));
+        if self.broker.is_some() && self.actions.iter().any(answers) {
+            return wrong("half messages are delivered by the coordinator, so subscribers at the broker would not get \
+                 them; use an agent without a broker for them".to_owned());
         }
         if self.limits.commit_batch == 0
             || self.limits.sweep_batch == 0

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::orders::Ended;
 use crate::{
     any::AtPool,
-    store::{finish::Finishes, ledger, outbox},
+    store::{finish::Finishes, ledger, messages},
 };
 
 pub(super) use crate::store::finish::{
@@ -230,7 +230,7 @@ impl<DB: Finishes> Database for AtPool<DB> {
     }
 
     fn check_messages(&self) -> BoxFuture<'_, Result<(), CheckError>> {
-        Box::pin(async move { outbox::check(self).await.map_err(sort) })
+        Box::pin(async move { messages::check(self).await.map_err(sort) })
     }
 
     fn leftovers(

@@ -159,17 +159,25 @@ pub(super) const RELAY_TERM: Duration = Duration::from_secs(10);
 pub(super) const RELAY_IDLE_FIRST: Duration = Duration::from_millis(2);
 /// Longest pause before the agent looks for messages again.
 pub(super) const RELAY_IDLE_LONGEST: Duration = Duration::from_millis(500);
-/// The agent pauses at least this many times as long as its last look for messages took.
+/// The agent pauses about this many times as long as a slow look for messages took.
 pub(super) const RELAY_IDLE_SHARE: u32 = 10;
 /// How long the agent sends no messages of a topic after the coordinator has refused one, unless the
 /// coordinator names a time.
 pub(super) const RELAY_CLOSED: Duration = Duration::from_secs(2);
 /// Pause between two looks for the table of messages where there is none.
 pub(super) const RELAY_NO_TABLE: Duration = Duration::from_secs(5);
-/// Shortest pause after the database or the coordinator could not do what was asked.
-pub(super) const RELAY_PAUSE: Duration = Duration::from_millis(250);
-/// How long it is remembered that a message was received. A message can come again only if the agent
-/// that sent it stopped before it deleted its copy, and no other has sent in between.
+/// Pause after the database, the coordinator or the broker could not do what was asked for messages.
+pub(super) const RELAY_PAUSE: Duration = Duration::from_secs(1);
+/// A look for messages that takes no longer than this is followed by the next as soon as one is written.
+pub(super) const RELAY_QUICK_LOOK: Duration = Duration::from_millis(20);
+/// How long the start waits for a broker's answer. One that is slower is checked when it is used.
+pub(super) const BROKER_FIRST_LOOK: Duration = Duration::from_secs(10);
+/// Pause between two looks for messages that a broker has settled, or lost.
+pub(super) const SETTLE_LOOK: Duration = Duration::from_secs(2);
+/// Pause between two reports of the messages that wait in a database.
+pub(super) const BACKLOG_LOOK: Duration = Duration::from_secs(5);
+/// How long it is remembered that a message or a request was received, beyond the age of the oldest
+/// message that still waits anywhere.
 pub(super) const INBOX_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Pause between two looks for what was received long ago.
 pub(super) const INBOX_LOOK: Duration = Duration::from_secs(600);

@@ -12,13 +12,13 @@ mod builder;
 mod clusters;
 mod database;
 mod limits;
+mod messages;
 mod orders;
 mod orphans;
 mod participant;
 mod phase_two;
 mod pools;
 mod registrar;
-mod relay;
 mod resource;
 mod role;
 mod running;
@@ -27,18 +27,22 @@ mod sweeper;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 pub use accede_link::session::{SessionLimits, SessionStatus};
 pub use builder::RmAgentBuilder;
 pub use limits::AgentLimits;
+pub(crate) use messages::Coordinator;
 pub(crate) use orders::{Ended, Job};
 pub(crate) use participant::{DoStep, Finish, Receive};
 pub(crate) use pools::{Pools, Servable};
 pub use resource::ResourceState;
 pub use status::{AgentStatus, ResourceStatus};
 
-use crate::{AtPool, Error, Registrar};
+use crate::{
+    AtPool, Error, Registrar,
+    message::{HalfMessage, Message},
+};
 use running::Running;
 
 /// The resource manager of a process: its databases' branches register and are
@@ -120,6 +124,28 @@ impl RmAgent {
     #[must_use]
     pub fn registrar(&self) -> Arc<dyn Registrar> {
         self.inner.running.registrar()
+    }
+
+    /// Has the coordinator keep a message durably, before the work that it tells of. If it is neither
+    /// confirmed nor cancelled within `ask_after`, whoever [`answers`](RmAgentBuilder::answers) under the
+    /// name `answerer` is asked. It does not wait for any global transaction.
+    ///
+    /// # Errors
+    /// The message is too large, nobody has ever answered under that name, or the coordinator cannot be
+    /// reached: do not begin the work.
+    pub async fn prepare(
+        &self,
+        answerer: &str,
+        message: Message,
+        ask_after: Duration,
+    ) -> Result<HalfMessage, Error> {
+        HalfMessage::prepare(
+            self.inner.running.coordinator(),
+            answerer,
+            message,
+            ask_after,
+        )
+        .await
     }
 
     /// Where the agent stands, for health checks and metrics.

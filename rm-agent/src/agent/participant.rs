@@ -4,7 +4,10 @@
 use std::{sync::Arc, time::Duration};
 
 use accede_core::alone::{Knows, May};
-use accede_proto::v1::{Mode, StepOrder};
+use accede_proto::{
+    Xid,
+    v1::{Mode, StepOrder},
+};
 use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
@@ -75,10 +78,10 @@ pub(crate) trait Receive: Send + Sync + 'static {
     fn topic(&self) -> &str;
 
     /// Does what is to be done when one arrives; a success must be durable. `payload`: the encoded
-    /// delivery.
+    /// delivery. `xid`: the transaction that delivers it, unless it comes from a broker.
     fn receive<'a>(
         &'a self,
-        branch: BranchKey,
+        xid: Option<Xid>,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
 }
@@ -97,10 +100,10 @@ pub(super) enum Participant {
         step: Arc<dyn DoStep>,
         database: Arc<dyn Database>,
     },
-    /// A subscription, with the database of its inbox.
+    /// A subscription, with the database of its inbox. Whoever answers for half messages has none.
     Subscriber {
         receive: Arc<dyn Receive>,
-        database: Arc<dyn Database>,
+        database: Option<Arc<dyn Database>>,
     },
 }
 
@@ -123,10 +126,12 @@ impl Participant {
     pub(super) async fn check(&self) -> Result<Meta, CheckError> {
         match self {
             Self::Database(database) => database.check().await,
-            Self::Action { database: None, .. } => Ok(Meta {
-                database_id: Uuid::nil(),
-                cluster_id: None,
-            }),
+            Self::Action { database: None, .. } | Self::Subscriber { database: None, .. } => {
+                Ok(Meta {
+                    database_id: Uuid::nil(),
+                    cluster_id: None,
+                })
+            }
             Self::Action {
                 database: Some(database),
                 ..
@@ -136,7 +141,10 @@ impl Participant {
                 database.check_fences().await?;
                 Ok(meta)
             }
-            Self::Subscriber { database, .. } => {
+            Self::Subscriber {
+                database: Some(database),
+                ..
+            } => {
                 let meta = database.check().await?;
                 database.check_messages().await?;
                 Ok(meta)
@@ -147,10 +155,8 @@ impl Participant {
     /// The database itself, or the one that keeps its fences.
     pub(super) fn database(&self) -> Option<&Arc<dyn Database>> {
         match self {
-            Self::Database(database)
-            | Self::Step { database, .. }
-            | Self::Subscriber { database, .. } => Some(database),
-            Self::Action { database, .. } => database.as_ref(),
+            Self::Database(database) | Self::Step { database, .. } => Some(database),
+            Self::Action { database, .. } | Self::Subscriber { database, .. } => database.as_ref(),
         }
     }
 

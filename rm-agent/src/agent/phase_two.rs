@@ -183,7 +183,7 @@ impl AtOnce {
             }
             // Nobody rolls a message back.
             Self::Receive(receive, Job::Commit) => {
-                let work = receive.receive(branch, &task.work.payload);
+                let work = receive.receive(Some(branch.xid), &task.work.payload);
                 handled_within(limit, work).await.map(|()| Ended::Finished)
             }
             Self::Receive(..) => Ok(Ended::Finished),
@@ -211,7 +211,7 @@ impl AtOnce {
     }
 }
 
-async fn handled_within<T>(
+pub(super) async fn handled_within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, PhaseTwoError>>,
 ) -> Result<T, PhaseTwoError> {

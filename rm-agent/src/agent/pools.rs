@@ -9,7 +9,10 @@ use super::{AgentLimits, database::Database, running::Rooms};
 use crate::{
     Error, Registrar,
     any::{AtPool, AtPoolBuilder},
-    store::{finish::Finishes, outbox::Outbox},
+    store::{
+        finish::Finishes,
+        messages::{MessageTables, inbox::Notes},
+    },
 };
 
 type Of<DB> = BTreeMap<String, AtPool<DB>>;
@@ -23,7 +26,7 @@ pub(crate) struct Pools {
 }
 
 /// A kind of database that agents serve.
-pub(crate) trait Servable: Finishes {
+pub(crate) trait Servable: Finishes + Notes {
     /// What people call it.
     const KIND: &'static str;
 
@@ -51,6 +54,14 @@ macro_rules! served {
                 let names = std::iter::empty();
                 $(let names = names.chain(self.$pools.keys());)*
                 names.map(String::as_str)
+            }
+
+            /// The tables of messages in the database of this name.
+            pub(crate) fn message_tables(&self, name: &str) -> Result<Arc<dyn MessageTables>, Error> {
+                $(if let Some(pool) = self.$pools.get(name) {
+                    return Ok(Arc::new(pool.clone()));
+                })*
+                Err(self.unknown(None, name))
             }
 
             /// Keeps no branch open any more. Each database has so long for that.
@@ -119,8 +130,6 @@ pub(super) trait Described: fmt::Debug + Send + Sync {
 /// A database that is described no more.
 pub(super) struct Built {
     pub(super) database: Arc<dyn Database>,
-    /// The messages that are written there.
-    pub(super) outbox: Arc<dyn Outbox>,
     pub(super) rooms: Rooms,
     /// It prepares branches, which have fences. They may be those of an agent before.
     pub(super) prepares: bool,
@@ -154,7 +163,6 @@ impl<DB: Servable> Described for AtPoolBuilder<DB> {
                 limits.steps.min(most(pool.steps())),
             ),
             prepares: prepares.is_some(),
-            outbox: Arc::new(pool.clone()),
             database: Arc::new(pool),
         })
     }

@@ -2,6 +2,8 @@
 
 mod request;
 
+pub(super) use request::refused;
+
 use std::{
     collections::HashMap,
     sync::{Arc, atomic::AtomicU64},

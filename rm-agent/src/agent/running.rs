@@ -18,16 +18,16 @@ use super::{
     alone::Alone,
     attach::{self, Hub},
     database::{CheckError, Ledger, Meta},
+    messages::{Coordinator, Messaging},
     orders::Orders,
     participant::Participant,
     phase_two,
     registrar::SessionRegistrar,
-    relay::Relay,
     resource::Resource,
     role::AgentRole,
     sweeper::Sweeper,
 };
-use crate::{Error, Registrar, store::outbox::Outbox};
+use crate::{Error, Registrar};
 
 /// What must exist before the databases' pools can: they hold the registrar.
 pub(super) struct Prepared {
@@ -62,8 +62,6 @@ pub(super) struct Served {
     pub(super) rooms: Rooms,
     /// Fences are kept in it, too.
     pub(super) keeps_fences: bool,
-    /// The messages that are written there, if it is a database.
-    pub(super) outbox: Option<Arc<dyn Outbox>>,
 }
 
 /// The part of an agent that does not know what kind of databases it serves.
@@ -108,6 +106,15 @@ impl Prepared {
         &self.registrar
     }
 
+    /// In the order of the names.
+    pub(super) fn resources(&self) -> &[Arc<Resource>] {
+        &self.resources
+    }
+
+    pub(super) fn coordinator(&self) -> Coordinator {
+        Coordinator(self.session.subscribe())
+    }
+
     /// Checks what can be reached and starts everything. `all` are in the
     /// order of the names.
     ///
@@ -143,11 +150,6 @@ impl Prepared {
                 let (resource, database) = (Arc::clone(&resource), Arc::clone(database));
                 let sweeper = Sweeper::new(resource, database, ledger, session.clone(), limits);
                 tracker.spawn(stop.clone().run_until_cancelled_owned(sweeper.run()));
-            }
-            if let Some(outbox) = &served.outbox {
-                let (resource, outbox) = (Arc::clone(&resource), Arc::clone(outbox));
-                let relay = Relay::new(resource, outbox, session.clone(), &name);
-                tracker.spawn(relay.run(stop.clone()));
             }
             if let Participant::Action { finish, .. } = &served.participant
                 && finish.mode() == Mode::ThreePhase
@@ -208,6 +210,15 @@ async fn first_look(
 impl Running {
     pub(super) fn registrar(&self) -> Arc<dyn Registrar> {
         Arc::clone(&self.registrar) as _
+    }
+
+    pub(super) fn coordinator(&self) -> Coordinator {
+        Coordinator(self.hub.session.subscribe())
+    }
+
+    /// Begins to send and to read messages, until the agent stops.
+    pub(super) fn start_messaging(&self, name: &str, messaging: Messaging) {
+        messaging.start(name, &self.tracker, &self.stop);
     }
 
     /// How long each part of a shutdown may take.

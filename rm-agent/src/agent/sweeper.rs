@@ -225,7 +225,7 @@ impl Sweeper {
                 resource = %self.resource.name,
                 "{what} is left over, but its transaction has ended or was never begun, so the \
                  database or the coordinator went back in time. Nothing is undone. Compare the \
-                 rows, and delete the record by hand"
+                 rows, drop the transaction's messages, and delete the record by hand"
             );
         }
         self.reported = round.confirmed;

@@ -92,6 +92,8 @@ impl<'a, D: Dialect> Reader<'a, D> {
         let reserved = self.tokens.iter().find(|t| {
             let text = self.sql[t.span.clone()].trim_start_matches(['"', '`']);
             matches!(t.kind, TokenKind::Word | TokenKind::QuotedIdentifier)
+                // Their rows are undone like any others.
+                && !matches!(text, "accede_inbox" | "accede_answer")
                 && text
                     .get(..RESERVED_PREFIX.len())
                     .is_some_and(|start| start.eq_ignore_ascii_case(RESERVED_PREFIX))

@@ -1,18 +1,18 @@
 //! Receives messages: the handler's work and the message's row of `accede_inbox` commit together.
 
 use accede_link::context::{TransactionContext, scope};
-use accede_proto::v1::MessageDelivery;
+use accede_proto::{Xid, v1::MessageDelivery};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
 
-use super::{Bound, MessageHandler, Received, received};
+use super::{Bound, MessageHandler, Received, received, unreadable};
 use crate::{
     action::handled,
     agent::Receive,
     limits,
     store::{
         fence::{Fences, Kept},
-        finish::{BranchKey, PhaseTwoError},
+        finish::PhaseTwoError,
     },
 };
 
@@ -25,7 +25,7 @@ impl<H: MessageHandler> Receive for Bound<H> {
 
     fn receive<'a>(
         &'a self,
-        branch: BranchKey,
+        xid: Option<Xid>,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
         Box::pin(async move {
@@ -38,7 +38,7 @@ impl<H: MessageHandler> Receive for Bound<H> {
                 ),
             })?;
             let mut tx = fences.begin_step(limits::LOCK_WAIT).await?;
-            let received = self.receive_in(fences, &mut tx, branch, delivery).await;
+            let received = self.receive_in(fences, &mut tx, xid, delivery).await;
             // What is done is committed; whatever else it was, nothing of it shall stay.
             if !matches!(received, Ok(Is::New)) {
                 <FencesOf<H> as Fences>::roll_back(&mut tx).await;
@@ -60,7 +60,7 @@ impl<H: MessageHandler> Bound<H> {
         &self,
         fences: &FencesOf<H>,
         tx: &mut H::Transaction,
-        branch: BranchKey,
+        xid: Option<Xid>,
         delivery: MessageDelivery,
     ) -> Result<Is, PhaseTwoError> {
         let id = received::id(&delivery.message_id).map_err(|why| self.unreadable(&why))?;
@@ -68,20 +68,15 @@ impl<H: MessageHandler> Bound<H> {
         if !fences.receive(tx, id.0, self.handler.name()).await? {
             return Ok(Is::Repeat);
         }
-        let message = Received::read(delivery, branch.xid).map_err(|why| self.unreadable(&why))?;
-        let context = TransactionContext::of_step(branch.xid);
-        let work = scope(Some(context), self.handler.handle(tx, message));
+        let message = Received::read(delivery, xid).map_err(|why| self.unreadable(&why))?;
+        let context = xid.map(TransactionContext::of_step);
+        let work = scope(context, self.handler.handle(tx, message));
         handled(work, <FencesOf<H> as Fences>::failure).await?;
-        fences.close(tx, branch, None, None).await?;
+        fences.commit_received(tx).await?;
         Ok(Is::New)
     }
 
     fn unreadable(&self, why: &str) -> PhaseTwoError {
-        PhaseTwoError::stuck(format!(
-            "the subscription {:?} cannot read a message to {:?}: {why}; run a service that can, then \
-             repair with retry, or drop the message with skip",
-            self.handler.name(),
-            self.handler.topic()
-        ))
+        unreadable(self.handler.name(), self.handler.topic(), why)
     }
 }

@@ -5,8 +5,14 @@
 //! A message that was written for a global transaction waits until that is decided, and is deleted
 //! unsent if it rolls back. The agent beside the database hands the messages to the coordinator, which
 //! delivers each to every subscription of its topic: to a [`Subscriber`], whose handler works in a local
-//! transaction together with a row of `accede_inbox`, so that a repeat does nothing.
+//! transaction together with a row of `accede_inbox`, so that a repeat does nothing. A handler that begins
+//! a global transaction gets an [`Envelope`] and opens it there.
+//!
+//! A [`Broker`] can carry the messages in place of the coordinator. For work outside of a database there is
+//! the [`HalfMessage`].
 
+mod envelope;
+mod half;
 mod handlers;
 mod inbox;
 mod outgoing;
@@ -16,6 +22,8 @@ mod received;
 /// The guide's code compiles.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/messages.md")]
+#[doc = include_str!("../../../docs/half-messages.md")]
+#[doc = include_str!("../../../docs/brokers.md")]
 mod guide {}
 
 use std::{
@@ -24,22 +32,26 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+pub use accede_brokers::Broker;
 use serde::de::DeserializeOwned;
 
 pub use self::{
+    envelope::{Envelope, EnvelopeHandlers, OnEnvelope},
+    half::{Answer, HalfMessage, Question},
     handlers::{MessageHandlers, OnMessage},
     outgoing::{Message, MessageId},
     publish::Publish,
     received::Received,
 };
+pub(crate) use self::{half::Answerer, outgoing::check};
 #[cfg(feature = "schema")]
-pub use crate::store::unsent::{Repair, Unsent, repair, unsent};
+pub use crate::store::messages::operator::{Repair, repair, waiting};
 pub use crate::tcc::HandlerError;
 use crate::{
     agent::{Pools, Receive},
     error::Error,
     saga::StepTransaction,
-    store::fence::Kept,
+    store::{fence::Kept, finish::PhaseTwoError},
 };
 
 /// For `#[subscriber]` only.
@@ -151,4 +163,11 @@ impl<H: MessageHandler> UnboundSubscriber for Bound<H> {
         }
         Ok(self)
     }
+}
+
+fn unreadable(subscription: &str, topic: &str, why: &str) -> PhaseTwoError {
+    PhaseTwoError::stuck(format!(
+        "the subscription {subscription:?} cannot read a message to {topic:?}: {why}; run a service that \
+         can, then retry the message, or drop it"
+    ))
 }

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
+use accede_proto::v1::OutgoingMessage;
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::{error::Error, limits};
+use crate::{clock, error::Error, limits};
 
 /// Names a message for good: every copy of it, and every attempt to deliver it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -126,29 +127,50 @@ impl Message {
 
     /// Refuses what could never be delivered.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if self.topic.is_empty() {
-            return Err(Error::Configuration(
-                "a message needs a topic, for example \"order.placed\"".to_owned(),
-            ));
-        }
-        let key = self.key.as_ref().map_or(0, String::len);
-        let headers = self.headers_json().map_or(0, |headers| headers.len());
-        for (what, found, limit) in [
-            ("topic", self.topic.len(), limits::MAX_TOPIC_BYTES),
-            ("key", key, limits::MAX_MESSAGE_KEY_BYTES),
-            ("headers", headers, limits::MAX_MESSAGE_HEADER_BYTES),
-            ("body", self.body.len(), limits::MAX_MESSAGE_BYTES),
-        ] {
-            if found > limit {
-                return Err(Error::TooLarge {
-                    what: format!(
-                        "the {what} of a message to {:?} with {found} bytes",
-                        self.topic
-                    ),
-                    limit,
-                });
-            }
-        }
-        Ok(())
+        let headers = self.headers_json().unwrap_or_default();
+        check(&self.topic, self.key.as_deref(), &headers, &self.body)
     }
+
+    /// As it is sent at this moment.
+    pub(crate) fn into_wire(self) -> OutgoingMessage {
+        OutgoingMessage {
+            message_id: Vec::from(self.id.0).into(),
+            headers: self.headers_json().unwrap_or_default(),
+            topic: self.topic,
+            key: self.key,
+            body: self.body.into(),
+            created_ms: clock::wall_ms(),
+            may_go_unheard: self.may_go_unheard,
+        }
+    }
+}
+
+/// Refuses a message of these parts if it could never be delivered.
+pub(crate) fn check(
+    topic: &str,
+    key: Option<&str>,
+    headers: &str,
+    body: &[u8],
+) -> Result<(), Error> {
+    if topic.is_empty() {
+        return Err(Error::Configuration(
+            "a message needs a topic, for example \"order.placed\"".to_owned(),
+        ));
+    }
+    for (what, found, limit) in [
+        ("topic", topic.len(), limits::MAX_TOPIC_BYTES),
+        (
+            "key",
+            key.map_or(0, str::len),
+            limits::MAX_MESSAGE_KEY_BYTES,
+        ),
+        ("headers", headers.len(), limits::MAX_MESSAGE_HEADER_BYTES),
+        ("body", body.len(), limits::MAX_MESSAGE_BYTES),
+    ] {
+        if found > limit {
+            let what = format!("the {what} of a message to {topic:?} with {found} bytes");
+            return Err(Error::TooLarge { what, limit });
+        }
+    }
+    Ok(())
 }

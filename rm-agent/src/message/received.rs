@@ -24,7 +24,7 @@ pub struct Received<T> {
     id: MessageId,
     topic: String,
     created: SystemTime,
-    delivery: Xid,
+    delivery: Option<Xid>,
 }
 
 impl<T: DeserializeOwned> Received<T> {
@@ -32,7 +32,7 @@ impl<T: DeserializeOwned> Received<T> {
     ///
     /// # Errors
     /// Why it cannot be read.
-    pub(super) fn read(delivery: MessageDelivery, xid: Xid) -> Result<Self, String> {
+    pub(super) fn read(delivery: MessageDelivery, xid: Option<Xid>) -> Result<Self, String> {
         let headers = match &*delivery.headers {
             "" => BTreeMap::new(),
             headers => serde_json::from_str(headers)
@@ -75,9 +75,10 @@ impl<T> Received<T> {
         self.created
     }
 
-    /// The transaction by which the coordinator delivers it: what `accede tx why` takes.
+    /// The transaction by which the coordinator delivers it: what `accede tx why` takes. `None`: it
+    /// came from a broker.
     #[must_use]
-    pub fn delivery(&self) -> Xid {
+    pub fn delivery(&self) -> Option<Xid> {
         self.delivery
     }
 }

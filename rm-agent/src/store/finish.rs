@@ -92,6 +92,20 @@ impl PhaseTwoError {
             repair_statement: String::new(),
         }
     }
+
+    /// Of an error that the database itself has not spoken of.
+    pub(crate) fn of_driver(error: &sqlx::Error) -> Self {
+        let reason = error.to_string();
+        match error {
+            sqlx::Error::Io(_)
+            | sqlx::Error::Tls(_)
+            | sqlx::Error::Protocol(_)
+            | sqlx::Error::PoolTimedOut
+            | sqlx::Error::PoolClosed
+            | sqlx::Error::WorkerCrashed => Self::Unavailable { reason },
+            _ => Self::Failed { reason },
+        }
+    }
 }
 
 /// A table with a row for each branch, in which leftovers are looked for.

@@ -10,7 +10,7 @@ use super::{
         BranchKey, LIVE, Ledger, Leftover, LeftoverKind, Meta, PRE_COMMITTED, PhaseTwoError,
         UNDOABLE,
     },
-    outbox,
+    messages::outbox,
     own_tables::OwnTables,
     pool::AtPool,
 };

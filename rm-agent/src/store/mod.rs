@@ -23,16 +23,15 @@ pub(crate) mod ledger;
 mod lender;
 mod lock_check;
 pub(crate) mod mariadb;
+pub(crate) mod messages;
 mod missed;
 mod newest;
-pub(crate) mod outbox;
 pub(crate) mod outcome;
 mod own_tables;
 mod phase_two;
 mod places;
 mod pool;
 pub(crate) mod postgres;
-mod publish;
 mod remembered;
 mod retry;
 mod savepoint;
@@ -43,8 +42,6 @@ mod statement;
 #[cfg(test)]
 pub(crate) mod suite;
 mod transaction;
-#[cfg(feature = "schema")]
-pub(crate) mod unsent;
 mod url;
 pub(crate) mod watch;
 mod xa;

@@ -13,19 +13,24 @@ use super::{
     connection::Held,
     dialect::Dialect,
     finish::{BranchKey, PhaseTwoError},
+    messages::outbox::{self, NewRow},
     outcome::NotCommitted,
     pool::AtPool,
 };
 use crate::{at::analysis::HOW_TO_PUBLISH, error::Error};
 
-/// A branch that changed one of these tables would change its own record.
-const NAMES: [&str; 6] = [
+/// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
+/// and `accede_answer`: what a branch notes there is taken back when it is undone.
+const NAMES: [&str; 9] = [
     "undo_log",
     "accede_meta",
     "accede_fence",
     "accede_outbox",
     "accede_relay",
-    "accede_inbox",
+    "accede_unsettled",
+    "accede_reader",
+    "accede_parked",
+    "accede_dropped",
 ];
 
 /// What keeps a branch from writing a table of this name, and what to do, if it is one of this library's.
@@ -59,15 +64,15 @@ pub(super) trait OwnTables: Dialect {
     /// The time now, as the tables keep it.
     const NOW: &'static str;
 
-    /// A statement that yields a row if there is a table `accede_outbox`, and never fails: servers write
-    /// failures into their logs.
-    const FIND_OUTBOX: &'static str;
-
     /// Behind a SELECT of a row that this transaction has locked: shows it as it is, not as it was.
     const AS_LOCKED: &'static str = "";
 
     /// A table's name in a statement of an application's connection, which may have gone elsewhere.
     fn table(pool: &AtPool<Self>, name: &str) -> String;
+
+    /// A statement that yields a row if there is this table, and never fails: servers write failures into
+    /// their logs.
+    fn find_table(name: &'static str) -> String;
 
     /// A text in a statement, whatever is in it.
     fn text(text: &str) -> String;
@@ -84,7 +89,23 @@ pub(super) trait OwnTables: Dialect {
     /// The time so long after now.
     fn after(time: Duration) -> String;
 
-    /// Deletes rows by their numbers, without a wait for others that insert.
+    /// The time so long before now, in a form that an index can be searched for.
+    fn before(time: Duration) -> String;
+
+    /// Behind an INSERT into a table with this column: nothing happens if the row's key is taken.
+    fn unless_taken(_column: &str) -> String {
+        "ON CONFLICT DO NOTHING".to_owned()
+    }
+
+    /// Deletes about so many of the rows that meet a condition, in a table whose key begins with `key`.
+    fn delete_some(table: &str, key: &str, condition: &str, rows: usize) -> String {
+        format!(
+            "DELETE FROM {table} WHERE {condition} \
+             AND {key} IN (SELECT {key} FROM {table} WHERE {condition} LIMIT {rows})"
+        )
+    }
+
+    /// Deletes rows by their numbers, without a wait for others that insert. They may be back after a crash.
     fn delete_ids(table: &str, ids: &[i64]) -> String {
         let ids: Vec<String> = ids.iter().map(i64::to_string).collect();
         format!("DELETE FROM {table} WHERE id IN ({})", ids.join(", "))
@@ -108,6 +129,15 @@ pub(super) trait OwnTables: Dialect {
 
     /// Runs a statement that finishes branches. Durable when it returns.
     fn finish(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>>;
+
+    /// Writes a message in an open local transaction of this pool.
+    fn write_message<'c>(
+        _: &AtPool<Self>,
+        connection: &'c mut Self::Connection,
+        row: NewRow<'_>,
+    ) -> BoxFuture<'c, Result<Self::QueryResult, sqlx::Error>> {
+        Self::send(connection, outbox::insert::<Self>(row))
+    }
 
     /// Whether the error says that there is no such table.
     fn is_no_table(error: &sqlx::Error) -> bool;

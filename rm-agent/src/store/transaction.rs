@@ -15,7 +15,7 @@ use super::{
     branch::Branch,
     connection::Held,
     dialect::{Dialect, Failed, Step, Steps},
-    outbox,
+    messages::outbox,
     own_tables::OwnTables,
     pool::AtPool,
     retry::Repeatable,
@@ -104,6 +104,8 @@ pub struct AtConnection<DB: Dialect> {
     pub(super) savepoints: Savepoints,
     /// Its last failure was a passing one.
     pub(super) retryable: bool,
+    /// The relay is to be woken after its commit.
+    pub(super) has_published: bool,
     /// Outside of any global transaction, in a pool that requires one for writes.
     only_reads: bool,
 }
@@ -135,6 +137,7 @@ impl<DB: Dialect> AtConnection<DB> {
             branch,
             savepoints: Savepoints::new(DB::SAVEPOINTS_REPLACE),
             retryable: false,
+            has_published: false,
             only_reads: matches!(kind, Kind::ReadOnly),
         }
     }
@@ -208,20 +211,23 @@ impl<DB: Dialect> AtConnection<DB> {
 
     /// Writes a message beside the application's own rows. It is no change that an undo takes back: the
     /// branch's undo record tells what becomes of it.
-    pub(crate) async fn write_message(&mut self, insert: String) -> Result<(), sqlx::Error>
+    pub(crate) async fn write_message(&mut self, row: outbox::NewRow<'_>) -> Result<(), sqlx::Error>
     where
         DB: OwnTables,
     {
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
             self.begin_plainly().await?;
-            let written = DB::send(self.held.get(), insert).await;
+            let written = DB::write_message(&self.pool, self.held.get(), row).await;
             return written.map(drop).map_err(outbox::explain::<DB>);
         }
         if self.usable()? == State::Idle {
             self.begin_branch().await?;
         }
-        let written = self.watch().over(DB::send(self.held.get(), insert)).await;
+        let written = self
+            .watch()
+            .over(DB::write_message(&self.pool, self.held.get(), row))
+            .await;
         match written {
             Ok(_) => {
                 self.state = State::Open;

@@ -169,7 +169,7 @@ impl World {
                 }
             }
             Address::Operator => self.operator.receive(out, message),
-            Address::Sender => self.sender.receive(message),
+            Address::Sender => self.sender.receive(out, message),
         }
     }
 
@@ -312,7 +312,7 @@ impl World {
         });
         let said = clients
             .or(agents)
-            .or(self.sender.unfinished(&self.out))
+            .or(self.sender.unfinished())
             .or(self.coordinator.unfinished())
             .map(str::to_owned);
         let open = (open > 0).then(|| format!("{open} transactions are open"));

@@ -1,14 +1,17 @@
-//! The service: it places orders, and both of its subscriptions hear of them.
+//! The service: it places orders, and all of its subscriptions hear of them.
 
-use std::sync::Arc;
+use std::{
+    error::Error,
+    sync::{Arc, OnceLock},
+};
 
 use accede_rm_agent::{
     AtPool, RmAgent, TransactionContext, mariadb,
-    message::{HandlerError, Message, Publish as _, Received},
+    message::{Envelope, HandlerError, Message, Publish as _, Received},
     scope, sqlite, subscriber,
 };
 use accede_tests::service;
-use accede_tm_client::Xid;
+use accede_tm_client::{TransactionClient, Xid, global_transaction};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const CUSTOMERS: i64 = 8;
@@ -23,6 +26,11 @@ pub(crate) const HEARD: &str = "
     CREATE TABLE heard (customer bigint PRIMARY KEY, version bigint NOT NULL);
     INSERT INTO heard VALUES (0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0)";
 
+/// What the parcel department has heard, in each of its databases.
+pub(crate) const PARCELS: &str = "
+    CREATE TABLE parcels (customer bigint PRIMARY KEY, version bigint NOT NULL);
+    INSERT INTO parcels VALUES (0, 0), (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0)";
+
 /// Orders of these customers are placed in a local transaction alone.
 pub(crate) fn is_plain(customer: i64) -> bool {
     customer % 4 == 3
@@ -34,7 +42,10 @@ struct Placed {
     version: i64,
 }
 
-struct Shop;
+struct Shop {
+    transactions: TransactionClient,
+    agent: OnceLock<RmAgent>,
+}
 
 impl Shop {
     #[subscriber(topic = "order.placed", name = "stock.reserve")]
@@ -59,6 +70,30 @@ impl Shop {
         let Placed { customer, version } = order.body;
         let heard = sqlx::query(next).bind(customer).bind(version);
         in_order(heard.execute(&mut *tx).await?.rows_affected())
+    }
+
+    /// The parcel's databases change together or not at all.
+    #[subscriber(topic = "order.placed", name = "parcel.plan")]
+    #[global_transaction(client = self.transactions, timeout = "5s")]
+    async fn plan(&self, order: Envelope<Placed>) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let Some(order) = order.open().await? else {
+            return Ok(());
+        };
+        let Placed { customer, version } = order.body;
+        let agent = self.agent.get().ok_or("the service is starting")?;
+        let next =
+            "UPDATE parcels SET version = version + 1 WHERE customer = $1 AND version = $2 - 1";
+        let planned = sqlx::query(next).bind(customer).bind(version);
+        in_order(
+            planned
+                .execute(&agent.pool("orders-db")?)
+                .await?
+                .rows_affected(),
+        )?;
+        let next = "UPDATE parcels SET version = version + 1 WHERE customer = ?";
+        let planned = sqlx::query(next).bind(customer);
+        planned.execute(&agent.mariadb_pool("stock-db")?).await?;
+        Ok(())
     }
 }
 
@@ -92,7 +127,13 @@ pub(crate) fn run_if_asked() {
         panic!("four URLs, not {words:?}");
     };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let shop = Arc::new(Shop);
+    let _inside = runtime.enter();
+    let shop = Arc::new(Shop {
+        transactions: TransactionClient::builder(coordinator)
+            .build()
+            .expect("an address"),
+        agent: OnceLock::new(),
+    });
     let starting = RmAgent::builder("shop")
         .coordinator(coordinator)
         .postgres("orders-db", orders)
@@ -100,9 +141,14 @@ pub(crate) fn run_if_asked() {
         .sqlite("mail-db", mails)
         .subscriber("stock-db", &Shop::reserve_subscriber(&shop))
         .subscriber("mail-db", &Shop::thank_subscriber(&shop))
+        .subscriber("orders-db", &Shop::plan_subscriber(&shop))
         .start();
     let agent = runtime.block_on(starting).expect("the service starts");
-    let orders = agent.pool("orders-db").expect("its own");
+    let orders = shop
+        .agent
+        .get_or_init(|| agent)
+        .pool("orders-db")
+        .expect("its own");
     service::serve(&runtime, |xid: Xid, number| {
         let customer = number % CUSTOMERS;
         let context = (!is_plain(customer)).then(|| TransactionContext::new(xid));

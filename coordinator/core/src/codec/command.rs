@@ -4,8 +4,9 @@ use super::{
     DecodeError, Reader, Writer,
     lock::{get_lock_mode, put_lock_mode},
     message::{
-        get_publish, get_remove_subscription, get_subscribe, put_publish, put_remove_subscription,
-        put_subscribe,
+        get_drop_message, get_prepare_message, get_publish, get_remove_subscription, get_subscribe,
+        get_subscribe_url, put_drop_message, put_prepare_message, put_publish,
+        put_remove_subscription, put_subscribe, put_subscribe_url,
     },
     saga::{get_start_saga, put_start_saga},
 };
@@ -48,6 +49,9 @@ mod tag {
     pub(super) const SUBSCRIBE: u8 = 21;
     pub(super) const PUBLISH: u8 = 22;
     pub(super) const REMOVE_SUBSCRIPTION: u8 = 23;
+    pub(super) const SUBSCRIBE_URL: u8 = 24;
+    pub(super) const PREPARE_MESSAGE: u8 = 25;
+    pub(super) const DROP_MESSAGE: u8 = 26;
 }
 
 /// The agent is the process that asks: its id is not written twice.
@@ -190,6 +194,18 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.u8(tag::PUBLISH);
             put_publish(w, publish);
         }
+        Command::SubscribeUrl(subscribe) => {
+            w.u8(tag::SUBSCRIBE_URL);
+            put_subscribe_url(w, subscribe);
+        }
+        Command::PrepareMessage(prepare) => {
+            w.u8(tag::PREPARE_MESSAGE);
+            put_prepare_message(w, prepare);
+        }
+        Command::DropMessage(drop) => {
+            w.u8(tag::DROP_MESSAGE);
+            put_drop_message(w, drop);
+        }
         Command::RemoveSubscription(remove) => {
             w.u8(tag::REMOVE_SUBSCRIPTION);
             put_remove_subscription(w, remove);
@@ -270,9 +286,12 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             reason: r.string()?,
         }),
         tag::START_SAGA => get_start_saga(r)?,
-        tag::SUBSCRIBE => get_subscribe(r)?,
+        tag::SUBSCRIBE => Command::Subscribe(get_subscribe(r)?),
         tag::PUBLISH => get_publish(r)?,
         tag::REMOVE_SUBSCRIPTION => get_remove_subscription(r)?,
+        tag::SUBSCRIBE_URL => get_subscribe_url(r)?,
+        tag::PREPARE_MESSAGE => get_prepare_message(r)?,
+        tag::DROP_MESSAGE => get_drop_message(r)?,
         tag => {
             return Err(DecodeError::UnknownTag {
                 what: "command",

@@ -3,9 +3,13 @@
 use super::{
     DecodeError, Reader, Writer,
     command::{flags, get_flags},
+    get_branch_id, get_xid, put_xid,
 };
 use crate::{
-    command::{Command, Message, Publish, RemoveSubscription, Subscribe},
+    command::{
+        Command, DropMessage, Message, PrepareMessage, Publish, RemoveSubscription, Subscribe,
+        SubscribeUrl,
+    },
     payload::Payload,
 };
 
@@ -19,11 +23,11 @@ pub(super) fn put_subscribe(w: &mut Writer, Subscribe { topic, name }: &Subscrib
     w.str(name);
 }
 
-pub(super) fn get_subscribe(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
-    Ok(Command::Subscribe(Subscribe {
+pub(super) fn get_subscribe(r: &mut Reader<'_>) -> Result<Subscribe, DecodeError> {
+    Ok(Subscribe {
         topic: r.shared_str()?,
         name: r.shared_str()?,
-    }))
+    })
 }
 
 pub(super) fn put_remove_subscription(w: &mut Writer, remove: &RemoveSubscription) {
@@ -41,40 +45,86 @@ pub(super) fn get_remove_subscription(r: &mut Reader<'_>) -> Result<Command, Dec
     }))
 }
 
+pub(super) fn put_subscribe_url(w: &mut Writer, SubscribeUrl { subscribe, url }: &SubscribeUrl) {
+    put_subscribe(w, subscribe);
+    w.str(url);
+}
+
+pub(super) fn get_subscribe_url(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
+    Ok(Command::SubscribeUrl(SubscribeUrl {
+        subscribe: get_subscribe(r)?,
+        url: r.shared_str()?,
+    }))
+}
+
 pub(super) fn put_publish(w: &mut Writer, Publish { messages }: &Publish) {
-    w.list(messages, |w, message| {
-        let Message {
-            topic,
-            key,
-            payload,
-            may_go_unheard,
-        } = message;
-        w.u8(flags([
-            (key.is_some(), HAS_KEY),
-            (*may_go_unheard, MAY_GO_UNHEARD),
-        ]));
-        w.str(topic);
-        if let Some(key) = key {
-            w.str(key);
-        }
-        w.bytes(payload);
-    });
+    w.list(messages, put_message);
 }
 
 pub(super) fn get_publish(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
-    let messages = r.list(|r| {
-        let flags = get_flags(r, "set of message flags", HAS_KEY | MAY_GO_UNHEARD)?;
-        Ok(Message {
-            topic: r.shared_str()?,
-            key: match flags & HAS_KEY {
-                0 => None,
-                _ => Some(r.str()?.into()),
-            },
-            payload: Payload::from(r.bytes()?),
-            may_go_unheard: flags & MAY_GO_UNHEARD != 0,
-        })
-    });
-    Ok(Command::Publish(Publish {
-        messages: messages?,
+    let messages = r.list(get_message)?;
+    Ok(Command::Publish(Publish { messages }))
+}
+
+pub(super) fn put_prepare_message(w: &mut Writer, prepare: &PrepareMessage) {
+    w.str(&prepare.topic);
+    w.bytes(&prepare.payload);
+    w.varint(prepare.ask_after_ms.into());
+}
+
+pub(super) fn get_prepare_message(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
+    Ok(Command::PrepareMessage(PrepareMessage {
+        topic: r.shared_str()?,
+        payload: Payload::from(r.bytes()?),
+        ask_after_ms: r.small("time until a question")?,
     }))
+}
+
+pub(super) fn put_drop_message(w: &mut Writer, drop: &DropMessage) {
+    put_xid(w, drop.xid);
+    w.varint(drop.branch.0.into());
+    w.str(&drop.by);
+    w.str(&drop.reason);
+    w.option(drop.notice.as_deref(), put_message);
+}
+
+pub(super) fn get_drop_message(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
+    Ok(Command::DropMessage(DropMessage {
+        xid: get_xid(r)?,
+        branch: get_branch_id(r)?,
+        by: r.string()?,
+        reason: r.string()?,
+        notice: r.option(get_message)?.map(Into::into),
+    }))
+}
+
+fn put_message(w: &mut Writer, message: &Message) {
+    let Message {
+        topic,
+        key,
+        payload,
+        may_go_unheard,
+    } = message;
+    w.u8(flags([
+        (key.is_some(), HAS_KEY),
+        (*may_go_unheard, MAY_GO_UNHEARD),
+    ]));
+    w.str(topic);
+    if let Some(key) = key {
+        w.str(key);
+    }
+    w.bytes(payload);
+}
+
+fn get_message(r: &mut Reader<'_>) -> Result<Message, DecodeError> {
+    let flags = get_flags(r, "set of message flags", HAS_KEY | MAY_GO_UNHEARD)?;
+    Ok(Message {
+        topic: r.shared_str()?,
+        key: match flags & HAS_KEY {
+            0 => None,
+            _ => Some(r.str()?.into()),
+        },
+        payload: Payload::from(r.bytes()?),
+        may_go_unheard: flags & MAY_GO_UNHEARD != 0,
+    })
 }

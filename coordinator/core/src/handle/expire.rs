@@ -57,6 +57,17 @@ impl Context<'_> {
 
     fn next_attempt(&mut self, xid: Xid, id: BranchId) {
         let now = self.now();
+        #[cfg(feature = "planted-bugs")]
+        if crate::planted::is(crate::planted::Bug::HalfMessageExpires)
+            && self.indexed(xid).name.starts_with("accede.half.")
+            && let Some(branch) = self
+                .indexed(xid)
+                .branch_mut(id)
+                .filter(|branch| branch.attempt.0 > 0)
+        {
+            branch.next_attempt_at = None;
+            return self.close_branch(xid, id, crate::status::BranchEvent::Drop);
+        }
         let until = self.indexed(xid).pre_commit_until;
         if until.is_some_and(|until| until <= now) {
             return self.end_pre_commit_by(xid, id);

@@ -17,7 +17,7 @@ impl Context<'_> {
         }
     }
 
-    fn try_name_action(&mut self, command: &NameAction) -> Result<(), Rejection> {
+    pub(super) fn try_name_action(&mut self, command: &NameAction) -> Result<(), Rejection> {
         size::name("an action's name", &command.action)?;
         if self.state.databases.contains_key(&command.action) {
             return Err(Rejection::ResourceIsDatabase);

@@ -38,7 +38,21 @@ impl Context<'_> {
         Reply::Published(command.messages.into_iter().map(publish).collect())
     }
 
-    fn publish_one(&mut self, message: Message) -> Result<(), Rejection> {
+    pub(super) fn publish_one(&mut self, message: Message) -> Result<(), Rejection> {
+        let listeners = self.listeners(&message)?;
+        // It may go unheard.
+        if listeners.is_empty() {
+            return Ok(());
+        }
+        let xid = self.next_xid()?;
+        for branch in self.keep_message(xid, message, listeners) {
+            self.order(xid, branch);
+        }
+        Ok(())
+    }
+
+    /// The subscriptions that get a message, if it is sound and all of them have room for it.
+    pub(super) fn listeners(&self, message: &Message) -> Result<Vec<Resource>, Rejection> {
         size::name("a topic", &message.topic)?;
         let key = message.key.as_ref().map_or(0, |key| key.len());
         size::check("a message's key", key, MAX_MESSAGE_KEY_BYTES)?;
@@ -46,18 +60,6 @@ impl Context<'_> {
         if message.topic.is_empty() {
             return Err(Rejection::Malformed("a message must have a topic"));
         }
-        let listeners = self.listeners(&message)?;
-        // It may go unheard.
-        if listeners.is_empty() {
-            return Ok(());
-        }
-        let xid = self.next_xid()?;
-        self.deliver(xid, message, listeners);
-        Ok(())
-    }
-
-    /// The subscriptions that get a message, if all of them have room for it.
-    fn listeners(&self, message: &Message) -> Result<Vec<Resource>, Rejection> {
         let subscriptions = &self.state.subscriptions;
         let Some(of_topic) = subscriptions.topics.get(&message.topic) else {
             if message.may_go_unheard {
@@ -86,7 +88,7 @@ impl Context<'_> {
         Ok(of_topic.keys().cloned().collect())
     }
 
-    fn next_xid(&mut self) -> Result<Xid, Rejection> {
+    pub(super) fn next_xid(&mut self) -> Result<Xid, Rejection> {
         let reserved = self.state.subscriptions.worker;
         let id = reserved.expect("whoever subscribes first reserves it");
         let worker = self.state.workers.entry(id).or_default();
@@ -94,7 +96,13 @@ impl Context<'_> {
         xid.ok_or(Rejection::NoWorkerLeft)
     }
 
-    fn deliver(&mut self, xid: Xid, message: Message, listeners: Vec<Resource>) {
+    /// Makes the message's transaction. Returns the deliveries that wait for no earlier one.
+    pub(super) fn keep_message(
+        &mut self,
+        xid: Xid,
+        message: Message,
+        listeners: Vec<Resource>,
+    ) -> Vec<BranchId> {
         let state = &mut *self.state;
         let bytes = message.payload.len() as u64;
         let branches = (1..).map(BranchId).zip(listeners);
@@ -123,8 +131,6 @@ impl Context<'_> {
             }
         }
         state.transactions.insert(transaction);
-        for branch in due {
-            self.order(xid, branch);
-        }
+        due
     }
 }

@@ -31,6 +31,16 @@ impl Context<'_> {
         for (at, xid) in waiting.iter().enumerate() {
             self.drop_delivery(*xid, command, at < MAX_DROPPED_KNOWN);
         }
+        if self
+            .state
+            .subscriptions
+            .urls
+            .remove(&command.name)
+            .is_some()
+            && self.state.needs(&command.name).is_none()
+        {
+            self.state.actions.remove(&command.name);
+        }
         Ok(waiting.len() as u64)
     }
 

@@ -4,18 +4,53 @@ use alloc::sync::Arc;
 
 use super::size;
 use crate::{
-    command::Subscribe,
+    command::{NameAction, Subscribe, SubscribeUrl},
     handle::Context,
-    limits::{MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC},
+    limits::{MAX_SUBSCRIPTIONS, MAX_SUBSCRIPTIONS_PER_TOPIC, MAX_TEXT_BYTES},
     reply::{Rejection, Reply},
 };
 
 impl Context<'_> {
     pub(crate) fn subscribe(&mut self, command: &Subscribe) -> Reply {
+        if self.state.url_of(&command.name).is_some() {
+            return Reply::Refused(Rejection::Malformed(
+                "the subscription of this name is served at a URL; give the subscriber another name",
+            ));
+        }
         match self.try_subscribe(command) {
             Ok(()) => Reply::Ok,
             Err(rejection) => Reply::Refused(rejection),
         }
+    }
+
+    pub(crate) fn subscribe_url(&mut self, command: &SubscribeUrl) -> Reply {
+        self.try_subscribe_url(command)
+            .map_or_else(Reply::Refused, |()| Reply::Ok)
+    }
+
+    fn try_subscribe_url(&mut self, command: &SubscribeUrl) -> Result<(), Rejection> {
+        let SubscribeUrl { subscribe, url } = command;
+        let name = &subscribe.name;
+        size::check("a subscription's URL", url.len(), MAX_TEXT_BYTES)?;
+        let is_new = self.state.url_of(name).is_none();
+        if is_new && self.state.actions.contains(name) {
+            return Err(Rejection::Malformed(
+                "agents have this name; give the subscription another one",
+            ));
+        }
+        self.try_name_action(&NameAction {
+            action: name.clone(),
+        })?;
+        self.try_subscribe(subscribe).inspect_err(|_| {
+            if is_new {
+                self.state.actions.remove(name);
+            }
+        })?;
+        self.state
+            .subscriptions
+            .urls
+            .insert(name.clone(), Arc::clone(url));
+        Ok(())
     }
 
     fn try_subscribe(&mut self, command: &Subscribe) -> Result<(), Rejection> {

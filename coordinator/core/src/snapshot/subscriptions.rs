@@ -1,6 +1,6 @@
 //! Subscriptions to and from bytes. What waits for them follows from the transactions.
 
-use super::sound;
+use super::{WITH_URLS, sound};
 use crate::{
     codec::{DecodeError, Reader, Writer, get_worker},
     id::Xid,
@@ -19,10 +19,14 @@ pub(super) fn put_subscriptions(w: &mut Writer, subscriptions: &Subscriptions) {
         w.str(name);
         w.varint(subscription.delivered);
         w.varint(subscription.dropped);
+        w.option(subscriptions.urls.get(name), |w, url| w.str(url));
     }
 }
 
-pub(super) fn get_subscriptions(r: &mut Reader<'_>) -> Result<Subscriptions, DecodeError> {
+pub(super) fn get_subscriptions(
+    r: &mut Reader<'_>,
+    version: u8,
+) -> Result<Subscriptions, DecodeError> {
     let mut subscriptions = Subscriptions {
         worker: r.option(get_worker)?,
         ..Subscriptions::default()
@@ -34,6 +38,11 @@ pub(super) fn get_subscriptions(r: &mut Reader<'_>) -> Result<Subscriptions, Dec
             dropped: r.varint()?,
             ..Subscription::default()
         };
+        if version >= WITH_URLS
+            && let Some(url) = r.option(Reader::shared_str)?
+        {
+            subscriptions.urls.insert(name.clone(), url);
+        }
         Ok((topic, name, subscription))
     })?;
     for (topic, name, subscription) in all {

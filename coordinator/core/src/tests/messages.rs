@@ -4,7 +4,7 @@ use std::vec;
 
 use super::*;
 
-const SHOP: &str = "order.placed";
+pub(super) const SHOP: &str = "order.placed";
 
 impl World {
     pub(super) fn subscribe(&mut self, topic: &str, name: &str) -> Reply {
@@ -23,7 +23,7 @@ impl World {
     }
 
     /// Publishes one message and returns its XID.
-    fn send(&mut self, key: Option<&str>) -> Xid {
+    pub(super) fn send(&mut self, key: Option<&str>) -> Xid {
         assert_eq!(self.publish(vec![message(SHOP, key)]), [Ok(())]);
         let last = self.state.transactions_after(None).last();
         last.expect("it waits").xid()
@@ -37,7 +37,7 @@ impl World {
         }))
     }
 
-    fn subscription(&self, name: &str) -> (usize, u64, u64) {
+    pub(super) fn subscription(&self, name: &str) -> (usize, u64, u64) {
         let mut all = self.state.subscriptions();
         let (_, _, found) = all.find(|(_, known, _)| ***known == *name).expect("known");
         (found.waiting(), found.delivered(), found.dropped())
@@ -58,13 +58,13 @@ pub(super) fn message(topic: &str, key: Option<&str>) -> Message {
     }
 }
 
-fn shop() -> World {
+pub(super) fn shop() -> World {
     let mut w = World::new();
     assert_eq!(w.subscribe(SHOP, "stock.reserve"), Reply::Ok);
     w
 }
 
-const ONLY: BranchId = BranchId(1);
+pub(super) const ONLY: BranchId = BranchId(1);
 
 #[test]
 fn every_subscription_of_the_topic_gets_a_message() {

@@ -5,6 +5,7 @@
 
 mod blocked;
 mod commit;
+mod half_messages;
 mod locks;
 mod messages;
 mod modes;
@@ -17,6 +18,7 @@ mod resources;
 mod retention;
 mod roll_back;
 mod saga;
+mod subscribers;
 mod three_phase;
 mod workers;
 

@@ -192,13 +192,25 @@ fn as_in_version_5() -> World {
 
 #[test]
 fn a_snapshot_of_version_5_is_read() {
-    let w = as_in_version_5();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v5.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v5.bin");
+    assert_eq!(old[0], 5);
+    assert_eq!(State::from_snapshot(old), Ok(as_in_version_5().state));
+}
+
+#[test]
+fn a_snapshot_of_version_6_is_read() {
+    let mut w = as_in_version_5();
+    assert_eq!(
+        w.subscribe_url("order.paid", "partner", "http://h/"),
+        Reply::Ok
+    );
+    w.prepare_message("order.placed");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v6.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 5);
+    assert_eq!(old[0], 6);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

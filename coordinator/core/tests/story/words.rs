@@ -212,6 +212,7 @@ fn reply(reply: &Reply) -> String {
             let outcomes: Vec<String> = outcomes.iter().map(outcome).collect();
             outcomes.join(", ")
         }
+        Reply::MessagePrepared(_) => "half message kept".to_owned(),
         Reply::SubscriptionRemoved { dropped } => format!("{dropped} messages dropped"),
         Reply::MoreIsDue => "more is due".into(),
         Reply::Refused(rejection) => format!("refused: {}", refusal(rejection)),

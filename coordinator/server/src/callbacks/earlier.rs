@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use accede_core::{Action, Attempt, BranchId, Effect, Order, Xid};
+use accede_core::{Action, Attempt, BranchId, Effect, Mode, Order, Xid};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -49,7 +49,10 @@ impl Earlier {
     pub(super) fn inherit(&self, owed: &[Effect]) {
         let now = clock::now();
         let orders = owed.iter().filter_map(|effect| match effect {
-            Effect::Order(order) => Some((key(order), Calls::unanswered(order, now))),
+            // Nobody tells when a message has ended.
+            Effect::Order(order) if order.mode != Mode::Message => {
+                Some((key(order), Calls::unanswered(order, now)))
+            }
             _ => None,
         });
         self.0.lock().extend(orders);
@@ -107,7 +110,7 @@ impl Earlier {
 
 #[cfg(test)]
 mod tests {
-    use accede_core::{Epoch, Mode, Payload, ProcessId, Resource};
+    use accede_core::{Epoch, Payload, ProcessId, Resource};
 
     use super::*;
 

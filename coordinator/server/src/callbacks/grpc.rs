@@ -6,6 +6,7 @@ use accede_core::{Outcome, Payload, limits as core_limits};
 use accede_proto::v1::{StepCall, saga_step_client::SagaStepClient, step_call::Direction};
 use bytes::Bytes;
 use tonic::{Code, Request, Status, transport::Endpoint};
+use url::Url;
 
 use super::{
     Call, Came, problem,
@@ -19,18 +20,21 @@ use crate::{
 /// Room for the message around a result.
 const AROUND: usize = 1_024;
 
-pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
-    let url = &call.url;
+/// Where a `grpc://` or `grpcs://` URL leads.
+pub(super) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
     let host = url.host_str().unwrap_or_default();
     let scheme = match url.scheme() {
         "grpcs" => "https",
         _ => "http",
     };
     let place = format!("{scheme}://{host}:{}", url.port().unwrap_or_default());
-    let endpoint = match Endpoint::from_shared(place) {
-        Ok(endpoint) => endpoint
-            .connect_timeout(CALLBACK_CONNECT)
-            .timeout(call.limit),
+    Ok(Endpoint::from_shared(place)?.connect_timeout(CALLBACK_CONNECT))
+}
+
+pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
+    let url = &call.url;
+    let endpoint = match endpoint(url) {
+        Ok(endpoint) => endpoint.timeout(call.limit),
         Err(error) => return call.definitely_not(format!("{url} cannot be called: {error}")),
     };
     let channel = match endpoint.connect_with_connector(connector).await {

@@ -173,7 +173,7 @@ fn later(call: &Call<'_>, status: StatusCode, said: String, wished: Option<u32>)
 }
 
 /// Milliseconds until the service wants to be asked again: it names seconds, or a date.
-fn retry_after(headers: &HeaderMap) -> Option<u32> {
+pub(super) fn retry_after(headers: &HeaderMap) -> Option<u32> {
     let wished = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let ms = match wished.parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),

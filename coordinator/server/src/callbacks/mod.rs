@@ -1,4 +1,4 @@
-//! Steps of sagas that the coordinator has done by calling URLs, for services that have no agent.
+//! Steps of sagas and messages for services that have no agent: the coordinator calls their URLs.
 //!
 //! Each call is the carrying out of an order: what it comes to goes into the log as an agent's
 //! answer does. Nothing here is lost by a crash, as the next leader's state says what is owed.
@@ -7,6 +7,7 @@ mod allowed;
 mod earlier;
 mod grpc;
 mod http;
+mod message;
 mod trust;
 
 use std::{
@@ -16,7 +17,7 @@ use std::{
 };
 
 use accede_core::{
-    Action, Attempt, BranchId, Command, Effect, Epoch, FinishBranch, Order, Outcome, Problem,
+    Action, Attempt, BranchId, Command, Effect, Epoch, FinishBranch, Mode, Order, Outcome, Problem,
     StepOrder, Xid,
 };
 use accede_proto::callback::{self, Direction};
@@ -46,9 +47,10 @@ pub(crate) struct Callbacks {
     http: http::Client,
     room: Semaphore,
     hosts: Mutex<HashMap<String, Arc<Semaphore>>>,
-    /// At most the steps that are under way or being compensated, as the state bounds them.
+    /// At most the steps and deliveries that are on order, as the state bounds them.
     open: Mutex<HashMap<Key, Open>>,
     earlier: Earlier,
+    subscribers: message::Subscribers,
 }
 
 struct Open {
@@ -178,10 +180,11 @@ impl Callbacks {
             hosts: Mutex::default(),
             open: Mutex::default(),
             earlier: Earlier::default(),
+            subscribers: message::Subscribers::default(),
         }
     }
 
-    /// Whether a plan may name a URL; if not, why.
+    /// Whether a plan or a subscription may name a URL; if not, why.
     pub(crate) fn check(&self, url: &str) -> Result<(), String> {
         self.allowed.check(url).map(drop)
     }
@@ -189,7 +192,10 @@ impl Callbacks {
     /// Carries an order out; takes the place of an earlier one for the same branch.
     pub(crate) fn open(&self, hub: &Arc<Hub>, order: Order) {
         let key = (order.xid, order.branch);
-        let url = self.allowed.check(&order.resource);
+        let url = match order.mode {
+            Mode::Message => self.url_of(hub, &order),
+            _ => self.allowed.check(&order.resource),
+        };
         let host = match &url {
             Ok(url) => place(url),
             Err(_) => String::new(),
@@ -209,7 +215,11 @@ impl Callbacks {
         let mut table = self.open.lock();
         let hub = Arc::clone(hub);
         let task = tokio::spawn(async move {
-            let outcome = hub.callbacks.call(&order, url, &room).await;
+            let outcome = match order.mode {
+                Mode::Message => hub.callbacks.deliver(&hub, &order).await,
+                // Boxed, so that the many messages that wait for their turn stay small.
+                _ => Box::pin(hub.callbacks.call(&order, url, &room)).await,
+            };
             tell(&hub, &order, outcome).await;
             hub.callbacks.is_over(&order);
         });

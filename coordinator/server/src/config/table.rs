@@ -238,8 +238,8 @@ pub static SETTINGS: [Setting; 18] = [
         flag: "saga-callbacks",
         allowed: "URL prefixes such as https://host:port/path/ and grpcs://host:port, or http:// \
                   and grpc:// without TLS; separated by spaces, or a list in the file; empty: none",
-        about: "For steps of sagas, the coordinator may only call URLs that begin with one of \
-                these prefixes.",
+        about: "For steps of sagas and for messages, the coordinator may only call URLs that begin \
+                with one of these prefixes.",
         kind: Kind::List,
     },
     Setting {

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use accede_core::{self as core, Payload, Rejection, limits as core_limits};
+use accede_proto::message::QUESTIONS;
 use accede_proto::v1::{
     self, MessageAccepted, MessageDelivery, MessageRefused, PublishOutcome, message_refused::Code,
     publish_outcome::Outcome,
@@ -61,6 +62,46 @@ pub(crate) fn publish(wire: v1::Publish) -> Checked<(core::Publish, RefusedEarly
     Ok((core::Publish { messages }, refused))
 }
 
+pub(crate) fn prepare(wire: v1::PrepareMessage) -> Checked<core::PrepareMessage> {
+    let message = wire.message.unwrap_or_default();
+    check(&message).map_err(refusal::invalid)?;
+    Ok(core::PrepareMessage {
+        topic: format!("{QUESTIONS}{}", resource(&wire.answerer)?).into(),
+        payload: Payload::from(&message.encode_to_vec()[..]),
+        ask_after_ms: wire.ask_after_ms,
+    })
+}
+
+pub(crate) fn drop(
+    state: &core::State,
+    wire: v1::DropMessageRequest,
+) -> Checked<core::DropMessage> {
+    on_record(&wire.by, &wire.reason)?;
+    let (xid, id) = (super::xid(wire.xid)?, core::BranchId(wire.branch));
+    let mut branches = state
+        .transaction(xid)
+        .into_iter()
+        .flat_map(core::Transaction::branches);
+    // The state machine refuses a branch that is not there.
+    let branch = branches
+        .find(|branch| branch.id() == id)
+        .filter(|_| wire.compensate);
+    let notice =
+        branch.map(|branch| delivery(branch).undeliverable(branch.resource(), &wire.reason));
+    Ok(core::DropMessage {
+        xid,
+        branch: id,
+        notice: notice.map(outgoing).map(Box::new),
+        by: wire.by,
+        reason: wire.reason,
+    })
+}
+
+/// The message that a branch delivers, or the half message that it asks about.
+pub(crate) fn delivery(branch: &core::Branch) -> MessageDelivery {
+    MessageDelivery::decode(branch.payload()).unwrap_or_default()
+}
+
 /// What the state machine does not see, as the payload is opaque to it.
 fn check(message: &v1::OutgoingMessage) -> Result<(), String> {
     let id = message.message_id.len();
@@ -84,19 +125,13 @@ fn check(message: &v1::OutgoingMessage) -> Result<(), String> {
 }
 
 fn outgoing(wire: v1::OutgoingMessage) -> core::Message {
-    let delivery = MessageDelivery {
-        message_id: wire.message_id,
-        topic: wire.topic,
-        key: wire.key,
-        headers: wire.headers,
-        body: wire.body,
-        created_ms: wire.created_ms,
-    };
+    let may_go_unheard = wire.may_go_unheard;
+    let delivery = MessageDelivery::from(wire);
     core::Message {
         payload: Payload::from(&delivery.encode_to_vec()[..]),
         topic: delivery.topic.into(),
         key: delivery.key.map(Into::into),
-        may_go_unheard: wire.may_go_unheard,
+        may_go_unheard,
     }
 }
 
@@ -167,5 +202,6 @@ pub(crate) fn summary(transaction: &core::Transaction) -> Option<v1::MessageSumm
 /// Whether a subscription is known as it is shown.
 pub(crate) fn is_known(state: &core::State, shown: &core::Subscribe) -> bool {
     let mut all = state.subscriptions();
-    all.any(|(topic, name, _)| (topic, name) == (&shown.topic, &shown.name))
+    state.url_of(&shown.name).is_none()
+        && all.any(|(topic, name, _)| (topic, name) == (&shown.topic, &shown.name))
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use accede_core::{Command, ProcessId, Resource, State, Xid};
 use accede_proto::v1::{
-    Attached, BranchEvent, BranchRequest, Empty, OpenBranchSession, Refusal, branch_event,
-    branch_request::Body,
+    Attached, Backlog, BranchEvent, BranchRequest, Empty, MessagesSeen, OpenBranchSession, Refusal,
+    branch_event, branch_request::Body,
 };
 use tonic::Streaming;
 
@@ -285,6 +285,11 @@ impl Reader {
                 let (publish, refused) = convert::messages::publish(wire)?;
                 job(Command::Publish(publish), BranchAsk::Publish(refused))
             }
+            Some(Body::PrepareMessage(wire)) => {
+                let half = convert::messages::prepare(wire)?;
+                job(Command::PrepareMessage(half), BranchAsk::PrepareMessage)
+            }
+            Some(Body::MessagesSeen(seen)) => self.messages_seen(hub, tag, seen).map(|()| None),
             Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
                 "the session is open already; open another stream to show other resources",
             ))),
@@ -292,6 +297,19 @@ impl Reader {
                 "the request is empty or of a kind that this coordinator does not know",
             ))),
         }
+    }
+
+    fn messages_seen(&self, hub: &Hub, tag: u64, seen: MessagesSeen) -> Result<(), Box<Refusal>> {
+        convert::resource(&seen.database)?;
+        hub.outboxes.note(seen);
+        if tag != 0 {
+            let oldest_ms = hub
+                .outboxes
+                .oldest_anywhere_ms(&hub.state.read(), hub.clock.moment());
+            self.session
+                .push(tag, branch_event::Body::Backlog(Backlog { oldest_ms }));
+        }
+        Ok(())
     }
 
     /// A question about transactions, answered once the state is known to be current: by a leader

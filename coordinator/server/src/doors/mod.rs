@@ -3,6 +3,7 @@
 
 pub(crate) mod branches;
 mod branches_session;
+mod messages;
 pub(crate) mod operator;
 mod own_worker;
 mod resources;

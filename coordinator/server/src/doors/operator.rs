@@ -270,7 +270,7 @@ impl OperatorDoor {
     }
 }
 
-fn limit(asked: u32) -> usize {
+pub(super) fn limit(asked: u32) -> usize {
     match asked {
         0 => LIST_DEFAULT,
         limit => (limit as usize).min(LIST_MOST),
@@ -406,6 +406,31 @@ impl Operator for OperatorDoor {
     ) -> Result<Response<RemoveSubscriptionResponse>, Status> {
         let removed = self.remove(request.into_inner()).await;
         removed.map(Response::new).map_err(refused)
+    }
+
+    async fn add_subscription(
+        &self,
+        request: Request<v1::AddSubscriptionRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        self.add(request.into_inner()).await.map_err(refused)?;
+        Ok(Response::new(v1::Empty {}))
+    }
+
+    async fn list_messages(
+        &self,
+        request: Request<v1::ListMessagesRequest>,
+    ) -> Result<Response<v1::ListMessagesResponse>, Status> {
+        Ok(Response::new(self.messages(request.get_ref()).await))
+    }
+
+    async fn drop_message(
+        &self,
+        request: Request<v1::DropMessageRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        self.drop_delivery(request.into_inner())
+            .await
+            .map_err(refused)?;
+        Ok(Response::new(v1::Empty {}))
     }
 
     async fn repair(

@@ -2,17 +2,19 @@
 
 use std::{collections::HashMap, ops::ControlFlow, sync::Arc};
 
-use accede_core::{BranchStatus, Command, Reply, Resource};
+use accede_core::{BranchStatus, Command, Reply, Resource, SubscribeUrl};
 use accede_proto::v1::{
-    ListSubscriptionsResponse, RemoveSubscriptionRequest, RemoveSubscriptionResponse,
-    SubscriptionUse,
+    AddSubscriptionRequest, ListSubscriptionsResponse, RemoveSubscriptionRequest,
+    RemoveSubscriptionResponse, SubscriptionUse,
 };
 
 use super::operator::OperatorDoor;
 use crate::{
+    backlog,
     convert::{self, Checked},
     names,
     orders::Service,
+    refusal,
 };
 
 impl OperatorDoor {
@@ -30,26 +32,47 @@ impl OperatorDoor {
         .await;
         let now = self.hub.clock.moment();
         let state = self.hub.state.read();
-        let subscriptions = state.subscriptions().map(|(topic, name, subscription)| {
-            let oldest = subscription.oldest().and_then(|xid| state.transaction(xid));
-            SubscriptionUse {
-                name: (**name).to_owned(),
-                topic: (**topic).to_owned(),
-                agents: match self.hub.orders.service(name, None) {
-                    Service::By(agents) => agents,
-                    Service::Idle(_) => Vec::new(),
-                },
-                waiting: subscription.waiting() as u64,
-                waiting_bytes: subscription.waiting_bytes(),
-                oldest_ms: oldest.map_or(0, |transaction| now.age(transaction)),
-                stuck: stuck.get(name).copied().unwrap_or_default(),
-                delivered: subscription.delivered(),
-                dropped: subscription.dropped(),
-            }
-        });
+        let subscriptions =
+            state
+                .subscriptions()
+                .map(|(topic, name, subscription)| SubscriptionUse {
+                    name: (**name).to_owned(),
+                    topic: (**topic).to_owned(),
+                    agents: match self.hub.orders.service(name, None) {
+                        Service::By(agents) => agents,
+                        Service::Idle(_) => Vec::new(),
+                    },
+                    waiting: subscription.waiting() as u64,
+                    waiting_bytes: subscription.waiting_bytes(),
+                    oldest_ms: backlog::oldest_ms(&state, subscription, now),
+                    stuck: stuck.get(name).copied().unwrap_or_default(),
+                    delivered: subscription.delivered(),
+                    dropped: subscription.dropped(),
+                    url: state
+                        .url_of(name)
+                        .map(ToString::to_string)
+                        .unwrap_or_default(),
+                });
         ListSubscriptionsResponse {
             subscriptions: subscriptions.collect(),
         }
+    }
+
+    /// Makes a subscription that is served at a URL, or changes its URL.
+    pub(super) async fn add(&self, wire: AddSubscriptionRequest) -> Checked<()> {
+        let subscribe = convert::messages::subscribe(wire.subscription.unwrap_or_default())?;
+        let name = Arc::clone(&subscribe.name);
+        let allowed = self.hub.callbacks.check(&wire.url);
+        allowed.map_err(|why| refusal::invalid(format!("subscription {name:?} {why}")))?;
+        tracing::info!(%name, topic = %subscribe.topic, "an operator asks to add a subscription");
+        let _names = self.hub.names.lock().await;
+        let command = Command::SubscribeUrl(SubscribeUrl {
+            subscribe,
+            url: wire.url.into(),
+        });
+        self.hub
+            .ask_for(command, (None, Some(&name)), names::done)
+            .await
     }
 
     /// Ends a subscription that no agent serves: one that does would make it anew.

@@ -1,6 +1,6 @@
 //! The effects: what must happen outside.
 
-use accede_core::{BranchId, Decision, Effect, RollBackReason, Xid};
+use accede_core::{BranchId, Decision, Effect, Mode, Order, RollBackReason, Xid};
 
 use super::Driver;
 
@@ -8,7 +8,7 @@ impl Driver {
     /// Carries one effect out; never waits. It may have been carried out before.
     pub(super) fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Order(order) if order.step.as_ref().is_some_and(|step| step.callback) => {
+            Effect::Order(order) if self.goes_to_url(&order) => {
                 self.hub.callbacks.open(&self.hub, order);
             }
             Effect::Order(order) => self.hub.orders.open(order),
@@ -35,6 +35,13 @@ impl Driver {
                 );
             }
             Effect::Stuck { xid, branch } => self.stuck(xid, branch),
+        }
+    }
+
+    fn goes_to_url(&self, order: &Order) -> bool {
+        match order.mode {
+            Mode::Message => self.hub.state.read().url_of(&order.resource).is_some(),
+            _ => order.step.as_ref().is_some_and(|step| step.callback),
         }
     }
 

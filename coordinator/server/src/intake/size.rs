@@ -30,6 +30,8 @@ pub(super) fn size(command: &Command) -> usize {
             }
         },
         Command::Publish(publish) => publish.messages.iter().map(message_size).sum(),
+        Command::PrepareMessage(half) => half.topic.len() + half.payload.len(),
+        Command::DropMessage(drop) => drop.notice.as_deref().map_or(0, message_size),
         Command::StartSaga(start) => start.steps.iter().map(step_size).sum(),
         Command::DoomBranch(doom) => doom.detail.len(),
         Command::RollBack(roll_back) => roll_back.detail.len(),

@@ -235,6 +235,24 @@ pub(super) const MESSAGES_OLDEST: Metric = gauge(
     "seconds",
     "Age of the oldest message in accede_messages_waiting, by subscription. Alert on this one.",
 );
+pub(super) const MESSAGES_UNSENT: Metric = gauge(
+    "accede_outbox_messages",
+    "database",
+    "messages",
+    "Messages that are not sent yet, by database. Shown while one has waited there for some seconds.",
+);
+pub(super) const MESSAGES_PARKED: Metric = gauge(
+    "accede_messages_parked",
+    "database",
+    "messages",
+    "Messages from a broker whose handler has failed, and those behind them, by database.",
+);
+pub(super) const OUTBOX_OLDEST: Metric = gauge(
+    "accede_outbox_oldest_seconds",
+    "database",
+    "seconds",
+    "Age of the oldest message that is unsent or parked, by database. Alert on this one.",
+);
 pub(super) const MESSAGES_DELIVERED: Metric = counter(
     "accede_messages_delivered_total",
     "subscription",
@@ -321,6 +339,9 @@ pub const TABLE: &[Metric] = &[
     MESSAGES_OLDEST,
     MESSAGES_DELIVERED,
     MESSAGES_DROPPED,
+    MESSAGES_UNSENT,
+    MESSAGES_PARKED,
+    OUTBOX_OLDEST,
     QUEUE,
     ARCHIVED,
     ARCHIVE_DROPPED,

@@ -4,15 +4,17 @@
 //! |---|---|
 //! | at, xa | plain SQL, in [`branches`] |
 //! | tcc, 3pc | frozen, in [`actions`] |
+//! | message | changed by subscribers, in [`messages`] |
 //! | saga | taken by a step, in [`actions`] |
 //! | mixed | frozen in TCC: nobody spends what may have to go back |
 
 mod actions;
 mod branches;
+mod messages;
 mod sql;
 
 use accede_rm_agent::{RmAgent, RmAgentBuilder};
-use shop_api::{database::DatabaseKind, home::Home, mode::ShopMode};
+use shop_api::{database::DatabaseKind, home::Home, mode::ShopMode, news};
 
 use crate::AccountError;
 use actions::Actions;
@@ -74,13 +76,16 @@ pub(crate) async fn open(
         ShopMode::At | ShopMode::Xa => agent,
         ShopMode::Tcc | ShopMode::Mixed => agent.tcc(RESOURCE, &freeze),
         ShopMode::ThreePhase => agent.three_phase(RESOURCE, &promise),
+        ShopMode::Message => news::subscribe(agent, RESOURCE, &messages::subscribers(kind))?,
         ShopMode::Saga => agent.saga_step(RESOURCE, &take),
     };
     let agent = agent.start().await?;
     home.create_tables(&agent, tables).await?;
     let store: Box<dyn Store> = match mode {
         // Steps are ordered by the coordinator; whoever calls the service is served as in AT.
-        ShopMode::At | ShopMode::Xa | ShopMode::Saga => Box::new(home.branches(&agent)?),
+        ShopMode::At | ShopMode::Xa | ShopMode::Saga | ShopMode::Message => {
+            Box::new(home.branches(&agent)?)
+        }
         ShopMode::Tcc | ShopMode::Mixed => Box::new(freeze),
         ShopMode::ThreePhase => Box::new(promise),
     };

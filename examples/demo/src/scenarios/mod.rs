@@ -3,6 +3,7 @@
 mod crossing;
 mod hot_product;
 mod killed;
+mod message;
 mod plain;
 
 use std::{future::Future, pin::Pin, time::Duration};
@@ -36,8 +37,15 @@ pub(crate) struct Scenario {
     pub(crate) run: fn(&mut Shop) -> Story<'_>,
 }
 
-/// All of them, in the order in which they run.
-pub(crate) const ALL: [Scenario; 7] = [
+/// Those of a mode, in the order in which they run.
+pub(crate) fn of(mode: ShopMode) -> &'static [Scenario] {
+    match mode {
+        ShopMode::Message => &message::ALL,
+        _ => &ALL,
+    }
+}
+
+const ALL: [Scenario; 7] = [
     Scenario {
         name: "committed-order",
         about: "an order commits in all three services",

@@ -4,18 +4,20 @@
 //! |---|---|
 //! | at, tcc, 3pc | in AT, in [`branches`]: there is nothing to reserve |
 //! | xa, mixed | in XA, in [`branches`]: nobody sees an order before it is one |
+//! | message | changed by subscribers, in [`messages`] |
 //! | saga | written down by a step, in [`steps`] |
 //!
 //! In the mode mixed an order also has a parcel, which a step packs.
 
 mod branches;
+mod messages;
 mod sql;
 mod steps;
 
 use std::sync::Arc;
 
 use accede_rm_agent::{RmAgent, RmAgentBuilder};
-use shop_api::{database::DatabaseKind, home::Home, mode::ShopMode, v1::CreateOrderRequest};
+use shop_api::{database::DatabaseKind, home::Home, mode::ShopMode, news, v1::CreateOrderRequest};
 
 use self::steps::Steps;
 
@@ -46,6 +48,7 @@ pub(crate) async fn open(
     };
     let agent = home.with(agent);
     let agent = match mode {
+        ShopMode::Message => news::subscribe(agent, RESOURCE, &messages::subscribers(kind))?,
         ShopMode::Saga => agent.saga_step(RESOURCE, &Steps::of(kind).write),
         ShopMode::Mixed => agent.saga_step(RESOURCE, &Steps::of(kind).pack),
         _ => agent,
@@ -53,7 +56,10 @@ pub(crate) async fn open(
     let agent = agent.start().await?;
     home.create_tables(&agent, tables).await?;
     let store = home.branches(&agent)?;
-    Ok((agent, Box::new(store)))
+    match mode {
+        ShopMode::Message => Ok((agent, Box::new(messages::Telling(store)))),
+        _ => Ok((agent, Box::new(store))),
+    }
 }
 
 fn tables(kind: DatabaseKind) -> &'static str {

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | at, xa | plain SQL, in [`branches`] |
 //! | tcc, 3pc | frozen, in [`actions`] |
+//! | message | changed by subscribers, in [`messages`] |
 //! | saga | taken by a step, in [`actions`] |
 //! | mixed | in AT; seats, which must not hang when the coordinator does, in 3PC |
 
 mod actions;
 mod branches;
+mod messages;
 mod sql;
 
 use accede_rm_agent::{RmAgent, RmAgentBuilder};
@@ -16,6 +18,7 @@ use shop_api::{
     database::DatabaseKind,
     home::{Branches, Home},
     mode::ShopMode,
+    news,
 };
 
 use crate::StockError;
@@ -78,6 +81,7 @@ pub(crate) async fn open(
         ShopMode::At | ShopMode::Xa => agent,
         ShopMode::Tcc => agent.tcc(RESOURCE, &freeze),
         ShopMode::ThreePhase | ShopMode::Mixed => agent.three_phase(RESOURCE, &promise),
+        ShopMode::Message => news::subscribe(agent, RESOURCE, &messages::subscribers(kind))?,
         ShopMode::Saga => agent.saga_step(RESOURCE, &take),
     };
     let agent = agent.start().await?;
@@ -85,7 +89,7 @@ pub(crate) async fn open(
     let goods = home.branches(&agent)?;
     let store: Box<dyn Store> = match mode {
         // Steps are ordered by the coordinator; whoever calls the service is served as in AT.
-        ShopMode::At | ShopMode::Xa | ShopMode::Saga => Box::new(goods),
+        ShopMode::At | ShopMode::Xa | ShopMode::Saga | ShopMode::Message => Box::new(goods),
         ShopMode::Tcc => Box::new(freeze),
         ShopMode::ThreePhase => Box::new(promise),
         ShopMode::Mixed => Box::new(Mixed {

@@ -221,7 +221,7 @@ fn shut_down() -> Refused {
 }
 
 /// What a branch is told when its request had no good answer.
-fn refused(error: &SessionError) -> Refused {
+pub(in crate::agent) fn refused(error: &SessionError) -> Refused {
     let code = match error {
         SessionError::Refused(refusal) => return Refused::from(refusal),
         SessionError::NotSent { .. } => RefusalCode::Unreachable,

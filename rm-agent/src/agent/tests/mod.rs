@@ -88,7 +88,6 @@ async fn start_with(
             participant,
             rooms: Rooms::new(limits.rollbacks, limits.steps),
             keeps_fences: false,
-            outbox: None,
         })
         .collect();
     let options = SessionOptions {

@@ -198,6 +198,12 @@ pub(crate) trait Fences: Watched + 'static {
         subscription: &'t str,
     ) -> BoxFuture<'t, Result<bool, PhaseTwoError>>;
 
+    /// Commits the work on a message, durably.
+    fn commit_received<'t>(
+        &'t self,
+        transaction: &'t mut Self::Transaction,
+    ) -> BoxFuture<'t, Result<(), PhaseTwoError>>;
+
     /// Sets the status and what the row keeps, if they are others, and commits, durably.
     fn close<'t>(
         &'t self,

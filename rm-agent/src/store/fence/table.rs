@@ -189,13 +189,16 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
                 is_of(key),
             )
         });
-        let commit = DB::commit_fenced(transaction.begun.is_some());
-        Box::pin(async move {
-            let closed = DB::send(transaction.held.get(), format!("{update}{commit}"));
-            closed.await.map_err(|error| DB::failure(&error))?;
-            transaction.held.clean();
-            Ok(())
-        })
+        Box::pin(commit_after(transaction, update))
+    }
+
+    fn commit_received<'t>(
+        &'t self,
+        transaction: &'t mut FencedTransaction<DB>,
+    ) -> BoxFuture<'t, Result<(), PhaseTwoError>> {
+        // If the handler has ignored a failed statement, PostgreSQL rolls back at a lone COMMIT without an
+        // error. Any other statement fails.
+        Box::pin(commit_after(transaction, "SELECT 1; ".to_owned()))
     }
 
     fn promises<'t>(
@@ -241,6 +244,17 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
     fn failure(error: &sqlx::Error) -> PhaseTwoError {
         DB::failure_of_handler(error)
     }
+}
+
+async fn commit_after<DB: OwnTables>(
+    transaction: &mut FencedTransaction<DB>,
+    last: String,
+) -> Result<(), PhaseTwoError> {
+    let commit = DB::commit_fenced(transaction.begun.is_some());
+    let closed = DB::send(transaction.held.get(), last + commit);
+    closed.await.map_err(|error| DB::failure(&error))?;
+    transaction.held.clean();
+    Ok(())
 }
 
 async fn begin<DB: OwnTables>(

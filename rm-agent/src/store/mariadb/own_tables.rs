@@ -40,9 +40,14 @@ impl OwnTables for MySql {
     type Begun = Session;
 
     const NOW: &'static str = "SYSDATE(6)";
-    const FIND_OUTBOX: &'static str = "SELECT 1 FROM information_schema.tables \
-        WHERE table_schema = DATABASE() AND table_name = 'accede_outbox'";
     const AS_LOCKED: &'static str = " FOR UPDATE";
+
+    fn find_table(name: &'static str) -> String {
+        format!(
+            "SELECT 1 FROM information_schema.tables \
+             WHERE table_schema = DATABASE() AND table_name = '{name}'"
+        )
+    }
 
     fn table(pool: &AtPool, name: &str) -> String {
         quote_qualified(pool.database(), name)
@@ -69,6 +74,18 @@ impl OwnTables for MySql {
 
     fn after(time: Duration) -> String {
         format!("SYSDATE(6) + INTERVAL {} MICROSECOND", time.as_micros())
+    }
+
+    fn before(time: Duration) -> String {
+        format!("NOW(6) - INTERVAL {} MICROSECOND", time.as_micros())
+    }
+
+    fn unless_taken(column: &str) -> String {
+        format!("ON DUPLICATE KEY UPDATE {column} = {column}")
+    }
+
+    fn delete_some(table: &str, _: &str, condition: &str, rows: usize) -> String {
+        format!("DELETE FROM {table} WHERE {condition} LIMIT {rows}")
     }
 
     /// By way of a join: `IN` locks the gaps between the rows, and waits for whoever inserts there.

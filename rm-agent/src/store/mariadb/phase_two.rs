@@ -25,15 +25,7 @@ use crate::store::{
 pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     let reason = error.to_string();
     let Some(number) = error_number(error) else {
-        return match error {
-            sqlx::Error::Io(_)
-            | sqlx::Error::Tls(_)
-            | sqlx::Error::Protocol(_)
-            | sqlx::Error::PoolTimedOut
-            | sqlx::Error::PoolClosed
-            | sqlx::Error::WorkerCrashed => PhaseTwoError::Unavailable { reason },
-            _ => PhaseTwoError::Failed { reason },
-        };
+        return PhaseTwoError::of_driver(error);
     };
     match number {
         number if is_outage(number) => PhaseTwoError::Unavailable { reason },

@@ -12,6 +12,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/mariadb/0002_accede_fence.sql"),
     "\n",
     include_str!("../../../migrations/mariadb/0003_accede_message.sql"),
+    "\n",
+    include_str!("../../../migrations/mariadb/0004_accede_delivery.sql"),
 );
 
 async fn connect(url: &str) -> Result<MySqlPool, Error> {

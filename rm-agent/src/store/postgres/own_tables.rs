@@ -19,7 +19,9 @@ use crate::{
     error::{Error, sql_state},
     limits,
     store::{
+        dialect::Driver as _,
         finish::{BranchKey, PhaseTwoError},
+        messages::outbox::{self, NewRow},
         outcome::NotCommitted,
         own_tables::{Begun, Opened, OwnTables, hex},
     },
@@ -29,7 +31,10 @@ impl OwnTables for Postgres {
     type Begun = ();
 
     const NOW: &'static str = "clock_timestamp()";
-    const FIND_OUTBOX: &'static str = "SELECT 1 WHERE to_regclass('accede_outbox') IS NOT NULL";
+
+    fn find_table(name: &'static str) -> String {
+        format!("SELECT 1 WHERE to_regclass('{name}') IS NOT NULL")
+    }
 
     fn table(_: &AtPool, name: &str) -> String {
         name.to_owned()
@@ -55,6 +60,18 @@ impl OwnTables for Postgres {
     fn after(time: Duration) -> String {
         let time = time.as_millis();
         format!("clock_timestamp() + {time} * interval '1 millisecond'")
+    }
+
+    fn before(time: Duration) -> String {
+        format!("now() - {} * interval '1 millisecond'", time.as_millis())
+    }
+
+    fn delete_ids(table: &str, ids: &[i64]) -> String {
+        let ids: Vec<String> = ids.iter().map(i64::to_string).collect();
+        format!(
+            "SET LOCAL synchronous_commit = off; DELETE FROM {table} WHERE id = ANY ('{{{}}}')",
+            ids.join(",")
+        )
     }
 
     fn in_time(_: &Begun<Self>, left: Duration) -> String {
@@ -97,6 +114,29 @@ impl OwnTables for Postgres {
             held.clean();
             Ok(())
         })
+    }
+
+    /// Prepared where sessions stay: to plan the statement costs the server more than to run it.
+    fn write_message<'c>(
+        pool: &AtPool,
+        connection: &'c mut Self::Connection,
+        row: NewRow<'_>,
+    ) -> BoxFuture<'c, Result<Self::QueryResult, sqlx::Error>> {
+        if pool.is_behind_pooler() {
+            return Self::send(connection, outbox::insert::<Self>(row));
+        }
+        let NewRow { message, sender } = row;
+        let insert = format!("{} ($1::uuid, $2, $3, $4, $5, $6, $7, $8)", outbox::INSERT);
+        let insert = sqlx::query(AssertSqlSafe(insert))
+            .bind(message.id.to_string())
+            .bind(sender.map(|(xid, _)| xid.as_u64().cast_signed()))
+            .bind(sender.and_then(|(_, branch)| branch).map(u32::cast_signed))
+            .bind(&message.topic)
+            .bind(&message.key)
+            .bind(message.headers_json())
+            .bind(&message.body)
+            .bind(message.may_go_unheard);
+        Box::pin(insert.execute(connection))
     }
 
     fn is_no_table(error: &sqlx::Error) -> bool {

@@ -53,15 +53,7 @@ fn is_outage(code: &str) -> bool {
 pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
     let reason = error.to_string();
     let Some(state) = sql_state(error) else {
-        return match error {
-            sqlx::Error::Io(_)
-            | sqlx::Error::Tls(_)
-            | sqlx::Error::Protocol(_)
-            | sqlx::Error::PoolTimedOut
-            | sqlx::Error::PoolClosed
-            | sqlx::Error::WorkerCrashed => PhaseTwoError::Unavailable { reason },
-            _ => PhaseTwoError::Failed { reason },
-        };
+        return PhaseTwoError::of_driver(error);
     };
     let constraint = error
         .as_database_error()

@@ -28,8 +28,10 @@ impl OwnTables for Sqlite {
     type Begun = i64;
 
     const NOW: &'static str = NOW;
-    const FIND_OUTBOX: &'static str =
-        "SELECT 1 FROM main.sqlite_schema WHERE name = 'accede_outbox'";
+
+    fn find_table(name: &'static str) -> String {
+        format!("SELECT 1 FROM main.sqlite_schema WHERE name = '{name}'")
+    }
 
     fn table(_: &AtPool, name: &str) -> String {
         format!("main.{name}")
@@ -54,6 +56,10 @@ impl OwnTables for Sqlite {
 
     fn after(time: Duration) -> String {
         format!("{NOW} + {}", time.as_millis())
+    }
+
+    fn before(time: Duration) -> String {
+        format!("{NOW} - {}", time.as_millis())
     }
 
     fn in_time(begun: &Begun<Self>, left: Duration) -> String {

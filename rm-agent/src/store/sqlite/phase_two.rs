@@ -36,13 +36,7 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         };
     }
     match error_number(error).map(|number| number & 0xff) {
-        None => match error {
-            sqlx::Error::Io(_)
-            | sqlx::Error::PoolTimedOut
-            | sqlx::Error::PoolClosed
-            | sqlx::Error::WorkerCrashed => PhaseTwoError::Unavailable { reason },
-            _ => PhaseTwoError::Failed { reason },
-        },
+        None => PhaseTwoError::of_driver(error),
         // An error of the disk, the disk is full, the file cannot be opened.
         Some(10 | 13 | 14) => PhaseTwoError::Unavailable { reason },
         // An SQL error (a table or column is gone, a trigger's RAISE), a read-only

@@ -1,46 +1,31 @@
 //! Messages that are written in local transactions, sent when all is decided, and received once.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use accede_proto::v1::{
-    MessageAccepted, MessageDelivery, MessageRefused, Publish as PublishRequest, PublishOutcome,
-    Published, branch_event::Body as Answer, branch_request::Body as Ask, message_refused::Code,
-    publish_outcome::Outcome,
+    ListMessagesRequest, MessageDelivery, WaitingMessage, waiting_message::For,
 };
 use futures_util::FutureExt as _;
-use prost::Message as _;
-use uuid::Uuid;
 
 use super::{
-    Fixture, On, STOCK, Tested,
-    agent::serve,
-    key, own,
+    Fixture, On, STOCK, Tested, key, own,
     registrar::Event,
-    run, stuck,
+    run,
     xa::{Ground, SOON, Server},
     xid,
 };
 use crate::{
-    agent::{
-        Pools, Receive,
-        tests::coordinator::{Connection, Coordinator},
-    },
     limits,
-    message::{
-        self, HandlerError, Message, MessageHandler, Publish as _, Received, Repair, Subscriber,
-    },
+    message::{self, Message, Publish as _, Repair},
     store::{
-        FencedTransaction,
         fence::{Fences, Status, Tried},
-        finish::{Ledger, PhaseTwoError},
+        finish::Ledger,
         ledger,
-        outbox::{Fate, Outbox},
+        messages::{
+            MessageTables as _,
+            lease::{Applicant, Leases as _},
+            outbox::{Fate, Outbox},
+        },
     },
 };
 
@@ -48,15 +33,36 @@ fn placed(order: u64) -> Message {
     Message::new("order.placed", order.to_string()).key(order)
 }
 
+pub(super) fn give_up() -> Repair {
+    Repair::Drop {
+        by: "O'Neil".to_owned(),
+        reason: "sold out".to_owned(),
+        compensate: true,
+    }
+}
+
 impl<DB: Tested> Fixture<DB> {
     /// The bodies of the messages in the table, and what becomes of each.
-    async fn outbox(&self) -> Vec<(String, Fate)> {
+    pub(super) async fn outbox(&self) -> Vec<(String, Fate)> {
         let found = self.pool.read(0, 100, &[]).await.expect("readable");
         let shown = found.into_iter().map(|message| {
-            let body = String::from_utf8(message.body).expect("a text");
+            let body = String::from_utf8(message.message.body.into()).expect("a text");
             (body, message.fate)
         });
         shown.collect()
+    }
+
+    /// What an operator sees.
+    pub(super) async fn waiting(&self, message_id: Option<String>) -> Vec<WaitingMessage> {
+        let wanted = ListMessagesRequest {
+            message_id,
+            limit: 10,
+            ..Default::default()
+        };
+        message::waiting(&self.url, &wanted)
+            .await
+            .expect("readable")
+            .messages
     }
 }
 
@@ -87,17 +93,17 @@ pub(super) async fn a_branch_that_only_publishes_is_one<DB: Tested>() {
     let message = placed(7).header("from", "Köln's \"shop\"");
     let id = message.id();
     assert_eq!(tx.publish(message).await.expect("written"), id);
+    tx.commit().await.expect("commits");
     let told = Outbox::written(&f.pool).now_or_never();
     assert!(told.is_some(), "the relay looks at once");
-    tx.commit().await.expect("commits");
     let told = [Event::Registered(xid(1), 1, 0), Event::Done(xid(1), 1)];
     assert_eq!(f.registrar.take_events(), told);
     let found = f.pool.read(0, 10, &[]).await.expect("readable");
-    let told = (found[0].message_id, found[0].fate);
-    assert_eq!(told, (Some(id.0), Fate::Wait));
+    let told = (&found[0].message.message_id[..], found[0].fate);
+    assert_eq!(told, (&id.0.as_bytes()[..], Fate::Wait));
     let headers = r#"{"from":"Köln's \"shop\""}"#;
-    assert_eq!(found[0].headers.as_deref(), Some(headers));
-    assert_eq!(found[0].key.as_deref(), Some("7"));
+    assert_eq!(found[0].message.headers, headers);
+    assert_eq!(found[0].message.key.as_deref(), Some("7"));
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.outbox().await, [("7".to_owned(), Fate::Drop)]);
 }
@@ -114,19 +120,46 @@ pub(super) async fn operators_see_and_drop_messages<DB: Tested>() {
     }
     f.execute("UPDATE accede_outbox SET problem = 'too large' WHERE xid IS NULL")
         .await;
-    let left = message::unsent(&f.url, 10).await.expect("readable");
-    let told: Vec<_> = left.iter().map(|m| (m.waits_for, &m.problem)).collect();
+    let left = f.waiting(None).await;
+    let told: Vec<_> = left
+        .iter()
+        .map(|m| (m.waits_for(), m.xid, &*m.problem))
+        .collect();
     assert_eq!(
         told,
-        [(None, &Some("too large".to_owned())), (Some(xid(1)), &None)]
+        [
+            (For::Person, 0, "too large"),
+            (For::Decision, xid(1).as_u64(), "")
+        ]
     );
-    let dropped = message::repair(&f.url, left[0].id, Repair::Drop).await;
-    assert!(dropped.expect("reachable"));
-    let undecided = message::repair(&f.url, left[1].id, Repair::Drop).await;
-    assert!(!undecided.expect("reachable"), "it has no problem");
-    assert_eq!(f.outbox().await, [("1".to_owned(), Fate::Wait)]);
+    let found = f
+        .waiting(left[0].message.as_ref().map(MessageDelivery::id))
+        .await;
+    message::repair(&f.url, &found[0], &give_up())
+        .await
+        .expect("dropped");
+    assert_eq!(
+        f.outbox().await,
+        [("1".to_owned(), Fate::Wait), ("1".to_owned(), Fate::Send)]
+    );
+    let notices = "SELECT COUNT(*) FROM accede_outbox WHERE topic = 'order.placed.undeliverable'";
+    let records = "SELECT COUNT(*) FROM accede_dropped WHERE dropped_by = 'O''Neil'";
+    assert_eq!((f.number(notices).await, f.number(records).await), (1, 1));
+    let backlog = async |age| {
+        f.pool
+            .backlog("accede_outbox", age)
+            .await
+            .expect("readable")
+            .0
+    };
+    assert_eq!(
+        (backlog(Duration::ZERO).await, backlog(SOON * 10).await),
+        (2, 0)
+    );
     f.execute("DROP TABLE accede_outbox").await;
-    let error = message::unsent(&f.url, 10).await.expect_err("no table");
+    let error = message::waiting(&f.url, &Default::default())
+        .await
+        .expect_err("no table");
     assert!(
         error.to_string().contains("accede schema create"),
         "{error}"
@@ -222,7 +255,7 @@ pub(super) async fn a_message_that_was_taken_back_goes_with_its_marker<DB: Teste
     assert_eq!(f.outbox().await, [("2".to_owned(), Fate::Wait)]);
     // A database of an older version.
     f.execute("DROP TABLE accede_outbox").await;
-    assert!(!f.pool.exists().await.expect("no failure"));
+    assert!(!f.pool.has("accede_outbox").await.expect("no failure"));
     let purged = ledger::purge_markers(&f.pool, Ledger::UNDO, &keys).await;
     purged.expect("purged");
 }
@@ -236,14 +269,16 @@ pub(super) async fn a_message_can_be_written_by_plain_sql<DB: Tested>() {
     f.execute(&insert).await;
     let found = f.pool.read(0, 10, &[]).await.expect("readable");
     assert_eq!(found.len(), 2);
-    assert_ne!(found[0].message_id, found[1].message_id);
-    assert!(found[0].id < found[1].id && found[1].age < SOON);
+    assert_ne!(found[0].message.message_id, found[1].message.message_id);
+    assert!(
+        found[0].id < found[1].id && crate::clock::wall_ms() - found[1].message.created_ms < 60_000
+    );
     // It must not keep the others from being sent.
     if DB::ON != On::Postgres {
         f.execute("UPDATE accede_outbox SET message_id = 'mine'")
             .await;
         let found = f.pool.read(0, 10, &[]).await.expect("readable");
-        assert_eq!(found[0].message_id, None);
+        assert!(found[0].message.message_id.is_empty());
     }
     // In a branch it would be sent before the decision.
     let error = f.branch(xid(1), &[&insert]).await.expect_err("refused");
@@ -286,9 +321,12 @@ pub(super) async fn what_could_never_be_delivered_is_refused_at_once<DB: Tested>
 
 pub(super) async fn one_at_a_time_sends<DB: Tested>() {
     let f = Fixture::<DB>::new("").await;
-    let (one, two) = (Uuid::new_v4(), Uuid::new_v4());
+    let (one, two) = (
+        &Applicant::new("it's me", None),
+        &Applicant::new("another", None),
+    );
     let lease = async |owner, term| {
-        let lease = f.pool.lease(owner, "it's me", term).await;
+        let lease = f.pool.lease(owner, term).await;
         lease.expect("the table is there")
     };
     assert!(lease(one, SOON).await);
@@ -299,217 +337,6 @@ pub(super) async fn one_at_a_time_sends<DB: Tested>() {
         tokio::task::yield_now().await;
     }
     assert!(!lease(one, SOON).await);
-}
-
-/// A subscriber that counts, and fails as often as it is told.
-struct Counting<DB> {
-    calls: Arc<AtomicUsize>,
-    failures: AtomicUsize,
-    database: std::marker::PhantomData<fn() -> DB>,
-}
-
-impl<DB: Tested> MessageHandler for Counting<DB> {
-    type Transaction = FencedTransaction<DB>;
-    type Body = i64;
-
-    fn topic(&self) -> &str {
-        "order.placed"
-    }
-
-    fn name(&self) -> &str {
-        "stock.reserve"
-    }
-
-    async fn handle(
-        &self,
-        tx: &mut FencedTransaction<DB>,
-        message: Received<i64>,
-    ) -> Result<(), HandlerError> {
-        self.calls.fetch_add(1, Ordering::SeqCst);
-        let take = format!(
-            "UPDATE stock SET count = count - 1 WHERE product = {}",
-            message.body
-        );
-        run(&mut *tx, &take).await?;
-        // What a handler publishes goes with its work.
-        tx.publish(Message::new("stock.reserved", "1")).await?;
-        let fails = |left: usize| left.checked_sub(1);
-        match self
-            .failures
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, fails)
-        {
-            Ok(_) => Err(HandlerError::retry("come back")),
-            Err(_) => Ok(()),
-        }
-    }
-}
-
-fn subscribe<DB: Tested>(f: &Fixture<DB>, failures: usize) -> (Arc<dyn Receive>, Arc<AtomicUsize>) {
-    let calls = Arc::new(AtomicUsize::new(0));
-    let subscriber = Subscriber::new(Counting::<DB> {
-        calls: Arc::clone(&calls),
-        failures: AtomicUsize::new(failures),
-        database: std::marker::PhantomData,
-    });
-    let mut pools = Pools::default();
-    pools.insert("db", f.pool.clone());
-    let bound = subscriber.unbound().bind(&pools, "db");
-    (bound.expect("it has the database"), calls)
-}
-
-fn delivery(id: Uuid, body: &str) -> Vec<u8> {
-    let delivery = MessageDelivery {
-        message_id: id.as_bytes().to_vec().into(),
-        topic: "order.placed".to_owned(),
-        key: None,
-        headers: String::new(),
-        body: body.as_bytes().to_vec().into(),
-        created_ms: 1,
-    };
-    delivery.encode_to_vec()
-}
-
-pub(super) async fn a_message_takes_effect_once<DB: Tested>() {
-    let f = Fixture::<DB>::new(STOCK).await;
-    let (subscriber, calls) = subscribe(&f, 1);
-    let payload = delivery(Uuid::new_v4(), "1");
-    let failed = subscriber.receive(key(1), &payload).await;
-    assert!(
-        matches!(&failed, Err(PhaseTwoError::Failed { reason }) if reason.contains("come back")),
-        "{failed:?}"
-    );
-    assert_eq!(
-        (f.stock().await[0].as_str(), f.outbox().await.len()),
-        ("1,10,a", 0)
-    );
-    // The same delivery again, and the same message by another one.
-    for delivery in [1, 1, 2] {
-        let received = subscriber.receive(key(delivery), &payload).await;
-        received.expect("done, or done before");
-        assert_eq!(f.stock().await[0], "1,9,a");
-        assert_eq!(f.outbox().await, [("1".to_owned(), Fate::Send)]);
-    }
-    assert_eq!(calls.load(Ordering::SeqCst), 2);
-    // Two at once: one of them waits for the other, or is told to come again.
-    let payload = delivery(Uuid::new_v4(), "1");
-    let (one, two) = tokio::join!(
-        subscriber.receive(key(3), &payload),
-        subscriber.receive(key(4), &payload)
-    );
-    assert!(one.is_ok() || two.is_ok(), "{one:?} {two:?}");
-    assert_eq!(f.stock().await[0], "1,8,a");
-}
-
-pub(super) async fn a_message_that_nobody_can_read_is_stuck<DB: Tested>() {
-    let f = Fixture::<DB>::new(STOCK).await;
-    let (subscriber, calls) = subscribe(&f, 0);
-    for (payload, part) in [
-        (b"odd".to_vec(), "cannot read"),
-        (
-            delivery(Uuid::new_v4(), "one"),
-            "does not have the expected form",
-        ),
-    ] {
-        let (reason, ..) = stuck(subscriber.receive(key(1), &payload).await);
-        assert!(reason.contains(part), "{reason}");
-    }
-    assert_eq!(calls.load(Ordering::SeqCst), 0);
-    assert_eq!(f.number("SELECT COUNT(*) FROM accede_inbox").await, 0);
-}
-
-/// The next request with messages.
-async fn published(connection: &mut Connection) -> (u64, PublishRequest) {
-    loop {
-        let request = connection.next().await;
-        if let Some(Ask::Publish(publish)) = request.body {
-            return (request.tag, publish);
-        }
-    }
-}
-
-fn bodies(publish: &PublishRequest) -> Vec<&str> {
-    let bodies = publish.messages.iter().map(|message| &message.body[..]);
-    bodies
-        .map(|body| std::str::from_utf8(body).expect("a text"))
-        .collect()
-}
-
-async fn answer(connection: &Connection, tag: u64, outcomes: Vec<Option<Code>>) {
-    let outcome = |code: Option<Code>| PublishOutcome {
-        outcome: Some(match code {
-            None => Outcome::Accepted(MessageAccepted {}),
-            Some(code) => Outcome::Refused(MessageRefused {
-                code: code.into(),
-                reason: "as planned".to_owned(),
-                retry_after_ms: 10,
-            }),
-        }),
-    };
-    let published = Published {
-        outcomes: outcomes.into_iter().map(outcome).collect(),
-    };
-    connection.answer(tag, Answer::Published(published)).await;
-}
-
-/// What is refused for now comes again, with the later ones of its key behind it, and what is refused for
-/// good holds back its key.
-pub(super) async fn an_agent_sends_what_was_written<DB: Tested>() {
-    let f = Fixture::<DB>::new("").await;
-    let mut tx = f.pool.begin_plain().await.expect("begins");
-    for (topic, body) in [
-        ("letter", "a1"),
-        ("letter", "a2"),
-        ("parcel", "b1"),
-        ("parcel", "b2"),
-        ("letter", "c1"),
-        ("letter", "c2"),
-    ] {
-        let message = Message::new(topic, body).key(&body[..1]);
-        tx.publish(message).await.expect("written");
-    }
-    tx.publish(Message::new("letter", "free"))
-        .await
-        .expect("written");
-    tx.commit().await.expect("commits");
-    let mut coordinator = Coordinator::start().await;
-    let agent = serve::<DB>(&f.url, &coordinator).await;
-    let mut connection = coordinator.session().await;
-    connection.open().await;
-    let (tag, publish) = published(&mut connection).await;
-    let all = ["a1", "a2", "b1", "b2", "c1", "c2", "free"];
-    assert_eq!(bodies(&publish), all);
-    let (later, never) = (Some(Code::TooMuchWaiting), Some(Code::NeverPossible));
-    let behind = Some(Code::BehindAnother);
-    let outcomes = vec![None, None, later, behind, never, behind, None];
-    answer(&connection, tag, outcomes).await;
-    let (tag, publish) = published(&mut connection).await;
-    assert_eq!(bodies(&publish), ["b1", "b2"]);
-    answer(&connection, tag, vec![None, None]).await;
-    let left = async {
-        let left = "SELECT COUNT(*) FROM accede_outbox";
-        while f.number(left).await > 2 {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(SOON, left).await.expect("deleted");
-    let left = message::unsent(&f.url, 10).await.expect("readable");
-    let problems = left
-        .iter()
-        .map(|left| (left.bytes, left.problem.as_deref()));
-    assert!(
-        problems.eq([(2, Some("as planned")), (2, None)]),
-        "{left:?}"
-    );
-    for (place, repaired) in [(0, true), (0, false), (1, false)] {
-        let again = message::repair(&f.url, left[place].id, Repair::Retry).await;
-        assert_eq!(again.expect("reachable"), repaired);
-    }
-    let (_, publish) = published(&mut connection).await;
-    assert_eq!(bodies(&publish), ["c1", "c2"], "a person has let it go");
-    drop(connection);
-    agent.shutdown().await;
-    let next = f.pool.lease(Uuid::new_v4(), "the next agent", SOON).await;
-    assert!(next.expect("the table is there"), "handed over");
 }
 
 pub(super) async fn a_prepared_message_is_not_seen<DB: Server>() {

@@ -23,7 +23,9 @@ mod pairs;
 pub(super) mod proof;
 pub(super) mod proxy;
 pub(super) mod random;
+mod receiving;
 pub(crate) mod registrar;
+mod relay;
 mod rollback;
 mod saga;
 mod savepoints;
@@ -100,11 +102,17 @@ macro_rules! everywhere {
                 what_could_never_be_delivered_is_refused_at_once,
                 one_at_a_time_sends,
                 operators_see_and_drop_messages,
-                a_message_takes_effect_once,
-                a_message_that_nobody_can_read_is_stuck,
                 a_message_that_was_taken_back_goes_with_its_marker,
-                an_agent_sends_what_was_written,
             }
+            receiving {
+                a_message_takes_effect_once,
+                a_message_comes_again_if_its_global_transaction_rolls_back,
+                a_message_that_nobody_can_read_is_stuck,
+                an_ignored_error_loses_no_message,
+                only_what_is_old_is_forgotten,
+                parked_messages_wait_for_the_first_of_their_key,
+            }
+            relay { an_agent_sends_what_was_written }
             rollback {
                 a_branch_is_undone_once,
                 commits_delete_the_records,
@@ -204,6 +212,7 @@ macro_rules! on_servers {
                 a_prepared_message_is_not_seen,
                 senders_and_writers_do_not_wait_for_each_other,
             }
+            relay { a_late_commit_is_not_overtaken_on_a_later_page }
             narrow {
                 what_others_wrote_beside_a_branch_stays,
                 what_others_wrote_over_a_branch_is_stuck,

@@ -46,6 +46,8 @@ impl<DB: Dialect> AtConnection<DB> {
         };
         if let Err(error) = &result {
             self.retryable = is_retryable(error);
+        } else if self.has_published {
+            self.pool.written().notify_one();
         }
         result
     }

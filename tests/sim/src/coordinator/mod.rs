@@ -317,6 +317,7 @@ impl Coordinator {
                             | Command::CheckLocks(_)
                             | Command::StartSaga(_)
                             | Command::Publish(_)
+                            | Command::PrepareMessage(_)
                     );
                 if new_work && process.queue.len() >= out.plan.queue_limit {
                     out.answer(from, tag, Answer::Overloaded);

@@ -1,5 +1,5 @@
 //! When faults have stopped, everything ends within a bounded time: transactions, the work of
-//! agents, the questions of clients.
+//! agents, the questions of clients, the messages of the outbox.
 
 use super::Invariant;
 use crate::oracle::{Facts, News};

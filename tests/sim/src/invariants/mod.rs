@@ -12,10 +12,13 @@ mod deadlines_hold;
 mod decisions_survive;
 mod ends_in_time;
 mod escrow_bounds;
+mod half_messages_end;
 mod late_messages;
 mod log_equals_snapshot;
 mod messages_accounted;
 mod messages_arrive;
+mod messages_follow_work;
+mod messages_in_commit_order;
 mod messages_in_order;
 mod no_cycle;
 mod no_dirty_write;
@@ -31,6 +34,7 @@ mod saga_order;
 mod same_answer;
 mod same_ending;
 mod served_in_order;
+mod writers_never_wait;
 
 mod unique_xids;
 
@@ -74,6 +78,10 @@ pub(crate) fn all(databases: &[Database]) -> Vec<Box<dyn Invariant>> {
         Box::new(messages_accounted::MessagesAccounted),
         Box::new(messages_in_order::MessagesInOrder),
         Box::new(messages_arrive::MessagesArrive),
+        Box::new(messages_follow_work::MessagesFollowWork),
+        Box::new(half_messages_end::HalfMessagesEnd),
+        Box::new(messages_in_commit_order::MessagesInCommitOrder),
+        Box::new(writers_never_wait::WritersNeverWait),
         Box::new(replicas_agree::ReplicasAgree),
         Box::new(log_equals_snapshot::LogEqualsSnapshot),
         Box::new(bounded::Bounded),

@@ -16,6 +16,7 @@ use accede_core::{
     codec,
 };
 
+pub(crate) use self::messages::Origin;
 use self::{locks::Locks, messages::Messages};
 use crate::{
     coordinator::Applied,
@@ -119,6 +120,8 @@ pub(crate) enum News<'a> {
         subscription: &'a Resource,
         message: Numbered,
     },
+    /// A local transaction writes a message, and perhaps waits for a lock of the relay's.
+    Writes { message: Numbered, waits: bool },
     /// A locking read was granted while the local locks are held.
     Read {
         database: &'a Resource,

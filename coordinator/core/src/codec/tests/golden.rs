@@ -335,6 +335,34 @@ fn golden() -> Vec<(Command, &'static str)> {
             "17047368697003616e6e047365656e",
         ),
         (
+            Command::SubscribeUrl(SubscribeUrl {
+                subscribe: Subscribe {
+                    topic: "paid".into(),
+                    name: "ship".into(),
+                },
+                url: "http://h/".into(),
+            }),
+            "180470616964047368697009687474703a2f2f682f",
+        ),
+        (
+            Command::PrepareMessage(PrepareMessage {
+                topic: "paid".into(),
+                payload: message(None, false).payload,
+                ask_after_ms: 300,
+            }),
+            "190470616964027b7dac02",
+        ),
+        (
+            Command::DropMessage(DropMessage {
+                xid,
+                branch,
+                by: "ann".into(),
+                reason: "seen".into(),
+                notice: Some(message(None, false).into()),
+            }),
+            "1aefcdab89674523010203616e6e047365656e01000470616964027b7d",
+        ),
+        (
             saga(),
             "13efcdab89674523018877665544332211ac0201020001610473686970027b7d00ac020303016209687474703a2f2f682f027b7d0100ac02",
         ),

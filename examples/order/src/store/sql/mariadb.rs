@@ -45,3 +45,5 @@ pub(in crate::store) const STRIKE: &str = "DELETE FROM orders WHERE id = ?";
 pub(in crate::store) const PACK: &str = "INSERT INTO parcels (reference, pieces) VALUES (?, ?)";
 /// Reference.
 pub(in crate::store) const UNPACK: &str = "DELETE FROM parcels WHERE reference = ?";
+/// Cents, order.
+pub(in crate::store) const PAID: &str = "UPDATE orders SET paid = ? WHERE id = ?";

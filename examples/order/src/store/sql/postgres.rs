@@ -46,3 +46,5 @@ pub(in crate::store) const STRIKE: &str = "DELETE FROM orders WHERE id = $1";
 pub(in crate::store) const PACK: &str = "INSERT INTO parcels (reference, pieces) VALUES ($1, $2)";
 /// Reference.
 pub(in crate::store) const UNPACK: &str = "DELETE FROM parcels WHERE reference = $1";
+/// Cents, order.
+pub(in crate::store) const PAID: &str = "UPDATE orders SET paid = $1 WHERE id = $2";

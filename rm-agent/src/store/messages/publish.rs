@@ -2,22 +2,22 @@
 
 use sqlx::{MySqlConnection, PgConnection, SqliteConnection};
 
-use super::{
+use super::outbox::{self, NewRow};
+use crate::message::{Message, MessageId, Publish};
+use crate::store::{
     dialect::{Concurrent, Driver as _},
     fence::FencedTransaction,
-    outbox,
     own_tables::OwnTables,
     transaction::AtConnection,
     xa::transaction::XaConnection,
 };
-use crate::message::{Message, MessageId, Publish};
 
 /// Those of sqlx.
 macro_rules! publishes {
     ($($connection:ident: $database:ident),*) => {$(
         impl Publish for $connection {
             async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
-                let insert = outbox::insert::<sqlx::$database>(&message, None)?;
+                let insert = outbox::insert::<sqlx::$database>(NewRow::new(&message, None)?);
                 let written = sqlx::$database::send(self, insert).await;
                 written.map_err(outbox::explain::<sqlx::$database>)?;
                 Ok(message.id)
@@ -31,9 +31,8 @@ publishes!(PgConnection: Postgres, MySqlConnection: MySql, SqliteConnection: Sql
 impl<DB: OwnTables> Publish for AtConnection<DB> {
     async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
         let sender = self.xid().map(|xid| (xid, None));
-        let insert = outbox::insert::<DB>(&message, sender)?;
-        self.write_message(insert).await?;
-        self.pool.written().notify_one();
+        self.write_message(NewRow::new(&message, sender)?).await?;
+        self.has_published = true;
         Ok(message.id)
     }
 }
@@ -41,7 +40,7 @@ impl<DB: OwnTables> Publish for AtConnection<DB> {
 impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
     async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
         // The database shows it to nobody before it commits what it has prepared.
-        let insert = outbox::insert::<DB>(&message, None)?;
+        let insert = outbox::insert::<DB>(NewRow::new(&message, None)?);
         sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
             .execute(&mut *self)
             .await
@@ -53,10 +52,13 @@ impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
 
 impl<DB: OwnTables> Publish for FencedTransaction<DB> {
     async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
-        let insert = outbox::insert::<DB>(&message, self.undecided())?;
-        let written = DB::send(self.connection(), insert).await;
+        let (row, pool) = (
+            NewRow::new(&message, self.undecided())?,
+            self.pool().clone(),
+        );
+        let written = DB::write_message(&pool, self.connection(), row).await;
         written.map_err(outbox::explain::<DB>)?;
-        self.pool().written().notify_one();
+        pool.written().notify_one();
         Ok(message.id)
     }
 }

@@ -1,0 +1,28 @@
+//! The body of a message: when it was written, and as many bytes as a small JSON object has.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+
+use crate::clock;
+
+/// Bytes of a body.
+pub(super) const BYTES: usize = 200;
+
+/// A body that says that it is written now, counted from `start`.
+pub(super) fn written(start: Instant) -> Vec<u8> {
+    let mut body = vec![b'x'; BYTES];
+    let micros = (clock::now() - start).as_micros() as u64;
+    body[..8].copy_from_slice(&micros.to_be_bytes());
+    body
+}
+
+/// How long ago a body was written.
+///
+/// # Errors
+/// When it is not one of these.
+pub(super) fn age(start: Instant, body: &[u8]) -> anyhow::Result<Duration> {
+    let micros = body.first_chunk().context("a message of somebody else")?;
+    let written = start + Duration::from_micros(u64::from_be_bytes(*micros));
+    Ok(clock::now().saturating_duration_since(written))
+}

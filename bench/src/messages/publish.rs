@@ -1,0 +1,85 @@
+//! What a message costs the local transaction that writes it.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use tokio::task::JoinSet;
+
+use super::{Figures, Options, WARM_UP, Workload, body, place::Place};
+use crate::{
+    clock,
+    quiet::Gate,
+    report::{Sample, median, progress},
+};
+
+/// A row for each number of tasks.
+///
+/// # Errors
+/// When something does not come up, or a transaction fails.
+pub(super) async fn rows(
+    options: &Options,
+    accede: &Path,
+    gate: &mut Gate,
+) -> anyhow::Result<Vec<Figures>> {
+    let place = Arc::new(Place::start(accede).await?);
+    let mut rows = Vec::new();
+    for &tasks in &options.concurrency {
+        let (mut with, mut without) = (Vec::new(), Vec::new());
+        for round in 1..=options.rounds {
+            for (tells, samples) in [(false, &mut without), (true, &mut with)] {
+                let noisy = gate.wait().await?;
+                let value = measure(&place, options, tasks, tells).await?;
+                progress(format!(
+                    "publish, {tasks} at once, round {round} of {}, {}: {value:.0}/s",
+                    options.rounds,
+                    if tells { "with a message" } else { "without" }
+                ));
+                samples.push(Sample { value, noisy });
+            }
+        }
+        rows.push(Figures::compared(
+            Workload::Publish,
+            tasks.into(),
+            median(with),
+            median(without),
+        ));
+    }
+    if let Some(place) = Arc::into_inner(place) {
+        place.stop().await?;
+    }
+    Ok(rows)
+}
+
+/// Local transactions per second.
+async fn measure(
+    place: &Arc<Place>,
+    options: &Options,
+    tasks: u32,
+    tells: bool,
+) -> anyhow::Result<f64> {
+    let tidy = "TRUNCATE accede_outbox; VACUUM stock; CHECKPOINT";
+    place.run(tidy).await?;
+    load(place, WARM_UP, tasks, tells).await?;
+    load(place, options.time(), tasks, tells).await
+}
+
+async fn load(place: &Arc<Place>, time: Duration, tasks: u32, tells: bool) -> anyhow::Result<f64> {
+    let message = || vec![b'x'; body::BYTES];
+    let start = clock::now();
+    let mut running = JoinSet::new();
+    for _ in 0..tasks {
+        let place = Arc::clone(place);
+        running.spawn(async move {
+            let mut count = 0_u64;
+            while clock::now() - start < time {
+                place.change(tells.then(message)).await?;
+                count += 1;
+            }
+            anyhow::Ok(count)
+        });
+    }
+    let mut count = 0;
+    while let Some(ended) = running.join_next().await {
+        count += ended??;
+    }
+    Ok(count as f64 / (clock::now() - start).as_secs_f64())
+}

@@ -1,0 +1,111 @@
+//! How fast a full table is emptied: by the agent, and by hand in the usual way.
+
+use std::path::Path;
+
+use accede_proto::v1;
+use anyhow::bail;
+use sqlx::Row as _;
+
+use super::{Figures, Options, Workload, place::Place, session::Session};
+use crate::{
+    clock,
+    report::{Sample, median, progress},
+};
+
+/// Messages in the table.
+const MESSAGES: u64 = 100_000;
+/// Messages that are read, sent and deleted at once, as the agent does it.
+const BATCH: usize = 500;
+
+/// One row.
+///
+/// # Errors
+/// When something does not come up, or a message is refused.
+pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec<Figures>> {
+    let (mut agent, mut by_hand) = (Vec::new(), Vec::new());
+    for round in 1..=options.rounds {
+        // Who sends changes hands, and an agent that had its turn does not hear of that at once.
+        let place = Place::start(accede).await?;
+        let mut subscriber = Session::subscriber(&place.coordinator.address).await?;
+        place.fill(MESSAGES).await?;
+        let sent = tokio::try_join!(claim(&place), receive(&mut subscriber))?.1;
+        by_hand.push(sample(sent));
+        place.fill(MESSAGES).await?;
+        place.release().await?;
+        let relayed = receive(&mut subscriber).await?;
+        place.drained().await?;
+        agent.push(sample(relayed));
+        progress(format!(
+            "relay, round {round} of {}: {relayed:.0}/s, by hand {sent:.0}/s",
+            options.rounds
+        ));
+        subscriber.close();
+        place.stop().await?;
+    }
+    Ok(vec![Figures::compared(
+        Workload::Relay,
+        1,
+        median(agent),
+        median(by_hand),
+    )])
+}
+
+fn sample(value: f64) -> Sample {
+    Sample {
+        value,
+        noisy: false,
+    }
+}
+
+/// Messages per second from the first one on.
+async fn receive(subscriber: &mut Session) -> anyhow::Result<f64> {
+    let mut count = subscriber.next().await?.messages.len() as u64;
+    let (first, start) = (count, clock::now());
+    while count < MESSAGES {
+        count += subscriber.next().await?.messages.len() as u64;
+    }
+    Ok((count - first) as f64 / (clock::now() - start).as_secs_f64())
+}
+
+/// Empties the table as most outboxes do: rows are locked, sent and deleted in one transaction.
+async fn claim(place: &Place) -> anyhow::Result<()> {
+    let mut sender = Session::sender(&place.coordinator.address).await?;
+    let claim = format!(
+        "SELECT id, uuid_send(message_id), topic, ordering_key, headers, body FROM accede_outbox \
+         ORDER BY id LIMIT {BATCH} FOR UPDATE SKIP LOCKED"
+    );
+    loop {
+        let mut tx = place.plain.begin().await?;
+        let query = sqlx::query(sqlx::AssertSqlSafe(claim.as_str()));
+        let rows = query.fetch_all(&mut *tx).await?;
+        if rows.is_empty() {
+            sender.close();
+            return Ok(());
+        }
+        let read = |row: &sqlx::postgres::PgRow| -> sqlx::Result<v1::OutgoingMessage> {
+            Ok(v1::OutgoingMessage {
+                message_id: row.try_get::<Vec<u8>, _>(1)?.into(),
+                topic: row.try_get(2)?,
+                key: row.try_get(3)?,
+                headers: row.try_get::<Option<String>, _>(4)?.unwrap_or_default(),
+                body: row.try_get::<Vec<u8>, _>(5)?.into(),
+                ..Default::default()
+            })
+        };
+        sender.publish(rows.iter().map(read).collect::<sqlx::Result<_>>()?);
+        let mut published = 0;
+        while published < rows.len() {
+            let arrived = sender.next().await?;
+            if !arrived.messages.is_empty() {
+                bail!("a sender received messages");
+            }
+            published += arrived.published;
+        }
+        let ids = rows.iter().map(|row| row.try_get(0));
+        sqlx::query("DELETE FROM accede_outbox WHERE id = ANY($1)")
+            .bind(ids.collect::<sqlx::Result<Vec<i64>>>()?)
+            .execute(&mut *tx)
+            .await?;
+        tx.commit().await?;
+    }
+}

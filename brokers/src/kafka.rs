@@ -1,0 +1,284 @@
+//! Kafka: a topic is a topic, a key chooses the partition, a subscription is a consumer group.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use accede_proto::{cloud_event::Binding, v1::MessageDelivery};
+use async_trait::async_trait;
+use futures_util::{StreamExt as _, future::try_join_all};
+use rdkafka::{
+    ClientConfig, Message as _, Offset, TopicPartitionList,
+    admin::{AdminClient, AdminOptions, ResourceSpecifier},
+    client::DefaultClientContext,
+    config::FromClientConfig,
+    consumer::{Consumer as _, StreamConsumer},
+    error::{KafkaError, RDKafkaErrorCode as Code},
+    message::{BorrowedMessage, Header, Headers as _, OwnedHeaders},
+    producer::{FutureProducer, FutureRecord},
+};
+use tokio::{task::spawn_blocking, time::timeout};
+use url::Url;
+
+use crate::{Error, Kind, Receiver, Refused, Sender, host_and_port, limits, unavailable};
+
+type Admin = Arc<Client<AdminClient<DefaultClientContext>>>;
+
+pub(crate) struct Kafka;
+
+#[async_trait]
+impl Kind for Kafka {
+    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
+        // The partitioner is Java's, so that a key has one partition whoever writes.
+        let settings = [
+            ("enable.idempotence", "true"),
+            ("acks", "all"),
+            ("partitioner", "murmur2_random"),
+            ("linger.ms", "1"),
+        ];
+        Ok(Box::new(Producer {
+            producer: client(url, &settings)?,
+            admin: Arc::new(client(url, &[])?),
+            fit: HashSet::new(),
+        }))
+    }
+
+    async fn receiver(
+        &self,
+        url: &Url,
+        topic: &str,
+        name: &str,
+    ) -> Result<Box<dyn Receiver>, Error> {
+        check(&Arc::new(client(url, &[])?), topic).await?;
+        let settings = [
+            ("group.id", name),
+            ("enable.auto.commit", "true"),
+            ("enable.auto.offset.store", "false"),
+            ("auto.offset.reset", "earliest"),
+            ("session.timeout.ms", "10000"),
+        ];
+        Ok(Box::new(Group {
+            consumer: client(url, &settings)?,
+            received: HashMap::new(),
+            to_join: Some(topic.to_owned()),
+        }))
+    }
+}
+
+/// Closed on a thread of its own: that blocks, for long if the broker is away.
+struct Client<T: Send + 'static>(Option<T>);
+
+impl<T: Send> std::ops::Deref for Client<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.0.as_ref().expect("it is there until the drop")
+    }
+}
+
+impl<T: Send> Drop for Client<T> {
+    fn drop(&mut self) {
+        let client = self.0.take();
+        std::thread::spawn(move || drop(client));
+    }
+}
+
+/// The URL's query holds settings of librdkafka; those that safety needs stand above them.
+fn client<T: FromClientConfig + Send>(
+    url: &Url,
+    settings: &[(&str, &str)],
+) -> Result<Client<T>, Error> {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", host_and_port(url));
+    config.extend(url.query_pairs().into_owned());
+    config.set("allow.auto.create.topics", "false");
+    for (name, value) in settings {
+        config.set(*name, *value);
+    }
+    config
+        .create()
+        .map(|client| Client(Some(client)))
+        .map_err(|error| {
+            let why = match error {
+                // Without the value, which may be a password.
+                KafkaError::ClientConfig(_, why, ..) => why,
+                other => other.to_string(),
+            };
+            Error::Unfit(format!("the settings in Kafka's URL do not work: {why}"))
+        })
+}
+
+/// Refuses a topic that is missing, or that would lose what it has confirmed.
+async fn check(admin: &Admin, topic: &str) -> Result<(), Error> {
+    let unfit = |why: &str| Err(Error::Unfit(format!("the topic {topic:?} of Kafka {why}")));
+    if !topic
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
+    {
+        return unfit("cannot be; use only letters, digits, dots, dashes and underscores");
+    }
+    let (asker, name) = (Arc::clone(admin), topic.to_owned());
+    let metadata =
+        spawn_blocking(move || asker.inner().fetch_metadata(Some(&name), limits::REQUEST));
+    let metadata = metadata.await.map_err(unavailable)?.map_err(unavailable)?;
+    let partitions = metadata
+        .topics()
+        .iter()
+        .flat_map(|topic| topic.partitions());
+    let Some(replicas) = partitions.map(|partition| partition.replicas().len()).min() else {
+        return unfit("does not exist, or this user may not see it; create it");
+    };
+    let (wanted, options) = ([ResourceSpecifier::Topic(topic)], AdminOptions::new());
+    let described = admin
+        .describe_configs(&wanted, &options)
+        .await
+        .map_err(unavailable)?;
+    let entries = described
+        .into_iter()
+        .flatten()
+        .flat_map(|topic| topic.entries);
+    let settings: HashMap<_, _> = entries
+        .filter_map(|entry| Some((entry.name, entry.value?)))
+        .collect();
+    let setting = |name: &str| settings.get(name).map_or("", String::as_str);
+    let copies = replicas.min(setting("min.insync.replicas").parse().unwrap_or(1));
+    if settings.is_empty() {
+        unfit("does not show its settings; allow this user DescribeConfigs")
+    } else if setting("cleanup.policy").contains("compact") {
+        unfit("would lose messages: it keeps only the last one of a key; set cleanup.policy=delete")
+    } else if copies < 2 && setting("flush.messages") != "1" {
+        unfit(
+            "would lose messages: it confirms what is in the memory of one machine; give it replicas and \
+             min.insync.replicas=2, or set flush.messages=1",
+        )
+    } else {
+        Ok(())
+    }
+}
+
+struct Producer {
+    producer: Client<FutureProducer>,
+    admin: Admin,
+    /// Topics that were checked.
+    fit: HashSet<String>,
+}
+
+impl Producer {
+    async fn produce(&self, message: &MessageDelivery) -> Result<Result<(), Refused>, Error> {
+        let mut headers = OwnedHeaders::new();
+        for (key, value) in &Binding::KAFKA.headers(message) {
+            headers = headers.insert(Header {
+                key,
+                value: Some(value),
+            });
+        }
+        let mut record = FutureRecord::to(&message.topic)
+            .payload(&message.body[..])
+            .headers(headers);
+        record.key = message.key.as_deref();
+        let Err((error, _)) = self.producer.send(record, limits::REQUEST).await else {
+            return Ok(Ok(()));
+        };
+        let reason = format!("Kafka refuses the message: {error}");
+        match error.rdkafka_error_code() {
+            Some(Code::MessageSizeTooLarge | Code::InvalidRecord) => {
+                Ok(Err(Refused::Never(reason)))
+            }
+            Some(Code::TopicAuthorizationFailed) => Ok(Err(Refused::ForNow(reason))),
+            _ => Err(unavailable(error)),
+        }
+    }
+}
+
+#[async_trait]
+impl Sender for Producer {
+    async fn send(
+        &mut self,
+        messages: &[MessageDelivery],
+    ) -> Result<Vec<Result<(), Refused>>, Error> {
+        let mut unfit = HashMap::new();
+        for MessageDelivery { topic, .. } in messages {
+            if self.fit.contains(topic) || unfit.contains_key(topic) {
+                continue;
+            }
+            match check(&self.admin, topic).await {
+                Ok(()) => drop(self.fit.insert(topic.clone())),
+                Err(Error::Unfit(why)) => drop(unfit.insert(topic, Refused::ForNow(why))),
+                Err(error) => return Err(error),
+            }
+        }
+        let sending = messages.iter().map(|message| async {
+            match unfit.get(&message.topic) {
+                Some(refused) => Ok(Err(refused.clone())),
+                None => self.produce(message).await,
+            }
+        });
+        let mut outcomes = try_join_all(sending).await?;
+        // Kafka refuses whole batches: only a message that is refused alone is to blame.
+        for (message, outcome) in messages.iter().zip(&mut outcomes) {
+            if matches!(outcome, Err(Refused::Never(_))) {
+                *outcome = self.produce(message).await?;
+            }
+        }
+        Ok(outcomes)
+    }
+}
+
+struct Group {
+    consumer: Client<StreamConsumer>,
+    /// The topic, until messages are wanted: to join the group takes partitions from its other members.
+    to_join: Option<String>,
+    /// Of each partition: the offset behind what was received since the last acknowledgement.
+    received: HashMap<(String, i32), Offset>,
+}
+
+fn read(record: &BorrowedMessage<'_>) -> MessageDelivery {
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let headers = record
+        .headers()
+        .into_iter()
+        .flat_map(|headers| headers.iter());
+    let headers = headers.map(|header| {
+        (
+            header.key.to_owned(),
+            text(header.value.unwrap_or_default()),
+        )
+    });
+    let time = record.timestamp().to_millis().unwrap_or_default();
+    let place = format!("{}/{}/{time}", record.partition(), record.offset());
+    let body = record.payload().unwrap_or_default().to_vec();
+    let mut message = Binding::KAFKA.read(record.topic(), headers, body, Some(&place));
+    message.key = message.key.or_else(|| record.key().map(text));
+    message
+}
+
+#[async_trait]
+impl Receiver for Group {
+    async fn next(&mut self) -> Result<Vec<MessageDelivery>, Error> {
+        if let Some(topic) = self.to_join.take() {
+            self.consumer.subscribe(&[&topic]).map_err(unavailable)?;
+        }
+        let mut records = self.consumer.stream().ready_chunks(limits::RECEIVE_BATCH);
+        let ready = timeout(limits::RECEIVE_WAIT, records.next())
+            .await
+            .unwrap_or_default();
+        let messages = ready.into_iter().flatten().map(|record| {
+            let record = record.map_err(unavailable)?;
+            let partition = (record.topic().to_owned(), record.partition());
+            self.received
+                .insert(partition, Offset::Offset(record.offset() + 1));
+            Ok(read(&record))
+        });
+        messages.collect()
+    }
+
+    /// The client commits what is stored, soon and until it works. A commit that is waited for can block
+    /// for ever when the broker dies.
+    async fn acknowledge(&mut self) -> Result<(), Error> {
+        let offsets = TopicPartitionList::from_topic_map(&std::mem::take(&mut self.received));
+        offsets
+            .and_then(|offsets| self.consumer.store_offsets(&offsets))
+            .map_err(unavailable)
+    }
+}

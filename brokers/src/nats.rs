@@ -1,0 +1,374 @@
+//! NATS JetStream: a topic is a subject of the stream that the URL names, a subscription a durable consumer.
+
+use std::{
+    ops::RangeInclusive,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use accede_proto::{cloud_event::Binding, v1::MessageDelivery};
+use async_nats::{
+    Auth, AuthError, ConnectErrorKind, ConnectOptions, HeaderMap, header,
+    jetstream::{
+        self, Context, ErrorCode,
+        consumer::{AckPolicy, PullConsumer, pull},
+        context::{GetStreamErrorKind, PublishError, PublishErrorKind},
+        stream::{
+            Config, DiscardPolicy, RawMessageErrorKind, RetentionPolicy, StorageType, Stream,
+        },
+    },
+};
+use async_trait::async_trait;
+use futures_util::{TryStreamExt as _, future::try_join_all};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use url::Url;
+
+use crate::{Error, Kind, Receiver, Refused, Sender, host_and_port, limits, unavailable};
+
+pub(crate) struct Nats;
+
+#[async_trait]
+impl Kind for Nats {
+    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
+        Ok(Box::new(Connection::open(url).await?))
+    }
+
+    async fn receiver(
+        &self,
+        url: &Url,
+        topic: &str,
+        name: &str,
+    ) -> Result<Box<dyn Receiver>, Error> {
+        let connection = Connection::open(url).await?;
+        is_subject(topic)
+            .and_then(|()| connection.keeps(topic))
+            .map_err(Error::Unfit)?;
+        // The names of consumers have no dots.
+        let name = utf8_percent_encode(name, NON_ALPHANUMERIC)
+            .to_string()
+            .replace('%', "_");
+        let config = pull::Config {
+            durable_name: Some(name.clone()),
+            filter_subject: topic.to_owned(),
+            ack_policy: AckPolicy::All,
+            max_ack_pending: -1,
+            ..pull::Config::default()
+        };
+        let consumer = connection
+            .stream
+            .get_or_create_consumer(&name, config)
+            .await;
+        let consumer = consumer.map_err(unavailable)?;
+        let info = consumer.cached_info();
+        if info.config.filter_subject != topic || info.config.ack_policy != AckPolicy::All {
+            return Err(Error::Unfit(format!(
+                "NATS has a consumer {name} with other settings than a subscription to {topic:?} needs; \
+                 give the subscription another name"
+            )));
+        }
+        let pending = info.ack_floor.stream_sequence + 1..=info.delivered.stream_sequence;
+        Ok(Box::new(Consumer {
+            left_behind: (info.num_ack_pending > 0).then_some(pending),
+            deliveries: info.delivered.consumer_sequence,
+            stream: connection.stream,
+            topic: topic.to_owned(),
+            newest: None,
+            consumer,
+        }))
+    }
+}
+
+struct Connection {
+    context: Context,
+    stream: Stream,
+    settles_after: Duration,
+}
+
+impl Connection {
+    async fn open(url: &Url) -> Result<Self, Error> {
+        let (mut options, mut settles_after) = (once_only(url), limits::NATS_SETTLES);
+        for (name, value) in url.query_pairs() {
+            match (&*name, &*value) {
+                ("sync", "always") => settles_after = Duration::ZERO,
+                ("tls", "required") => options = options.require_tls(true),
+                _ => {
+                    return Err(Error::Unfit(format!(
+                        "the URL of NATS has the option {name:?} in a form that is not known; use \
+                         sync=always or tls=required"
+                    )));
+                }
+            }
+        }
+        let client =
+            options
+                .connect(host_and_port(url))
+                .await
+                .map_err(|error| match error.kind() {
+                    ConnectErrorKind::AuthorizationViolation => Error::Unfit(
+                        "NATS refuses the user or the password of the URL; correct them".to_owned(),
+                    ),
+                    _ => unavailable(error),
+                })?;
+        let (context, name) = (jetstream::new(client), url.path().trim_matches('/'));
+        let stream = context.get_stream(name).await.map_err(|error| match error.kind() {
+            GetStreamErrorKind::Request => unavailable(error),
+            GetStreamErrorKind::JetStream(said) if said.error_code() != ErrorCode::STREAM_NOT_FOUND => unavailable(error),
+            _ => Error::Unfit(format!(
+                "NATS has no stream {name:?}; create one whose subjects are your topics, and name it as \
+                 in nats://host:4222/STREAM"
+            )),
+        })?;
+        if let Some(why) = loses(&stream.cached_info().config) {
+            return Err(Error::Unfit(format!(
+                "the stream {name} of NATS would lose messages: {why}"
+            )));
+        }
+        Ok(Self {
+            context,
+            stream,
+            settles_after,
+        })
+    }
+
+    fn keeps(&self, topic: &str) -> Result<(), String> {
+        let Config { name, subjects, .. } = &self.stream.cached_info().config;
+        match subjects.iter().any(|pattern| matches(pattern, topic)) {
+            true => Ok(()),
+            false => Err(format!(
+                "the stream {name} of NATS does not keep {topic:?}; add it to its subjects"
+            )),
+        }
+    }
+
+    async fn publish(&self, message: &MessageDelivery) -> Result<Result<(), Refused>, Error> {
+        let named = is_subject(&message.topic).map_err(Refused::Never);
+        if let Err(refused) =
+            named.and_then(|()| self.keeps(&message.topic).map_err(Refused::ForNow))
+        {
+            return Ok(Err(refused));
+        }
+        let mut headers = HeaderMap::new();
+        for (name, value) in Binding::HTTP.headers(message) {
+            headers.insert(name, value);
+        }
+        headers.insert(header::NATS_MESSAGE_ID, message.id());
+        let (topic, body) = (message.topic.clone(), message.body.clone());
+        let published = async {
+            self.context
+                .publish_with_headers(topic, headers, body)
+                .await?
+                .await
+        };
+        match published.await {
+            Ok(_) => Ok(Ok(())),
+            Err(error) => refusal(&error).map(Err),
+        }
+    }
+}
+
+/// The client cannot be told not to connect again, but it can be denied a second login. Otherwise a
+/// message that it has buffered could overtake one that the server lost in a restart.
+fn once_only(url: &Url) -> ConnectOptions {
+    let plain = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let mut auth = Auth::new();
+    match (url.username(), url.password()) {
+        ("", None) => {}
+        (token, None) => auth.token = Some(plain(token)),
+        (user, Some(password)) => {
+            (auth.username, auth.password) = (Some(plain(user)), Some(plain(password)))
+        }
+    }
+    let used = AtomicBool::new(false);
+    let login = move |_| {
+        std::future::ready(match used.swap(true, Ordering::Relaxed) {
+            false => Ok(auth.clone()),
+            true => Err(AuthError::new("the connection was lost")),
+        })
+    };
+    ConnectOptions::with_auth_callback(login).max_reconnects(1)
+}
+
+fn loses(stream: &Config) -> Option<&'static str> {
+    let is_limited = stream.max_messages > 0 || stream.max_bytes > 0;
+    if stream.storage != StorageType::File {
+        Some("it is kept in memory; use file storage")
+    } else if stream.retention != RetentionPolicy::Limits {
+        Some(
+            "it does not keep them for subscriptions that come later; use the retention policy limits",
+        )
+    } else if is_limited && stream.discard == DiscardPolicy::Old {
+        Some(
+            "when it is full, it discards old ones that nobody has read; use the discard policy new",
+        )
+    } else if stream.max_messages_per_subject > 0 && !stream.discard_new_per_subject {
+        Some("it keeps only the newest ones of a subject; remove that limit")
+    } else {
+        None
+    }
+}
+
+/// Subjects that begin with `$` are commands to the server.
+fn is_subject(topic: &str) -> Result<(), String> {
+    let is_odd = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | '>');
+    if topic.starts_with('$') || topic.contains(is_odd) || topic.split('.').any(str::is_empty) {
+        return Err(format!(
+            "the topic {topic:?} is not a subject of NATS; use words with dots between them"
+        ));
+    }
+    Ok(())
+}
+
+fn matches(pattern: &str, subject: &str) -> bool {
+    let mut words = subject.split('.');
+    for wanted in pattern.split('.') {
+        match words.next() {
+            Some(_) if wanted == ">" => return true,
+            Some(word) if wanted == "*" || wanted == word => {}
+            _ => return false,
+        }
+    }
+    words.next().is_none()
+}
+
+fn refusal(error: &PublishError) -> Result<Refused, Error> {
+    let said = std::error::Error::source(error).and_then(|source| source.downcast_ref());
+    let reason = format!("NATS refuses the message: {error}");
+    match (error.kind(), said.map(jetstream::Error::error_code)) {
+        (PublishErrorKind::MaxPayloadExceeded, _)
+        | (
+            _,
+            Some(
+                ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM
+                | ErrorCode::STREAM_HEADER_EXCEEDS_MAXIMUM,
+            ),
+        ) => Ok(Refused::Never(reason)),
+        (_, Some(_)) => Ok(Refused::ForNow(reason)),
+        (_, None) => Err(unavailable(error)),
+    }
+}
+
+#[async_trait]
+impl Sender for Connection {
+    async fn send(
+        &mut self,
+        messages: &[MessageDelivery],
+    ) -> Result<Vec<Result<(), Refused>>, Error> {
+        // Somebody may have added the subject since.
+        if messages
+            .iter()
+            .any(|message| self.keeps(&message.topic).is_err())
+        {
+            self.stream.info().await.map_err(unavailable)?;
+        }
+        try_join_all(messages.iter().map(|message| self.publish(message))).await
+    }
+
+    fn settles_after(&self) -> Duration {
+        self.settles_after
+    }
+
+    async fn is_unbroken(&mut self) -> Result<(), Error> {
+        self.stream.info().await.map(drop).map_err(unavailable)
+    }
+}
+
+struct Consumer {
+    stream: Stream,
+    consumer: PullConsumer,
+    topic: String,
+    /// What an earlier receiver had in hand. NATS would deliver it again only after later messages, so
+    /// it is read from the stream first.
+    left_behind: Option<RangeInclusive<u64>>,
+    /// How many deliveries the consumer has made: a jump shows that some went elsewhere.
+    deliveries: u64,
+    /// To acknowledge this one is to acknowledge all before it.
+    newest: Option<(u64, jetstream::Message)>,
+}
+
+impl Consumer {
+    /// `place`: its number and time in the stream. Numbers come again when a stream is made anew.
+    fn read(
+        &self,
+        headers: Option<&HeaderMap>,
+        body: &[u8],
+        place: (u64, i128),
+    ) -> MessageDelivery {
+        let headers = headers.into_iter().flat_map(HeaderMap::iter);
+        let headers = headers
+            .filter_map(|(name, values)| Some((name.to_string(), values.first()?.to_string())));
+        let place = format!("{}/{}", place.0, place.1);
+        Binding::HTTP.read(&self.topic, headers, body.to_vec(), Some(&place))
+    }
+
+    async fn catch_up(&mut self) -> Result<Vec<MessageDelivery>, Error> {
+        let mut found = Vec::new();
+        while found.len() < limits::RECEIVE_BATCH
+            && let Some(left) = self.left_behind.take()
+        {
+            match self
+                .stream
+                .get_first_raw_message_by_subject(&self.topic, *left.start())
+                .await
+            {
+                Ok(message) if left.contains(&message.sequence) => {
+                    self.left_behind = Some(message.sequence + 1..=*left.end());
+                    let place = (message.sequence, message.time.unix_timestamp_nanos());
+                    found.push(self.read(Some(&message.headers), &message.payload, place));
+                }
+                Err(error) if error.kind() != RawMessageErrorKind::NoMessageFound => {
+                    return Err(unavailable(error));
+                }
+                _ => {}
+            }
+        }
+        Ok(found)
+    }
+
+    async fn pull(&self) -> Result<Vec<jetstream::Message>, async_nats::Error> {
+        let ready = self.consumer.fetch().max_messages(limits::RECEIVE_BATCH);
+        let ready: Vec<_> = ready.messages().await?.try_collect().await?;
+        if !ready.is_empty() {
+            return Ok(ready);
+        }
+        let first = self
+            .consumer
+            .batch()
+            .max_messages(1)
+            .expires(limits::RECEIVE_WAIT);
+        first.messages().await?.try_collect().await
+    }
+}
+
+#[async_trait]
+impl Receiver for Consumer {
+    async fn next(&mut self) -> Result<Vec<MessageDelivery>, Error> {
+        let mut found = self.catch_up().await?;
+        if !found.is_empty() {
+            return Ok(found);
+        }
+        for message in self.pull().await.map_err(unavailable)? {
+            let info = message.info().map_err(unavailable)?;
+            self.deliveries += 1;
+            if info.consumer_sequence != self.deliveries {
+                return Err(unavailable("some messages went to another receiver"));
+            }
+            let place = (info.stream_sequence, info.published.unix_timestamp_nanos());
+            found.push(self.read(message.headers.as_ref(), &message.payload, place));
+            if self
+                .newest
+                .as_ref()
+                .is_none_or(|(newest, _)| *newest < place.0)
+            {
+                self.newest = Some((place.0, message));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn acknowledge(&mut self) -> Result<(), Error> {
+        match self.newest.take() {
+            Some((_, message)) => message.double_ack().await.map_err(unavailable),
+            None => Ok(()),
+        }
+    }
+}

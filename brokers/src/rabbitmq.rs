@@ -1,0 +1,264 @@
+//! RabbitMQ: a topic is a routing key of the exchange `accede`, a subscription a quorum queue.
+
+use accede_proto::{cloud_event::Binding, v1::MessageDelivery};
+use async_trait::async_trait;
+use futures_util::{StreamExt as _, stream::ReadyChunks};
+use lapin::{
+    BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer, ErrorKind,
+    ExchangeKind,
+    message::Delivery,
+    options::{BasicAckOptions, BasicPublishOptions, ExchangeDeclareOptions, QueueDeclareOptions},
+    types::{AMQPValue, FieldTable, ShortString},
+};
+use tokio::time::timeout;
+use url::Url;
+
+use crate::{Error, Kind, Receiver, Refused, Sender, limits, unavailable};
+
+const EXCHANGE: &str = "accede";
+/// The delivery mode of messages that are written to disk.
+const PERSISTENT: u8 = 2;
+
+pub(crate) struct RabbitMq;
+
+#[async_trait]
+impl Kind for RabbitMq {
+    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
+        let open = Open::new(url).await.map_err(|error| sort(&error))?;
+        open.channel
+            .confirm_select(Default::default())
+            .await
+            .map_err(unavailable)?;
+        Ok(Box::new(open))
+    }
+
+    async fn receiver(
+        &self,
+        url: &Url,
+        topic: &str,
+        name: &str,
+    ) -> Result<Box<dyn Receiver>, Error> {
+        let (key, queue) = (
+            short(topic).map_err(Error::Unfit)?,
+            short(name).map_err(Error::Unfit)?,
+        );
+        let open = Open::new(url).await.map_err(|error| sort(&error))?;
+        let consumer = open
+            .consume(key, queue)
+            .await
+            .map_err(|error| sort(&error))?;
+        let deliveries = consumer.ready_chunks(limits::RECEIVE_BATCH);
+        Ok(Box::new(Queue {
+            open,
+            deliveries,
+            newest: None,
+        }))
+    }
+}
+
+fn short(name: &str) -> Result<ShortString, String> {
+    ShortString::try_new(name)
+        .map_err(|_| format!("{name:?} is too long for RabbitMQ; use a shorter name"))
+}
+
+fn sort(error: &lapin::Error) -> Error {
+    let ErrorKind::ProtocolError(said) = error.kind() else {
+        return unavailable(error);
+    };
+    let advice = match said.get_id() {
+        403 | 530 => "correct the URL, or the user's permissions",
+        406 => "as it is, it could lose messages or their order: delete it, or use another name",
+        _ => return unavailable(error),
+    };
+    Error::Unfit(format!("RabbitMQ says {}; {advice}", said.get_message()))
+}
+
+struct Open {
+    channel: Channel,
+    /// Closed when it is dropped.
+    _connection: Connection,
+}
+
+impl Open {
+    async fn new(url: &Url) -> lapin::Result<Self> {
+        // A slash alone would name a virtual host without a name.
+        let url = url.as_str().trim_end_matches('/');
+        let connection = Connection::connect(url, ConnectionProperties::default()).await?;
+        let channel = connection.create_channel().await?;
+        let durable = ExchangeDeclareOptions {
+            durable: true,
+            ..Default::default()
+        };
+        channel
+            .exchange_declare(
+                EXCHANGE.into(),
+                ExchangeKind::Direct,
+                durable,
+                FieldTable::default(),
+            )
+            .await?;
+        Ok(Self {
+            channel,
+            _connection: connection,
+        })
+    }
+
+    async fn consume(&self, key: ShortString, queue: ShortString) -> lapin::Result<Consumer> {
+        let mut kind = FieldTable::default();
+        for (name, value) in [
+            ("x-queue-type", AMQPValue::LongString("quorum".into())),
+            ("x-single-active-consumer", AMQPValue::Boolean(true)),
+            // If a policy limits its length, a full queue would drop its oldest messages.
+            ("x-overflow", AMQPValue::LongString("reject-publish".into())),
+            // RabbitMQ 4 drops a message after 20 deliveries, and without a limit one that comes back
+            // loses its place.
+            ("x-delivery-limit", AMQPValue::LongInt(i32::MAX)),
+        ] {
+            kind.insert(name.into(), value);
+        }
+        let (channel, none) = (&self.channel, FieldTable::default);
+        let durable = QueueDeclareOptions {
+            durable: true,
+            ..Default::default()
+        };
+        channel.queue_declare(queue.clone(), durable, kind).await?;
+        channel
+            .queue_bind(
+                queue.clone(),
+                EXCHANGE.into(),
+                key,
+                Default::default(),
+                none(),
+            )
+            .await?;
+        channel
+            .basic_qos(limits::RECEIVE_BATCH as u16, Default::default())
+            .await?;
+        channel
+            .basic_consume(queue, "".into(), Default::default(), none())
+            .await
+    }
+}
+
+fn properties(message: &MessageDelivery) -> BasicProperties {
+    let (mut properties, mut headers) = (BasicProperties::default(), FieldTable::default());
+    for (name, value) in Binding::AMQP.headers(message) {
+        if name == "content-type"
+            && let Ok(value) = short(&value)
+        {
+            properties = properties.with_content_type(value);
+        }
+        headers.insert(name.into(), AMQPValue::LongString(value.into()));
+    }
+    properties
+        .with_headers(headers)
+        .with_message_id(message.id().into())
+        .with_delivery_mode(PERSISTENT)
+}
+
+#[async_trait]
+impl Sender for Open {
+    async fn send(
+        &mut self,
+        messages: &[MessageDelivery],
+    ) -> Result<Vec<Result<(), Refused>>, Error> {
+        // Otherwise a message that no queue takes is confirmed and gone.
+        let mandatory = BasicPublishOptions {
+            mandatory: true,
+            ..Default::default()
+        };
+        let mut outcomes = vec![Ok(()); messages.len()];
+        let mut confirms = Vec::with_capacity(messages.len());
+        for (place, message) in messages.iter().enumerate() {
+            match short(&message.topic) {
+                Ok(key) => {
+                    let sent = self.channel.basic_publish(
+                        EXCHANGE.into(),
+                        key,
+                        mandatory,
+                        &message.body,
+                        properties(message),
+                    );
+                    confirms.push((place, sent.await.map_err(unavailable)?));
+                }
+                Err(why) => outcomes[place] = Err(Refused::Never(why)),
+            }
+        }
+        let mut returned = Vec::new();
+        for (place, confirm) in confirms {
+            let confirmation: Confirmation = confirm.await.map_err(unavailable)?;
+            if !confirmation.is_ack() {
+                let why = "RabbitMQ refuses the message; see whether a queue of its topic is full";
+                outcomes[place] = Err(Refused::ForNow(why.to_owned()));
+            }
+            returned.extend(confirmation.take_message());
+        }
+        // A returned message comes with whichever confirmation is next, so only its id tells which it is.
+        let ids = returned
+            .iter()
+            .filter_map(|back| back.properties.message_id().as_ref());
+        let ids: std::collections::HashSet<&str> = ids.map(ShortString::as_str).collect();
+        for (message, outcome) in messages.iter().zip(&mut outcomes) {
+            if ids.contains(&*message.id()) {
+                let why = format!(
+                    "no queue of RabbitMQ is bound to {:?}; start a subscriber",
+                    message.topic
+                );
+                *outcome = Err(Refused::NobodyListens(why));
+            }
+        }
+        Ok(outcomes)
+    }
+}
+
+struct Queue {
+    deliveries: ReadyChunks<Consumer>,
+    open: Open,
+    newest: Option<u64>,
+}
+
+impl Queue {
+    fn read(&mut self, delivery: Delivery) -> MessageDelivery {
+        self.newest = Some(delivery.delivery_tag);
+        let headers = delivery.properties.headers().iter().flatten();
+        let headers = headers.filter_map(|(name, value)| {
+            Some((name.to_string(), value.as_long_string()?.to_string()))
+        });
+        let id = delivery
+            .properties
+            .message_id()
+            .as_ref()
+            .map(ShortString::as_str);
+        Binding::AMQP.read(
+            delivery.routing_key.as_str(),
+            headers,
+            delivery.data,
+            id.filter(|id| !id.is_empty()),
+        )
+    }
+}
+
+#[async_trait]
+impl Receiver for Queue {
+    async fn next(&mut self) -> Result<Vec<MessageDelivery>, Error> {
+        let Ok(ready) = timeout(limits::RECEIVE_WAIT, self.deliveries.next()).await else {
+            return Ok(Vec::new());
+        };
+        let ready = ready.ok_or_else(|| unavailable("the queue or the connection is gone"))?;
+        ready
+            .into_iter()
+            .map(|delivery| Ok(self.read(delivery.map_err(unavailable)?)))
+            .collect()
+    }
+
+    async fn acknowledge(&mut self) -> Result<(), Error> {
+        let Some(newest) = self.newest.take() else {
+            return Ok(());
+        };
+        self.open
+            .channel
+            .basic_ack(newest, BasicAckOptions { multiple: true })
+            .await
+            .map_err(unavailable)
+    }
+}

@@ -1,0 +1,196 @@
+//! Redis: a topic is a stream of that name, a subscription a group that marks how far it has come.
+
+use std::{collections::HashMap, time::Duration};
+
+use accede_proto::{cloud_event::Binding, v1::MessageDelivery};
+use async_trait::async_trait;
+use redis::{
+    AsyncCommands as _, AsyncConnectionConfig, Client, ErrorKind, InfoDict, RedisError,
+    RedisResult, Value,
+    aio::MultiplexedConnection,
+    cmd,
+    streams::{StreamId, StreamInfoGroupsReply, StreamReadOptions, StreamReadReply},
+};
+use url::Url;
+
+use crate::{Error, Kind, Receiver, Refused, Sender, limits, unavailable};
+
+/// The field of an entry that holds the message's body.
+const BODY: &str = "data";
+
+pub(crate) struct Redis;
+
+#[async_trait]
+impl Kind for Redis {
+    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
+        let mut connection = connect(url).await?;
+        // Hosted servers do not tell.
+        let setting: RedisResult<HashMap<String, String>> = cmd("CONFIG")
+            .arg("GET")
+            .arg("appendfsync")
+            .query_async(&mut connection)
+            .await;
+        let forces_writes =
+            setting.is_ok_and(|setting| setting.values().any(|value| value == "always"));
+        Ok(Box::new(Writer {
+            connection,
+            forces_writes,
+        }))
+    }
+
+    async fn receiver(
+        &self,
+        url: &Url,
+        topic: &str,
+        name: &str,
+    ) -> Result<Box<dyn Receiver>, Error> {
+        let mut connection = connect(url).await?;
+        let made: RedisResult<()> = connection.xgroup_create_mkstream(topic, name, "0").await;
+        made.or_else(|error| match error.code() {
+            Some("BUSYGROUP") => Ok(()),
+            _ => Err(sort(&error)),
+        })?;
+        let all: StreamInfoGroupsReply =
+            connection.xinfo_groups(topic).await.map_err(unavailable)?;
+        let group = all.groups.into_iter().find(|group| group.name == name);
+        let group = group.ok_or_else(|| unavailable(format!("the group {name:?} was removed")))?;
+        Ok(Box::new(Reader {
+            connection,
+            topic: topic.to_owned(),
+            group: group.name,
+            last: group.last_delivered_id,
+        }))
+    }
+}
+
+async fn connect(url: &Url) -> Result<MultiplexedConnection, Error> {
+    let client = Client::open(url.as_str()).map_err(|error| sort(&error))?;
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(limits::REQUEST))
+        .set_response_timeout(Some(limits::ANSWER));
+    let connection = client
+        .get_multiplexed_async_connection_with_config(&config)
+        .await;
+    let mut connection = connection.map_err(|error| sort(&error))?;
+    let info: InfoDict = cmd("INFO")
+        .query_async(&mut connection)
+        .await
+        .map_err(|error| sort(&error))?;
+    let told = |name| info.get::<String>(name).unwrap_or_default();
+    let why = if told("loading") == "1" {
+        return Err(unavailable("Redis is still reading its files"));
+    } else if told("aof_enabled") != "1" {
+        "it does not log its writes; set appendonly yes"
+    } else if told("maxmemory_policy").starts_with("allkeys") {
+        "it evicts streams when its memory is full; set maxmemory-policy noeviction"
+    } else {
+        return Ok(connection);
+    };
+    Err(Error::Unfit(format!("Redis would lose messages: {why}")))
+}
+
+fn sort(error: &RedisError) -> Error {
+    match (error.kind(), error.code()) {
+        (ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig, _)
+        | (_, Some("NOAUTH" | "NOPERM")) => Error::Unfit(format!(
+            "Redis cannot be used by this URL: {error}; correct it"
+        )),
+        (_, Some("WRONGTYPE")) => Error::Unfit(
+            "Redis has a key with the topic's name that is not a stream; rename one of them"
+                .to_owned(),
+        ),
+        _ => unavailable(error),
+    }
+}
+
+struct Writer {
+    connection: MultiplexedConnection,
+    forces_writes: bool,
+}
+
+#[async_trait]
+impl Sender for Writer {
+    async fn send(
+        &mut self,
+        messages: &[MessageDelivery],
+    ) -> Result<Vec<Result<(), Refused>>, Error> {
+        let mut all = redis::pipe();
+        for message in messages {
+            all.xadd(&message.topic, "*", &Binding::KAFKA.headers(message))
+                .arg(BODY)
+                .arg(&message.body[..]);
+        }
+        let answers = self
+            .connection
+            .send_packed_commands(&all, 0, messages.len())
+            .await;
+        let read = |answer: Value| match answer.extract_error() {
+            Ok(_) => Ok(Ok(())),
+            // After a switch-over only a new connection finds the primary.
+            Err(error) if error.code() == Some("READONLY") => Err(unavailable(error)),
+            Err(error) => Ok(Err(Refused::ForNow(format!(
+                "Redis refuses the message: {error}"
+            )))),
+        };
+        answers
+            .map_err(unavailable)?
+            .into_iter()
+            .map(read)
+            .collect()
+    }
+
+    fn settles_after(&self) -> Duration {
+        match self.forces_writes {
+            true => Duration::ZERO,
+            false => limits::REDIS_SETTLES,
+        }
+    }
+
+    async fn is_unbroken(&mut self) -> Result<(), Error> {
+        self.connection.ping().await.map_err(unavailable)
+    }
+}
+
+/// Reads the stream itself, not through its group: entries that a dead reader had in hand would come
+/// after later ones there.
+struct Reader {
+    connection: MultiplexedConnection,
+    topic: String,
+    group: String,
+    last: String,
+}
+
+impl Reader {
+    fn read(&mut self, entry: StreamId) -> MessageDelivery {
+        let body = entry.get(BODY).unwrap_or_default();
+        let names = entry.map.keys().filter(|name| *name != BODY);
+        let headers = names.filter_map(|name| Some((name.clone(), entry.get(name)?)));
+        let message = Binding::KAFKA.read(&self.topic, headers, body, Some(&entry.id));
+        self.last = entry.id;
+        message
+    }
+}
+
+#[async_trait]
+impl Receiver for Reader {
+    async fn next(&mut self) -> Result<Vec<MessageDelivery>, Error> {
+        let wait = limits::RECEIVE_WAIT.as_millis() as usize;
+        let options = StreamReadOptions::default()
+            .count(limits::RECEIVE_BATCH)
+            .block(wait);
+        let read: RedisResult<Option<StreamReadReply>> = self
+            .connection
+            .xread_options(&[&self.topic], &[&self.last], &options)
+            .await;
+        let streams = read.map_err(unavailable)?.unwrap_or_default().keys;
+        let entries = streams.into_iter().flat_map(|stream| stream.ids);
+        Ok(entries.map(|entry| self.read(entry)).collect())
+    }
+
+    async fn acknowledge(&mut self) -> Result<(), Error> {
+        self.connection
+            .xgroup_setid(&self.topic, &self.group, &self.last)
+            .await
+            .map_err(unavailable)
+    }
+}

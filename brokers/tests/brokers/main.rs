@@ -1,0 +1,277 @@
+//! The same promises on each real broker, through real agents, and what each broker must be refused for.
+
+mod on_kafka;
+mod on_nats;
+mod on_rabbitmq;
+mod on_redis;
+mod server;
+
+use std::{
+    ops::RangeInclusive,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use accede_brokers::{Broker, Refused};
+use accede_proto::v1::{ListMessagesRequest, MessageDelivery};
+use accede_rm_agent::{
+    AgentLimits, FencedTransaction, RmAgent,
+    message::{self, HandlerError, Message, Publish as _, Received, Repair},
+    schema, subscriber,
+};
+use accede_test_servers::postgres;
+use anyhow::{Context as _, Result, ensure};
+use server::Server;
+use sqlx::PgPool;
+use tokio::net::TcpListener;
+
+const TOPIC: &str = "order.placed";
+const KEYS: [&str; 4] = ["ann", "Zoë \"100%\"\r\n", "", "flaky"];
+
+/// Looks until there is no error; after two minutes the last one counts.
+async fn until<T>(mut look: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let mut last = anyhow::anyhow!("no answer");
+    let looking = async {
+        loop {
+            match look().await {
+                Ok(found) => return found,
+                Err(error) => last = error,
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), looking)
+        .await
+        .map_err(|_| last)
+}
+
+#[derive(Default)]
+struct Stock {
+    refuses_ann: AtomicBool,
+    has_failed: AtomicBool,
+}
+
+impl Stock {
+    /// Stuck if a message comes twice or too early.
+    #[subscriber(topic = "order.placed", name = "stock.reserve")]
+    async fn reserve(
+        &self,
+        tx: &mut FencedTransaction,
+        order: Received<i64>,
+    ) -> Result<(), HandlerError> {
+        match order.key.as_deref() {
+            Some("ann") if self.refuses_ann.load(Ordering::SeqCst) => {
+                return Err(HandlerError::definite("not for ann"));
+            }
+            Some("flaky") if !self.has_failed.swap(true, Ordering::SeqCst) => {
+                return Err(HandlerError::retry("not now"));
+            }
+            _ => {}
+        }
+        let next = sqlx::query("UPDATE heard SET version = $2 WHERE key = $1 AND version = $2 - 1");
+        match next
+            .bind(order.key)
+            .bind(order.body)
+            .execute(tx)
+            .await?
+            .rows_affected()
+        {
+            1 => Ok(()),
+            _ => Err(HandlerError::definite("out of order")),
+        }
+    }
+}
+
+/// A service that sends to itself through a broker.
+struct Shop {
+    broker: Broker,
+    url: String,
+    pool: PgPool,
+    stock: Arc<Stock>,
+    /// Where no coordinator answers: these messages need none.
+    nobody: TcpListener,
+}
+
+impl Shop {
+    async fn new(broker: &str) -> Result<Self> {
+        let _ = tracing_subscriber::fmt()
+            .with_env_filter("accede_rm_agent=warn")
+            .with_test_writer()
+            .try_init();
+        let url = postgres::database().await;
+        schema::create(&url).await?;
+        let pool = PgPool::connect(&url).await?;
+        sqlx::query("CREATE TABLE heard AS SELECT unnest($1) AS key, 0::bigint AS version")
+            .bind(KEYS)
+            .execute(&pool)
+            .await?;
+        Ok(Self {
+            broker: Broker::new(broker)?,
+            url,
+            pool,
+            stock: Arc::default(),
+            nobody: TcpListener::bind("127.0.0.1:0").await?,
+        })
+    }
+
+    async fn agent(&self) -> Result<RmAgent> {
+        let limits = AgentLimits {
+            first_answer: Duration::ZERO,
+            ..AgentLimits::default()
+        };
+        let agent = RmAgent::builder("shop")
+            .coordinator(format!("http://{}", self.nobody.local_addr()?))
+            .limits(limits);
+        let agent = agent
+            .postgres("db", &self.url)
+            .subscriber("db", &Stock::reserve_subscriber(&self.stock));
+        Ok(agent.broker(self.broker.clone()).start().await?)
+    }
+
+    async fn is_refused(&self, part: &str) -> Result<()> {
+        // A broker takes a moment until a change shows.
+        until(async || {
+            let error = self
+                .agent()
+                .await
+                .err()
+                .with_context(|| format!("not refused for {part:?}"))?;
+            ensure!(error.to_string().contains(part), "{error}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn place(&self, versions: RangeInclusive<i64>) -> Result<()> {
+        let mut tx = self.pool.begin().await?;
+        for version in versions {
+            for key in KEYS {
+                tx.publish(Message::json(TOPIC, &version)?.key(key)).await?;
+            }
+        }
+        Ok(tx.commit().await?)
+    }
+
+    async fn until(&self, condition: &'static str) -> Result<()> {
+        let holds = until(async || {
+            ensure!(
+                sqlx::query_scalar::<_, bool>(condition)
+                    .fetch_one(&self.pool)
+                    .await?,
+                "{condition}"
+            );
+            Ok(())
+        });
+        holds.await
+    }
+
+    /// Messages take effect once and in order: with two agents, handlers that fail, and a broker that is killed.
+    async fn keeps_its_promises(&self, server: &mut Server) -> Result<()> {
+        self.what_was_not_acknowledged_comes_first().await?;
+        self.stock.refuses_ann.store(true, Ordering::SeqCst);
+        let (first, _second) = (self.agent().await?, self.agent().await?);
+        self.place(1..=10).await?;
+        self.until("SELECT sum(version) = 30 FROM heard").await?;
+        self.until("SELECT count(*) = 10 FROM accede_parked")
+            .await?;
+        self.stock.refuses_ann.store(false, Ordering::SeqCst);
+        let stuck = ListMessagesRequest {
+            stuck: true,
+            limit: 9,
+            ..Default::default()
+        };
+        let stuck = message::waiting(&self.url, &stuck).await?.messages;
+        ensure!(
+            stuck.len() == 1 && stuck[0].problem.contains("not for ann"),
+            "{stuck:?}"
+        );
+        message::repair(&self.url, &stuck[0], &Repair::Retry).await?;
+        self.place(11..=200).await?;
+        self.until("SELECT max(version) > 20 FROM heard").await?;
+        server.kill();
+        self.place(201..=220).await?;
+        server.start().await?;
+        self.until("SELECT max(version) > 200 FROM heard").await?;
+        drop(first);
+        self.place(221..=230).await?;
+        self.until("SELECT min(version) = 230 FROM heard").await?;
+        self.until(
+            "SELECT NOT EXISTS (SELECT FROM accede_parked UNION ALL SELECT FROM accede_outbox)",
+        )
+        .await
+    }
+
+    async fn what_was_not_acknowledged_comes_first(&self) -> Result<()> {
+        let sent = [1, 2, 3].map(|number| note("order.noted", number, 1));
+        let (mut sender, mut acknowledged) = (self.broker.sender().await?, 0);
+        for (count, acknowledges) in [(1, false), (2, true), (3, true)] {
+            let mut receiver =
+                until(async || Ok(self.broker.receiver("order.noted", "notes").await?)).await?;
+            assert_eq!(sender.send(&sent[count - 1..count]).await?, [Ok(())]);
+            let mut got = Vec::new();
+            until(async || {
+                got.extend(receiver.next().await?);
+                ensure!(
+                    got.contains(&sent[count - 1]),
+                    "message {count} has not come"
+                );
+                Ok(())
+            })
+            .await?;
+            // An acknowledgement may be lost with its connection.
+            assert!(got.ends_with(&sent[acknowledged..count]), "{got:?}");
+            if acknowledges {
+                receiver.acknowledge().await?;
+                acknowledged = count;
+            }
+        }
+        Ok(())
+    }
+
+    /// What the broker says to messages of these topics and sizes, sent together.
+    async fn answers(&self, messages: &[(&str, usize)]) -> Result<Vec<&str>> {
+        let messages: Vec<_> = (10..)
+            .zip(messages)
+            .map(|(id, (topic, bytes))| note(topic, id, *bytes))
+            .collect();
+        let outcomes = self.broker.sender().await?.send(&messages).await?;
+        let words = outcomes.into_iter().map(|outcome| match outcome {
+            Ok(()) => "ok",
+            Err(Refused::Never(_)) => "never",
+            Err(Refused::ForNow(_)) => "later",
+            Err(Refused::NobodyListens(_)) => "unheard",
+        });
+        Ok(words.collect())
+    }
+}
+
+fn note(topic: &str, id: u8, bytes: usize) -> MessageDelivery {
+    MessageDelivery {
+        message_id: vec![id; 16].into(),
+        topic: topic.to_owned(),
+        key: Some("k".to_owned()),
+        headers: r#"{"content-type":"text/plain","from":"Köln"}"#.to_owned(),
+        body: vec![0xff; bytes].into(),
+        created_ms: 1_700_000_000_000,
+    }
+}
+
+#[test]
+fn an_address_is_shown_without_its_password() {
+    for url in [
+        "amqp://ann:secret@host:5672/shop",
+        "mqtt://ann:secret@host",
+        "amqp://ann:secret@host:x",
+        "kafka://host?sasl.password=secret",
+    ] {
+        assert!(
+            !format!("{:?}", Broker::new(url)).contains("secret"),
+            "{url}"
+        );
+    }
+    let error = Broker::new("localhost:4222").expect_err("no scheme");
+    assert!(error.to_string().contains("use nats://"), "{error}");
+}

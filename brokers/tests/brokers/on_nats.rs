@@ -1,0 +1,105 @@
+use async_nats::jetstream::{
+    self, Context,
+    stream::{Config, RetentionPolicy, StorageType},
+};
+
+use super::*;
+
+fn stream() -> Config {
+    Config {
+        name: "SHOP".to_owned(),
+        subjects: vec!["order.*".to_owned()],
+        max_message_size: 2_000,
+        ..Config::default()
+    }
+}
+
+async fn start() -> Result<(Server, Shop, Context)> {
+    let server = Server::new("nats").await?;
+    let shop = Shop::new(&format!("nats://{}/SHOP", server.address())).await?;
+    let context = jetstream::new(async_nats::connect(server.address()).await?);
+    Ok((server, shop, context))
+}
+
+#[tokio::test]
+async fn promises_are_kept_and_streams_that_lose_are_refused() -> Result<()> {
+    let (mut server, shop, nats) = start().await?;
+    shop.is_refused("has no stream").await?;
+    for (config, part) in [
+        (
+            Config {
+                storage: StorageType::Memory,
+                ..stream()
+            },
+            "in memory",
+        ),
+        (
+            Config {
+                max_messages: 10,
+                ..stream()
+            },
+            "discards old",
+        ),
+        (
+            Config {
+                retention: RetentionPolicy::Interest,
+                ..stream()
+            },
+            "retention policy",
+        ),
+        (
+            Config {
+                subjects: vec!["order".to_owned()],
+                ..stream()
+            },
+            "add it to its subjects",
+        ),
+    ] {
+        nats.create_stream(config).await?;
+        shop.is_refused(part).await?;
+        nats.delete_stream("SHOP").await?;
+    }
+    nats.create_stream(stream()).await?;
+    let odd = [
+        ("order.x", 3_000),
+        ("order.x", 1),
+        ("order x", 1),
+        ("$JS.API.STREAM.PURGE.SHOP", 0),
+        ("other", 1),
+    ];
+    assert_eq!(
+        shop.answers(&odd).await?,
+        ["never", "ok", "never", "never", "later"]
+    );
+    shop.keeps_its_promises(&mut server).await
+}
+
+/// After a loss of power, its files are as they were two minutes before.
+#[tokio::test]
+async fn what_it_confirmed_and_lost_is_sent_again_before_anything_later() -> Result<()> {
+    let (mut server, shop, nats) = start().await?;
+    nats.create_stream(stream()).await?;
+    let older = server.data().with_extension("older");
+    ensure!(
+        std::process::Command::new("cp")
+            .arg("-r")
+            .args([&server.data(), &older])
+            .status()?
+            .success()
+    );
+    let unread =
+        "INSERT INTO accede_reader (subscription, until) VALUES ('stock.reserve', 'infinity')";
+    sqlx::query(unread).execute(&shop.pool).await?;
+    let _agent = shop.agent().await?;
+    shop.place(1..=5).await?;
+    shop.until("SELECT count(*) = 0 FROM accede_outbox").await?;
+    server.kill();
+    std::fs::remove_dir_all(server.data())?;
+    std::fs::rename(older, server.data())?;
+    shop.place(6..=7).await?;
+    server.start().await?;
+    sqlx::query("DELETE FROM accede_reader")
+        .execute(&shop.pool)
+        .await?;
+    shop.until("SELECT min(version) = 7 FROM heard").await
+}

@@ -1,0 +1,78 @@
+use super::*;
+
+async fn say(url: &str, words: &str) -> Result<()> {
+    let mut command = redis::Cmd::new();
+    command.arg(words.split(' ').collect::<Vec<_>>());
+    let client = redis::Client::open(url)?;
+    until(async || {
+        Ok(command
+            .exec_async(&mut client.get_multiplexed_async_connection().await?)
+            .await?)
+    })
+    .await
+}
+
+async fn start() -> Result<(Server, Shop, String)> {
+    let server = Server::new("redis").await?;
+    let url = format!("redis://{}", server.address());
+    say(&url, "SET text 1").await?;
+    Ok((server, Shop::new(&url).await?, url))
+}
+
+#[tokio::test]
+async fn promises_are_kept() -> Result<()> {
+    let (mut server, shop, _) = start().await?;
+    assert_eq!(
+        shop.answers(&[("text", 1), ("any name", 0)]).await?,
+        ["later", "ok"]
+    );
+    shop.keeps_its_promises(&mut server).await
+}
+
+#[tokio::test]
+async fn a_server_that_loses_is_refused() -> Result<()> {
+    let (_server, shop, url) = start().await?;
+    for (change, part) in [
+        ("SET order.placed 1", "not a stream"),
+        ("CONFIG SET maxmemory-policy allkeys-lru", "evicts"),
+        ("CONFIG SET appendonly no", "appendonly yes"),
+        ("CONFIG SET requirepass secret", "this URL"),
+    ] {
+        say(&url, change).await?;
+        shop.is_refused(part).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn messages_are_kept_until_the_server_has_forced_them() -> Result<()> {
+    let (mut server, shop, url) = start().await?;
+    say(&url, "CONFIG SET appendfsync everysec").await?;
+    let _agent = shop.agent().await?;
+    shop.place(1..=1).await?;
+    shop.until("SELECT count(*) = 1 FROM accede_unsettled")
+        .await?;
+    // It comes back with forced writes.
+    server.kill();
+    server.start().await?;
+    shop.until("SELECT count(*) = 0 FROM accede_unsettled")
+        .await?;
+    shop.until("SELECT min(version) = 1 FROM heard").await
+}
+
+#[tokio::test]
+async fn what_others_wrote_is_handled_or_parked() -> Result<()> {
+    let (_server, shop, url) = start().await?;
+    for fields in [
+        "some thing",
+        "data <xml> ce_time never",
+        "ce_source /accede ce_accedeheaders { data 1",
+        "ce_partitionkey ann data 1",
+    ] {
+        say(&url, &format!("XADD order.placed * {fields}")).await?;
+    }
+    let _agent = shop.agent().await?;
+    shop.until("SELECT count(*) = 3 FROM accede_parked WHERE due IS NULL")
+        .await?;
+    shop.until("SELECT sum(version) = 1 FROM heard").await
+}

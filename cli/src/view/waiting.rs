@@ -1,0 +1,200 @@
+//! `accede message list`, `show` and `why`.
+
+use accede_proto::v1::{ListMessagesResponse, WaitingMessage, waiting_message::For};
+use serde::Serialize;
+
+use super::{hex, xid};
+use crate::{
+    output::{Output, trimmed},
+    text,
+};
+
+/// What they print with `--json`.
+#[derive(Debug, Serialize)]
+pub(crate) struct WaitingMessagesView {
+    messages: Vec<WaitingView>,
+    more: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct WaitingView {
+    id: String,
+    topic: String,
+    key: Option<String>,
+    subscription: Option<String>,
+    half: bool,
+    bytes: u64,
+    age_ms: u64,
+    attempts: u32,
+    xid: Option<String>,
+    waits_for: String,
+    problem: Option<String>,
+    why: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body: Option<String>,
+    /// In place of a body that is not text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body_hex: Option<String>,
+}
+
+impl From<WaitingMessage> for WaitingView {
+    fn from(mut waiting: WaitingMessage) -> Self {
+        let some = |text: String| Some(text).filter(|text| !text.is_empty());
+        let message = waiting.message.take().unwrap_or_default();
+        let id = some(message.id()).unwrap_or_else(|| waiting.row.to_string());
+        let body = String::from_utf8(message.body.into());
+        Self {
+            why: why(&waiting, &id),
+            waits_for: waiting.waits_for().as_str_name().to_lowercase(),
+            id,
+            topic: message.topic,
+            key: message.key,
+            subscription: some(waiting.subscription),
+            half: waiting.half,
+            bytes: waiting.body_bytes,
+            age_ms: waiting.age_ms,
+            attempts: waiting.attempts,
+            xid: (waiting.xid != 0).then(|| xid(waiting.xid)),
+            problem: some(waiting.problem),
+            headers: some(message.headers),
+            body_hex: body.as_ref().err().map(|error| hex(error.as_bytes())),
+            body: body.ok().and_then(some),
+        }
+    }
+}
+
+fn why(waiting: &WaitingMessage, id: &str) -> String {
+    let WaitingMessage {
+        subscription: name,
+        waits_on,
+        problem,
+        ..
+    } = waiting;
+    let (url, xid) = (if waiting.row == 0 { "" } else { "URL " }, xid(waiting.xid));
+    let repair = format!(
+        "then run `accede message retry {url}{id}`; or give it up with `accede message drop {url}{id}`"
+    );
+    let why = match waiting.waits_for() {
+        For::Relay if waits_on.is_empty() => {
+            "It is not sent. If no agent serves this database, start its \
+            service or `accede relay URL`. Otherwise the agent's log says what is in the way."
+                .to_owned()
+        }
+        For::Relay => format!(
+            "{waits_on} has not sent it yet. If that lasts, its log says why: nobody has subscribed to \
+             the topic, a subscription is full, or the broker is away."
+        ),
+        For::Decision => format!(
+            "Transaction {xid} wrote it and is not finished here: run `accede tx why {xid}`."
+        ),
+        For::EarlierOfKey => format!(
+            "An earlier message of its key comes first: run `accede message why {url}{waits_on}`."
+        ),
+        For::Agent if waiting.half => {
+            format!("It is a half message, and nobody answers for {name:?}: start that service.")
+        }
+        For::Agent => format!("Nobody serves {name:?}: start that service."),
+        For::Handler => format!("It is on its way to {name:?}."),
+        For::Confirmation => format!(
+            "It is a half message. Unless it is confirmed or cancelled, {name:?} is asked about it."
+        ),
+        For::Person if name.is_empty() => format!(
+            "It cannot be sent as it is. Mend row {} of accede_outbox, {repair}.",
+            waiting.row
+        ),
+        For::Person if waiting.half => format!(
+            "It is a half message for which {name:?} has no answer. Mend the cause, {repair}."
+        ),
+        For::Person => format!("It is stuck at {name:?}. Mend the cause, {repair}."),
+        For::Unspecified => {
+            "This version does not know what it waits for; update accede.".to_owned()
+        }
+    };
+    match problem.is_empty() {
+        true => why,
+        false => format!("{why} The last attempt ended with: {problem}"),
+    }
+}
+
+/// What senders wrote must not steer the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+impl From<ListMessagesResponse> for WaitingMessagesView {
+    fn from(list: ListMessagesResponse) -> Self {
+        Self {
+            messages: list.messages.into_iter().map(Into::into).collect(),
+            more: list.more,
+        }
+    }
+}
+
+impl WaitingMessagesView {
+    /// For `list`.
+    pub(crate) fn table(&self, output: Output) -> String {
+        if self.messages.is_empty() {
+            return "No such message waits here.".to_owned();
+        }
+        let mut table = output.table(&[
+            "id",
+            "topic",
+            "key",
+            "subscription",
+            "size",
+            "age",
+            "waits for",
+        ]);
+        table.add_rows(self.messages.iter().map(|message| {
+            [
+                &message.id,
+                &message.topic,
+                message.key.as_deref().unwrap_or_default(),
+                message.subscription.as_deref().unwrap_or_default(),
+                &text::bytes(message.bytes),
+                &text::duration(message.age_ms),
+                &message.waits_for.replace('_', " "),
+            ]
+            .map(printable)
+        }));
+        let more = if self.more {
+            "There are more: raise --limit. "
+        } else {
+            ""
+        };
+        format!(
+            "{}\n\n{more}`accede message why [URL] ID` says what to do.",
+            trimmed(&table)
+        )
+    }
+
+    /// For `why`: a line for each subscription.
+    pub(crate) fn reasons(&self) -> String {
+        let all: Vec<String> = self
+            .messages
+            .iter()
+            .map(|message| printable(&message.why))
+            .collect();
+        all.join("\n")
+    }
+
+    /// For `show`.
+    pub(crate) fn contents(&self) -> String {
+        let parts = self.messages.iter().take(1).flat_map(|message| {
+            [
+                ("id", Some(&message.id)),
+                ("topic", Some(&message.topic)),
+                ("key", message.key.as_ref()),
+                ("headers", message.headers.as_ref()),
+                ("body", message.body.as_ref()),
+                ("body, hex", message.body_hex.as_ref()),
+            ]
+        });
+        let lines: String = parts
+            .filter_map(|(name, value)| Some(format!("{name:<10} {}\n", printable(value?))))
+            .collect();
+        format!("{lines}\n{}", self.reasons())
+    }
+}

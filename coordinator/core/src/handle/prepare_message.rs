@@ -1,0 +1,43 @@
+//! A half message comes in. It is kept as a question to its sender's service, whose first attempt waits
+//! for its time. So it is repeated, stuck and repaired like any delivery, and no time ends it.
+
+use crate::{
+    command::{Message, PrepareMessage},
+    deadline::Timer,
+    handle::Context,
+    id::Xid,
+    reply::{Rejection, Reply},
+    status::BranchEvent,
+};
+
+impl Context<'_> {
+    pub(crate) fn prepare_message(&mut self, command: PrepareMessage) -> Reply {
+        self.try_prepare(command)
+            .map_or_else(Reply::Refused, Reply::MessagePrepared)
+    }
+
+    fn try_prepare(&mut self, command: PrepareMessage) -> Result<Xid, Rejection> {
+        let question = Message {
+            topic: command.topic,
+            key: None,
+            payload: command.payload,
+            may_go_unheard: false,
+        };
+        let listeners = self.listeners(&question)?;
+        if listeners.len() > 1 {
+            return Err(Rejection::Malformed(
+                "only one subscription may answer for a half message",
+            ));
+        }
+        let xid = self.next_xid()?;
+        let at = self.now().plus(command.ask_after_ms.into());
+        for id in self.keep_message(xid, question, listeners) {
+            if let Some(branch) = self.indexed(xid).branch_mut(id) {
+                branch.turn(BranchEvent::Order);
+                branch.next_attempt_at = Some(at);
+                self.state.deadlines.arm(at, Timer::Attempt(xid, id));
+            }
+        }
+        Ok(xid)
+    }
+}

@@ -1,0 +1,59 @@
+//! How long messages have waited: here, and in the databases of which relays tell.
+
+use std::collections::BTreeMap;
+
+use accede_core::{State, Subscription};
+use accede_proto::v1::MessagesSeen;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{
+    clock::{self, Moment},
+    limits::{OUTBOX_REPORT_STALE, OUTBOX_REPORTS},
+};
+
+/// The age of the oldest message that waits for a subscription; 0 if there is none.
+pub(crate) fn oldest_ms(state: &State, subscription: &Subscription, now: Moment) -> u64 {
+    let oldest = subscription.oldest().and_then(|xid| state.transaction(xid));
+    oldest.map_or(0, |transaction| now.age(transaction))
+}
+
+/// What relays last saw, by database. Not logged: they tell it again.
+#[derive(Default)]
+pub(crate) struct Outboxes(Mutex<BTreeMap<String, (Instant, MessagesSeen)>>);
+
+impl Outboxes {
+    pub(crate) fn note(&self, seen: MessagesSeen) {
+        let mut all = self.0.lock();
+        all.retain(|database, (at, _)| *database != seen.database && is_fresh(*at));
+        if seen.oldest_ms > 0 && all.len() < OUTBOX_REPORTS {
+            all.insert(seen.database.clone(), (clock::now(), seen));
+        }
+    }
+
+    /// The messages of a relay that has fallen silent go on growing older, so that the alert comes.
+    pub(crate) fn all(&self) -> Vec<MessagesSeen> {
+        let all = self.0.lock();
+        let fresh = all.values().filter(|(at, _)| is_fresh(*at));
+        let aged = fresh.map(|(at, seen)| MessagesSeen {
+            oldest_ms: seen
+                .oldest_ms
+                .saturating_add(clock::millis(clock::now() - *at)),
+            ..seen.clone()
+        });
+        aged.collect()
+    }
+
+    /// The age of the oldest message that waits there or here.
+    pub(crate) fn oldest_anywhere_ms(&self, state: &State, now: Moment) -> u64 {
+        let here = state
+            .subscriptions()
+            .map(|(_, _, subscription)| oldest_ms(state, subscription, now));
+        let there = self.all().into_iter().map(|seen| seen.oldest_ms);
+        here.chain(there).max().unwrap_or_default()
+    }
+}
+
+fn is_fresh(told: Instant) -> bool {
+    clock::now() - told < OUTBOX_REPORT_STALE
+}

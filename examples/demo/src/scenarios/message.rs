@@ -1,0 +1,192 @@
+//! The shop by message: an order that was written down is served once, whoever is killed.
+
+use anyhow::{Result, ensure};
+use shop_api::v1::{Item, PlaceOrderRequest};
+use tokio::task::JoinSet;
+use tonic::Code;
+
+use super::{Placing, SETTLE_LIMIT, Scenario, item, rolled_back, settled, settled_as};
+use crate::{
+    books::{CUP, LAST_TICKETS, POOR_USER, RICH_USERS, TEAPOT},
+    broker,
+    shop::{Part, Shop, free_port},
+    wait::until,
+};
+
+pub(super) const ALL: [Scenario; 8] = [
+    Scenario {
+        name: "committed-order",
+        about: "goods and money follow an order by messages",
+        run: |shop| Box::pin(committed(shop)),
+    },
+    Scenario {
+        name: "short-of-money",
+        about: "the account is short of money: messages take the order back",
+        run: |shop| Box::pin(short_of_money(shop)),
+    },
+    Scenario {
+        name: "order-rolled-back",
+        about: "the order's transaction rolls back: nobody hears of it",
+        run: |shop| Box::pin(never_sent(shop)),
+    },
+    Scenario {
+        name: "hot-product",
+        about: "64 customers want the last 48 tickets at once",
+        run: |shop| Box::pin(hot_product(shop)),
+    },
+    Scenario {
+        name: "relay-killed",
+        about: "the service that sends the orders' messages is killed",
+        run: |shop| Box::pin(killed(shop, Part::Order)),
+    },
+    Scenario {
+        name: "subscriber-killed",
+        about: "the service that takes the money is killed",
+        run: |shop| Box::pin(killed(shop, Part::Account)),
+    },
+    Scenario {
+        name: "coordinator-killed",
+        about: "the coordinator is killed while it delivers",
+        run: |shop| Box::pin(killed(shop, Part::Coordinator)),
+    },
+    Scenario {
+        name: "broker-killed",
+        about: "Redis carries the messages, and is killed",
+        run: |shop| Box::pin(broker_killed(shop)),
+    },
+];
+
+async fn committed(shop: &mut Shop) -> Result<String> {
+    let before = settled(shop).await?;
+    let items = [item(TEAPOT, 1), item(CUP, 4)];
+    let placed = Placing::start(shop, "committed", 1, &items)
+        .ordered()
+        .await?;
+    settled_as(shop, before.with("committed", 1, &items)).await?;
+    Ok(format!("order {} is paid", placed.order))
+}
+
+async fn short_of_money(shop: &mut Shop) -> Result<String> {
+    let before = settled(shop).await?;
+    let placed = Placing::start(shop, "short", POOR_USER, &[item(TEAPOT, 3)])
+        .ordered()
+        .await?;
+    settled_as(shop, before).await?;
+    Ok(format!(
+        "order {} is struck out, and its goods are back",
+        placed.order
+    ))
+}
+
+async fn never_sent(shop: &mut Shop) -> Result<String> {
+    let before = settled(shop).await?;
+    let mut placing = Placing::start(shop, "late", 1, &[item(TEAPOT, 2)]);
+    let held = placing.watch.reach(1).await?;
+    ensure!(
+        shop.databases.messages().await? == 1,
+        "the order's message should wait for the decision"
+    );
+    let reason = rolled_back(shop, &held.step.xid).await?;
+    drop(held);
+    ensure!(
+        placing.answer().await?.is_err(),
+        "the customer should be refused"
+    );
+    settled_as(shop, before).await?;
+    Ok(format!("{reason}; its message was deleted unsent"))
+}
+
+async fn hot_product(shop: &mut Shop) -> Result<String> {
+    let before = settled(shop).await?.orders.len();
+    // The cup is taken first, and must go back if there is no ticket.
+    let customers = rush(shop, "hot", &[item(CUP, 1), item(LAST_TICKETS, 1)]);
+    customers
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<()>>()?;
+    let served = (settled(shop).await?.orders.len() - before) as i64;
+    ensure!(
+        served == LAST_TICKETS.count,
+        "{served} customers got a ticket"
+    );
+    Ok(format!(
+        "{served} got one, {} orders were struck out",
+        RICH_USERS - served
+    ))
+}
+
+async fn killed(shop: &mut Shop, part: Part) -> Result<String> {
+    amid_orders(shop, part.name(), |shop| shop.kill(part)).await
+}
+
+async fn broker_killed(shop: &mut Shop) -> Result<String> {
+    settled(shop).await?;
+    let port = free_port()?;
+    let mut redis = broker::start(shop.home(), port)?;
+    shop.use_broker(Some(format!("redis://127.0.0.1:{port}")))
+        .await?;
+    let played = amid_orders(shop, "broker", |shop| {
+        redis.kill()?;
+        redis = broker::start(shop.home(), port)?;
+        Ok(())
+    });
+    let played = played.await;
+    shop.use_broker(None).await?;
+    played
+}
+
+/// Kills somebody as soon as the first of many orders is paid. All must be served once.
+async fn amid_orders(
+    shop: &mut Shop,
+    name: &str,
+    kill: impl FnOnce(&mut Shop) -> Result<()>,
+) -> Result<String> {
+    let before = settled(shop).await?;
+    let items = [item(CUP, 1)];
+    let customers = rush(shop, name, &items);
+    let paid = until("an order is paid", SETTLE_LIMIT, async || {
+        let orders = shop.databases.read().await?.orders;
+        let paid = orders.values().filter(|order| order.paid > 0).count() - before.orders.len();
+        ensure!(paid > 0, "none is");
+        Ok(paid)
+    });
+    let paid = paid.await?;
+    kill(shop)?;
+    shop.mend().await?;
+    customers
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<()>>()?;
+    let after = (1..=RICH_USERS).fold(before, |books, user| {
+        books.with(&format!("{name}-{user}"), user, &items)
+    });
+    settled_as(shop, after).await?;
+    Ok(format!(
+        "killed when {paid} of {RICH_USERS} orders were paid; each was served once"
+    ))
+}
+
+/// All customers order, and each insists until the order is written down.
+fn rush(shop: &Shop, name: &str, items: &[Item]) -> JoinSet<Result<()>> {
+    let customers = (1..=RICH_USERS).map(|user| {
+        let order = PlaceOrderRequest {
+            reference: format!("{name}-{user}"),
+            user,
+            items: items.to_vec(),
+            ..PlaceOrderRequest::default()
+        };
+        let front = shop.front.clone();
+        until("an order is written down", SETTLE_LIMIT, move || {
+            let (mut front, order) = (front.clone(), order.clone());
+            async move {
+                match front.place_order(order).await {
+                    Err(status) if status.code() != Code::AlreadyExists => Err(status.into()),
+                    _ => Ok(()),
+                }
+            }
+        })
+    });
+    customers.collect()
+}

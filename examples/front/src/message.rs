@@ -1,0 +1,35 @@
+//! In the mode message an order is only written down. Goods and money follow, so its price is not known yet.
+
+use accede_tm_client::{current_xid, global_transaction};
+use shop_api::v1::{CreateOrderRequest, PlaceOrderRequest, PlaceOrderResponse};
+
+use crate::{Shop, ShopError, observer::Observer};
+
+/// The order's message goes out if, and when, this commits.
+#[global_transaction(client = shop.transactions, name = "place-order", timeout = "5s")]
+pub(crate) async fn place(
+    shop: &Shop,
+    order: PlaceOrderRequest,
+    observer: &mut Observer,
+) -> Result<PlaceOrderResponse, ShopError> {
+    let PlaceOrderRequest {
+        reference,
+        user,
+        items,
+        ..
+    } = order;
+    let create = CreateOrderRequest {
+        reference,
+        user,
+        items,
+        paid: 0,
+    };
+    let order = shop.orders.clone().create(create).await?.into_inner().order;
+    observer.reached("order").await?;
+    let xid = current_xid().map_or_else(String::new, |xid| xid.to_string());
+    Ok(PlaceOrderResponse {
+        order,
+        xid,
+        paid: 0,
+    })
+}

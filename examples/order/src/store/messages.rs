@@ -1,0 +1,105 @@
+//! In the mode message: tells of each new order, and hears whether it was paid.
+
+use std::sync::Arc;
+
+use accede_rm_agent::{
+    message::{HandlerError, Publish as _, Received, Subscriber},
+    subscriber,
+};
+use shop_api::{home::Branches, news::Order, steps::TakeGoods, v1::CreateOrderRequest};
+
+use super::{Store, sql};
+
+macro_rules! handlers {
+    ($kind:ident, $transaction:ty) => {
+        mod $kind {
+            use super::*;
+            use crate::store::sql::$kind as sql;
+
+            struct Orders;
+
+            impl Orders {
+                #[subscriber(topic = "order.paid", name = "order.settle")]
+                async fn settle(
+                    &self,
+                    tx: &mut $transaction,
+                    message: Received<Order>,
+                ) -> Result<(), HandlerError> {
+                    let Order { order, price, .. } = message.body;
+                    sqlx::query(sql::PAID)
+                        .bind(price)
+                        .bind(order)
+                        .execute(&mut *tx)
+                        .await?;
+                    Ok(())
+                }
+
+                #[subscriber(topic = "order.refused", name = "order.strike")]
+                async fn strike(
+                    &self,
+                    tx: &mut $transaction,
+                    message: Received<Order>,
+                ) -> Result<(), HandlerError> {
+                    for sql in [sql::STRIKE_ITEMS, sql::STRIKE] {
+                        sqlx::query(sql)
+                            .bind(message.body.order)
+                            .execute(&mut *tx)
+                            .await?;
+                    }
+                    Ok(())
+                }
+            }
+
+            pub(super) fn subscribers() -> Vec<Subscriber> {
+                let service = Arc::new(Orders);
+                vec![
+                    Orders::settle_subscriber(&service),
+                    Orders::strike_subscriber(&service),
+                ]
+            }
+        }
+    };
+}
+
+shop_api::subscribers_by_database!(handlers);
+
+/// Writes an order down and tells of it, in one local transaction.
+pub(super) struct Telling(pub(super) Branches);
+
+macro_rules! place {
+    ($pool:ident, $kind:ident, $wanted:ident) => {{
+        let mut tx = $pool.begin().await?;
+        let order = sql::$kind::write_down(&mut tx, $wanted).await?;
+        if let Some(order) = order {
+            tx.publish(placed(order, $wanted).news("order.placed")?)
+                .await?;
+        }
+        tx.commit().await.map(|()| order)
+    }};
+}
+
+fn placed(order: i64, wanted: &CreateOrderRequest) -> Order {
+    let items = wanted.items.iter().map(|item| TakeGoods {
+        product: item.product,
+        count: item.count,
+    });
+    Order {
+        order,
+        user: wanted.user,
+        items: items.collect(),
+        price: 0,
+    }
+}
+
+#[tonic::async_trait]
+impl Store for Telling {
+    async fn write_down(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>> {
+        match &self.0 {
+            Branches::Postgres(pool) => place!(pool, postgres, order),
+            Branches::PostgresXa(pool) => place!(pool, postgres, order),
+            Branches::MariaDb(pool) => place!(pool, mariadb, order),
+            Branches::MariaDbXa(pool) => place!(pool, mariadb, order),
+            Branches::Sqlite(pool) => place!(pool, sqlite, order),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! What agents and the coordinator both know about messages.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use crate::v1::{ListMessagesRequest, MessageDelivery, OutgoingMessage};
+
+/// Whoever answers for half messages under a name subscribes to the topic of this prefix and that name.
+pub const QUESTIONS: &str = "accede.half.";
+
+impl MessageDelivery {
+    /// The id as people read it; empty if it is not a UUID.
+    #[must_use]
+    pub fn id(&self) -> String {
+        let id = Uuid::from_slice(&self.message_id);
+        id.map(|id| id.to_string()).unwrap_or_default()
+    }
+
+    /// As a list shows it: with body and headers only if it was asked for by its id.
+    #[must_use]
+    pub fn listed(self, wanted: &ListMessagesRequest) -> Self {
+        match wanted.message_id {
+            Some(_) => self,
+            None => Self {
+                headers: String::new(),
+                body: Default::default(),
+                ..self
+            },
+        }
+    }
+
+    pub(crate) fn header_map(&self) -> BTreeMap<String, String> {
+        serde_json::from_str(&self.headers).unwrap_or_default()
+    }
+
+    /// The message that tells the sender that this one was dropped for a subscription (empty: before it
+    /// was sent). Its id is always the same, so the sender compensates once for that subscription.
+    #[must_use]
+    pub fn undeliverable(self, subscription: &str, reason: &str) -> OutgoingMessage {
+        let id = Uuid::from_slice(&self.message_id).unwrap_or_else(|_| Uuid::new_v4());
+        let mut headers = self.header_map();
+        headers.insert("dropped-id".to_owned(), self.id());
+        headers.insert("dropped-for".to_owned(), subscription.to_owned());
+        headers.insert("dropped-because".to_owned(), reason.to_owned());
+        OutgoingMessage {
+            message_id: Uuid::new_v5(&id, subscription.as_bytes())
+                .as_bytes()
+                .to_vec()
+                .into(),
+            topic: format!("{}.undeliverable", self.topic),
+            key: self.key,
+            headers: serde_json::to_string(&headers).unwrap_or_default(),
+            body: self.body,
+            created_ms: self.created_ms,
+            may_go_unheard: false,
+        }
+    }
+}
+
+impl From<OutgoingMessage> for MessageDelivery {
+    fn from(message: OutgoingMessage) -> Self {
+        Self {
+            message_id: message.message_id,
+            topic: message.topic,
+            key: message.key,
+            headers: message.headers,
+            body: message.body,
+            created_ms: message.created_ms,
+        }
+    }
+}

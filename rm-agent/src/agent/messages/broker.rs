@@ -1,0 +1,164 @@
+//! Sends the messages of a database to a broker, and keeps them for as long as the broker could lose them.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Instant,
+};
+
+use accede_brokers::{Broker, Refused, Sender, in_time};
+use accede_proto::v1::{MessageRefused, OutgoingMessage, Publish, message_refused::Code};
+use async_trait::async_trait;
+
+use super::{
+    Trouble,
+    lease::Lease,
+    relay::{Outcomes, Transport, line},
+};
+use crate::{agent::limits::SETTLE_LOOK, clock, store::messages::MessageTables};
+
+pub(super) struct ToBroker {
+    broker: Broker,
+    tables: Arc<dyn MessageTables>,
+    /// Taken out while it is used, and put back only if all went well.
+    connection: Option<Connection>,
+    settle_at: Instant,
+}
+
+struct Connection {
+    sender: Box<dyn Sender>,
+    /// Since then the broker has had all that is unsettled, and has not restarted.
+    since: Instant,
+}
+
+impl ToBroker {
+    pub(super) fn new(broker: Broker, tables: Arc<dyn MessageTables>) -> Self {
+        Self {
+            broker,
+            tables,
+            connection: None,
+            settle_at: clock::now(),
+        }
+    }
+
+    /// A new connection first sends again what is unsettled, so that no later message overtakes a lost one.
+    async fn connection(&mut self) -> Result<Connection, Trouble> {
+        if let Some(connection) = self.connection.take() {
+            return Ok(connection);
+        }
+        let mut sender = self.broker.sender().await?;
+        let mut rows = self.tables.unsettled(0).await?;
+        while let Some(last) = rows.last().map(|(id, _)| *id) {
+            for (_, sent) in rows {
+                for outcome in in_order(&mut *sender, &sent.messages).await? {
+                    outcome.map_err(|refused| {
+                        format!(
+                            "a message in accede_unsettled cannot be sent again: {}",
+                            refused.reason
+                        )
+                    })?;
+                }
+            }
+            rows = self.tables.unsettled(last).await?;
+        }
+        Ok(Connection {
+            sender,
+            since: clock::now(),
+        })
+    }
+}
+
+#[async_trait]
+impl Transport for ToBroker {
+    async fn ready(&mut self, lease: &mut Lease) -> Result<(), Trouble> {
+        if clock::now() < self.settle_at {
+            return Ok(());
+        }
+        self.settle_at = clock::now() + SETTLE_LOOK;
+        if !self.tables.has_unsettled().await? || !lease.is_mine().await? {
+            return Ok(());
+        }
+        let mut connection = self.connection().await?;
+        let (unbroken_for, needed) = (
+            clock::now() - connection.since,
+            connection.sender.settles_after(),
+        );
+        in_time(connection.sender.is_unbroken()).await?;
+        self.connection = Some(connection);
+        if unbroken_for >= needed {
+            self.tables.settle(needed).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Trouble> {
+        let mut connection = self.connection().await?;
+        let outcomes = in_order(&mut *connection.sender, &messages).await?;
+        let is_durable = connection.sender.settles_after().is_zero();
+        self.connection = Some(connection);
+        if !is_durable && outcomes.iter().any(Result::is_ok) {
+            let confirmed = messages
+                .into_iter()
+                .zip(&outcomes)
+                .filter(|(_, outcome)| outcome.is_ok());
+            let messages = confirmed.map(|(message, _)| message).collect();
+            self.tables.keep_unsettled(&Publish { messages }).await?;
+        }
+        Ok(outcomes)
+    }
+}
+
+/// Sends the first messages of all keys, then the second ones, and so on: a broker that refuses one
+/// message would take the next of its key.
+async fn in_order(
+    sender: &mut dyn Sender,
+    messages: &[OutgoingMessage],
+) -> Result<Outcomes, Trouble> {
+    let mut waves: Vec<Vec<usize>> = Vec::new();
+    let mut last_wave = HashMap::new();
+    for (place, message) in messages.iter().enumerate() {
+        let next = |line| {
+            *last_wave
+                .entry(line)
+                .and_modify(|wave| *wave += 1)
+                .or_insert(0)
+        };
+        match waves.get_mut(line(message).map_or(0, next)) {
+            Some(wave) => wave.push(place),
+            None => waves.push(vec![place]),
+        }
+    }
+    let mut outcomes = vec![refusal(Code::BehindAnother, String::new()); messages.len()];
+    let mut held = HashSet::new();
+    for mut wave in waves {
+        wave.retain(|place| line(&messages[*place]).is_none_or(|line| !held.contains(&line)));
+        if wave.is_empty() {
+            break;
+        }
+        let sent: Vec<_> = wave
+            .iter()
+            .map(|place| messages[*place].clone().into())
+            .collect();
+        for (place, outcome) in wave.into_iter().zip(in_time(sender.send(&sent)).await?) {
+            outcomes[place] = match outcome {
+                Ok(()) => Ok(()),
+                Err(Refused::NobodyListens(_)) if messages[place].may_go_unheard => Ok(()),
+                Err(Refused::NobodyListens(why)) => refusal(Code::NobodyListens, why),
+                Err(Refused::ForNow(why)) => refusal(Code::TooMuchWaiting, why),
+                Err(Refused::Never(why)) => refusal(Code::NeverPossible, why),
+            };
+            if outcomes[place].is_err() {
+                held.extend(line(&messages[place]));
+            }
+        }
+    }
+    Ok(outcomes)
+}
+
+fn refusal(code: Code, reason: String) -> Result<(), MessageRefused> {
+    Err(MessageRefused {
+        code: code.into(),
+        reason,
+        retry_after_ms: 0,
+    })
+}

@@ -1,0 +1,58 @@
+//! Now and then: tells the coordinator what waits in a database, and empties its inbox.
+
+use std::{sync::Arc, time::Duration};
+
+use accede_proto::v1::MessagesSeen;
+use tokio::time::sleep;
+
+use super::{Coordinator, Trouble, coordinator::attached};
+use crate::{
+    agent::{
+        limits::{BACKLOG_LOOK, INBOX_LOOK, INBOX_RETENTION},
+        resource::Resource,
+    },
+    clock,
+    store::messages::MessageTables,
+};
+
+pub(super) async fn run(
+    resource: Arc<Resource>,
+    tables: Arc<dyn MessageTables>,
+    coordinator: Coordinator,
+) {
+    // Not at once: after a long stop, repeats from before it are the first to come.
+    let mut forget_at = clock::now() + INBOX_LOOK;
+    loop {
+        sleep(BACKLOG_LOOK).await;
+        attached(&resource).await;
+        match report(&resource.name, &*tables, &coordinator).await {
+            Ok(oldest) if forget_at <= clock::now() => {
+                // Whatever still waits somewhere may be a repeat.
+                if let Err(reason) = tables.forget_received(INBOX_RETENTION + oldest).await {
+                    tracing::warn!(resource = %resource.name, %reason, "could not delete old rows of accede_inbox");
+                }
+                forget_at = clock::now() + INBOX_LOOK;
+            }
+            Ok(_) => {}
+            Err(reason) => {
+                tracing::debug!(resource = %resource.name, %reason, "could not tell what waits")
+            }
+        }
+    }
+}
+
+async fn report(
+    database: &str,
+    tables: &dyn MessageTables,
+    coordinator: &Coordinator,
+) -> Result<Duration, Trouble> {
+    let (unsent, unsent_for) = tables.backlog("accede_outbox", BACKLOG_LOOK).await?;
+    let (parked, parked_for) = tables.backlog("accede_parked", Duration::ZERO).await?;
+    let seen = MessagesSeen {
+        database: database.to_owned(),
+        unsent,
+        parked,
+        oldest_ms: unsent_for.max(parked_for).as_millis() as u64,
+    };
+    Ok(coordinator.report(seen).await?)
+}

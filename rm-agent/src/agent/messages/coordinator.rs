@@ -1,0 +1,151 @@
+//! What the agent says to the coordinator about messages.
+
+use std::{sync::Arc, time::Duration};
+
+use accede_link::session::{BranchFrames, Call, Session};
+use accede_proto::{
+    Xid,
+    v1::{
+        BranchFinished, Empty, MessagesSeen, OutgoingMessage, PrepareMessage, Publish,
+        branch_event::Body as Answer, branch_finished::Result as End, branch_request::Body as Ask,
+        publish_outcome::Outcome,
+    },
+};
+use async_trait::async_trait;
+use tokio::sync::watch;
+
+use super::{
+    Trouble,
+    lease::Lease,
+    relay::{Outcomes, Transport},
+};
+use crate::{
+    RefusalCode, Refused,
+    agent::{
+        limits::PUBLISH,
+        registrar::refused,
+        resource::{Resource, ResourceState},
+    },
+};
+
+/// The agent's session, once there is one.
+#[derive(Clone, Debug)]
+pub(crate) struct Coordinator(pub(in crate::agent) watch::Receiver<Option<Session<BranchFrames>>>);
+
+impl Coordinator {
+    fn session(&self) -> Result<Session<BranchFrames>, Refused> {
+        let none = || {
+            Refused::new(
+                RefusalCode::Unreachable,
+                "the agent has no session with the coordinator",
+            )
+        };
+        self.0.borrow().clone().ok_or_else(none)
+    }
+
+    /// A repeat of any of these requests causes a repeated message at worst.
+    async fn call(&self, ask: Ask) -> Result<Answer, Refused> {
+        let answer = self.session()?.call(ask, Call::idempotent(PUBLISH)).await;
+        answer.map_err(|error| refused(&error))
+    }
+
+    async fn publish(&self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Refused> {
+        let count = messages.len();
+        let outcomes = match self.call(Ask::Publish(Publish { messages })).await? {
+            Answer::Published(published) if published.outcomes.len() == count => published.outcomes,
+            _ => return Err(unfitting()),
+        };
+        let outcomes = outcomes.into_iter().map(|outcome| match outcome.outcome {
+            Some(Outcome::Accepted(_)) => Ok(Ok(())),
+            Some(Outcome::Refused(refused)) => Ok(Err(refused)),
+            None => Err(unfitting()),
+        });
+        outcomes.collect()
+    }
+
+    /// An error says why the coordinator may not have it.
+    pub(crate) async fn publish_one(&self, message: OutgoingMessage) -> Result<(), String> {
+        let outcomes = self
+            .publish(vec![message])
+            .await
+            .map_err(|refused| refused.message)?;
+        outcomes
+            .into_iter()
+            .try_for_each(|outcome| outcome.map_err(|refused| refused.reason))
+    }
+
+    /// Has a half message kept. Returns the transaction that asks about it.
+    pub(crate) async fn prepare(
+        &self,
+        answerer: &str,
+        message: OutgoingMessage,
+        ask_after: Duration,
+    ) -> Result<Xid, Refused> {
+        let prepare = PrepareMessage {
+            message: Some(message),
+            answerer: answerer.to_owned(),
+            ask_after_ms: u32::try_from(ask_after.as_millis()).unwrap_or(u32::MAX),
+        };
+        match self.call(Ask::PrepareMessage(prepare)).await? {
+            Answer::MessagePrepared(prepared) => Xid::from_u64(prepared.xid).ok_or_else(unfitting),
+            _ => Err(unfitting()),
+        }
+    }
+
+    /// Ends a half message. Nobody waits for that: if it is lost, the question comes.
+    pub(crate) async fn need_not_ask(&self, xid: Xid) {
+        let finished = BranchFinished {
+            xid: xid.as_u64(),
+            branch: 1,
+            result: Some(End::Finished(Empty {})),
+            ..BranchFinished::default()
+        };
+        if let Ok(session) = self.session()
+            && let Err(error) = session.send(Ask::Finished(finished)).await
+        {
+            tracing::debug!(%xid, %error, "could not end a half message");
+        }
+    }
+
+    /// Tells what waits in a database. Returns the age of the oldest message that waits anywhere.
+    pub(super) async fn report(&self, seen: MessagesSeen) -> Result<Duration, Refused> {
+        match self.call(Ask::MessagesSeen(seen)).await? {
+            Answer::Backlog(backlog) => Ok(Duration::from_millis(backlog.oldest_ms)),
+            _ => Err(unfitting()),
+        }
+    }
+}
+
+fn unfitting() -> Refused {
+    Refused::new(
+        RefusalCode::Other,
+        "the coordinator's answer does not fit the request; update the agent",
+    )
+}
+
+/// Waits until a database is known to belong to the coordinator's cluster.
+pub(super) async fn attached(resource: &Resource) {
+    // The resource holds the sender, so this cannot fail.
+    let _ = resource
+        .state()
+        .wait_for(|state| matches!(state, ResourceState::Attached))
+        .await;
+}
+
+/// Sends the messages of a database to the coordinator.
+pub(super) struct ToCoordinator {
+    pub(super) coordinator: Coordinator,
+    pub(super) resource: Arc<Resource>,
+}
+
+#[async_trait]
+impl Transport for ToCoordinator {
+    async fn ready(&mut self, _: &mut Lease) -> Result<(), Trouble> {
+        attached(&self.resource).await;
+        Ok(())
+    }
+
+    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Trouble> {
+        Ok(self.coordinator.publish(messages).await?)
+    }
+}

@@ -1,0 +1,51 @@
+//! A lease as its holder sees it.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    agent::limits::RELAY_TERM,
+    clock,
+    store::{
+        finish::PhaseTwoError,
+        messages::{MessageTables, lease::Applicant},
+    },
+};
+
+pub(super) struct Lease {
+    tables: Arc<dyn MessageTables>,
+    applicant: Applicant,
+    /// Until when the database need not be asked, by this agent's clock.
+    until: Option<Instant>,
+}
+
+impl Lease {
+    pub(super) fn new(tables: Arc<dyn MessageTables>, applicant: Applicant) -> Self {
+        Self {
+            tables,
+            applicant,
+            until: None,
+        }
+    }
+
+    /// Takes it if it is free, and renews it well before another agent could take over.
+    pub(super) async fn is_mine(&mut self) -> Result<bool, PhaseTwoError> {
+        let now = clock::now();
+        if self.until.is_none_or(|until| until <= now) {
+            let is_mine = self.tables.lease(&self.applicant, RELAY_TERM).await?;
+            self.until = is_mine.then(|| now + RELAY_TERM / 3);
+        }
+        Ok(self.until.is_some())
+    }
+
+    /// Whoever is next need not wait for the end of its time.
+    pub(super) async fn hand_over(&mut self) {
+        if self.until.take().is_some()
+            && let Err(reason) = self.tables.lease(&self.applicant, Duration::ZERO).await
+        {
+            tracing::debug!(applicant = ?self.applicant, %reason, "a lease was not handed over");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The agent's work for messages: sending what its databases hold, and reading from a broker. What the
+//! coordinator delivers comes as orders.
+
+mod broker;
+mod chores;
+mod coordinator;
+mod lease;
+mod reader;
+mod relay;
+
+use std::sync::Arc;
+
+use accede_brokers::{Broker, Error as BrokerError};
+use futures_util::future::{join_all, join3};
+use tokio::time::timeout;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+pub(crate) use self::coordinator::Coordinator;
+pub(super) use self::reader::Reader;
+use self::{
+    broker::ToBroker,
+    coordinator::ToCoordinator,
+    relay::{Relay, Transport},
+};
+use super::{limits::BROKER_FIRST_LOOK, resource::Resource};
+use crate::{
+    Error,
+    store::messages::{MessageTables, no_table},
+};
+
+/// Why something is tried again after a pause.
+type Trouble = Box<dyn std::error::Error + Send + Sync>;
+
+/// All that an agent does for messages, before it starts.
+pub(super) struct Messaging {
+    pub(super) coordinator: Coordinator,
+    pub(super) broker: Option<Broker>,
+    pub(super) databases: Vec<(Arc<Resource>, Arc<dyn MessageTables>)>,
+    pub(super) readers: Vec<Reader>,
+}
+
+impl Messaging {
+    /// Looks at the broker, and makes the subscriptions there. One that is down is checked when it comes.
+    ///
+    /// # Errors
+    /// It would lose messages, or a database has no tables for it.
+    pub(super) async fn check(&self) -> Result<(), Error> {
+        let Some(broker) = &self.broker else {
+            return Ok(());
+        };
+        let sender = timeout(BROKER_FIRST_LOOK, async { broker.sender().await.map(drop) });
+        let readers = self
+            .readers
+            .iter()
+            .map(|reader| timeout(BROKER_FIRST_LOOK, reader.check()));
+        let tables = self
+            .databases
+            .iter()
+            .map(|(_, tables)| timeout(BROKER_FIRST_LOOK, tables.has("accede_parked")));
+        let (sender, readers, tables) = join3(sender, join_all(readers), join_all(tables)).await;
+        if tables.into_iter().flatten().flatten().any(|has| !has) {
+            return Err(no_table("accede_parked"));
+        }
+        for looked in readers.into_iter().chain([sender]).flatten() {
+            if let Err(BrokerError::Unfit(why)) = looked {
+                return Err(Error::Configuration(why));
+            }
+        }
+        Ok(())
+    }
+
+    /// `agent`: the name that operators see.
+    pub(super) fn start(self, agent: &str, tracker: &TaskTracker, stop: &CancellationToken) {
+        for (resource, tables) in self.databases {
+            let (database, coordinator) = (Arc::clone(&resource.name), self.coordinator.clone());
+            let chores = chores::run(
+                Arc::clone(&resource),
+                Arc::clone(&tables),
+                coordinator.clone(),
+            );
+            tracker.spawn(stop.clone().run_until_cancelled_owned(chores));
+            let transport: Box<dyn Transport> = match self.broker.clone() {
+                Some(broker) => Box::new(ToBroker::new(broker, Arc::clone(&tables))),
+                None => Box::new(ToCoordinator {
+                    coordinator,
+                    resource,
+                }),
+            };
+            tracker.spawn(Relay::new(database, tables, transport, agent).run(stop.clone()));
+        }
+        for reader in self.readers {
+            tracker.spawn(reader.run(agent.to_owned(), stop.clone()));
+        }
+    }
+}

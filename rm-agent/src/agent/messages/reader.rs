@@ -1,0 +1,234 @@
+//! Reads a subscription from a broker. A message is acknowledged when it has taken effect or is parked
+//! beside the data, so one that fails holds back its key and nothing else.
+
+use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
+
+use accede_brokers::{Broker, in_time};
+use accede_core::limits::{BACKOFF_CAP_MS, BACKOFF_FIRST_MS, RETRY_BUDGET};
+use accede_proto::v1::MessageDelivery;
+use futures_util::future::join_all;
+use prost::Message as _;
+use tokio::{sync::Semaphore, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{Trouble, lease::Lease};
+use crate::{
+    agent::{
+        Receive,
+        limits::{RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_PAUSE},
+        phase_two::handled_within,
+    },
+    clock,
+    store::{
+        finish::PhaseTwoError,
+        messages::{
+            MessageTables,
+            lease::Applicant,
+            parked::{Due, Setback, key_id},
+        },
+    },
+};
+
+pub(in crate::agent) struct Reader {
+    pub(in crate::agent) subscription: String,
+    pub(in crate::agent) broker: Broker,
+    pub(in crate::agent) receive: Arc<dyn Receive>,
+    pub(in crate::agent) tables: Arc<dyn MessageTables>,
+    /// How many keys are worked on at once.
+    pub(in crate::agent) room: Arc<Semaphore>,
+    /// How long a handler may take.
+    pub(in crate::agent) limit: Duration,
+}
+
+impl Reader {
+    pub(super) async fn check(&self) -> Result<(), accede_brokers::Error> {
+        self.broker
+            .receiver(self.receive.topic(), &self.subscription)
+            .await
+            .map(drop)
+    }
+
+    /// Reads whenever this agent has the subscription's lease, until it is stopped.
+    pub(super) async fn run(self, agent: String, stop: CancellationToken) {
+        let applicant = Applicant::new(&agent, Some(&self.subscription));
+        let mut lease = Lease::new(Arc::clone(&self.tables), applicant);
+        let work = async {
+            loop {
+                self.until_lease_is(true, &mut lease).await;
+                tokio::select! {
+                    () = self.until_lease_is(false, &mut lease) => {}
+                    () = self.until_failed(self.read()) => {}
+                    () = self.until_failed(self.retry_parked()) => {}
+                }
+                // The trouble may be this agent's alone.
+                lease.hand_over().await;
+                sleep(RELAY_PAUSE).await;
+            }
+        };
+        stop.run_until_cancelled(work).await;
+        lease.hand_over().await;
+    }
+
+    async fn until_lease_is(&self, mine: bool, lease: &mut Lease) {
+        while lease
+            .is_mine()
+            .await
+            .inspect_err(|reason| self.warn(reason))
+            != Ok(mine)
+        {
+            sleep(RELAY_PAUSE).await;
+        }
+    }
+
+    /// And a little longer, so that parked messages are tried while the broker is away.
+    async fn until_failed(&self, work: impl Future<Output = Result<Infallible, Trouble>>) {
+        let Err(reason) = work.await;
+        self.warn(&*reason);
+        sleep(RELAY_PAUSE).await;
+    }
+
+    fn warn(&self, reason: &dyn std::error::Error) {
+        let Self {
+            subscription,
+            broker,
+            ..
+        } = self;
+        tracing::warn!(subscription, ?broker, %reason, "could not receive messages; will try again");
+    }
+
+    async fn read(&self) -> Result<Infallible, Trouble> {
+        let mut receiver = self
+            .broker
+            .receiver(self.receive.topic(), &self.subscription)
+            .await?;
+        loop {
+            let mut of_keys: HashMap<String, Vec<MessageDelivery>> = HashMap::new();
+            for message in in_time(receiver.next()).await? {
+                of_keys.entry(key_id(&message)).or_default().push(message);
+            }
+            if of_keys.is_empty() {
+                continue;
+            }
+            let keys: Vec<&str> = of_keys.keys().map(String::as_str).collect();
+            let parked = self.tables.parked_keys(&self.subscription, &keys).await?;
+            let work = of_keys
+                .iter()
+                .map(|(key, messages)| self.take(messages, parked.contains(key)));
+            join_all(work)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+            in_time(receiver.acknowledge()).await?;
+        }
+    }
+
+    /// Handles the messages of one key, and parks all from the first that fails.
+    async fn take(
+        &self,
+        messages: &[MessageDelivery],
+        mut is_behind: bool,
+    ) -> Result<(), PhaseTwoError> {
+        let _room = self.room.acquire().await;
+        for message in messages {
+            let handled = match is_behind {
+                true => Err(Setback::BEHIND),
+                false => self.attempt(message, 0).await,
+            };
+            if let Err(setback) = handled {
+                self.tables
+                    .park(&self.subscription, message, &setback)
+                    .await?;
+                is_behind = true;
+            }
+        }
+        Ok(())
+    }
+
+    async fn retry_parked(&self) -> Result<Infallible, Trouble> {
+        loop {
+            let begun = clock::now();
+            let due = self.tables.due(&self.subscription, None).await?;
+            if due.is_empty() {
+                sleep(RELAY_IDLE_LONGEST.max((clock::now() - begun) * RELAY_IDLE_SHARE)).await;
+            }
+            let work = due.into_iter().map(|first| self.retry_key(first));
+            join_all(work)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+        }
+    }
+
+    /// Works off the parked messages of one key for a while; then the other keys get their turn.
+    async fn retry_key(&self, first: Due) -> Result<(), PhaseTwoError> {
+        let _room = self.room.acquire().await;
+        let (key, until) = (key_id(&first.message), clock::now() + RELAY_PAUSE);
+        let mut next = Some(first);
+        while let Some(due) = next.filter(|_| clock::now() < until) {
+            if let Err(setback) = self.attempt(&due.message, due.failures).await {
+                return self.tables.park_again(due.id, &setback).await;
+            }
+            self.tables.unpark(due.id).await?;
+            next = self.tables.due(&self.subscription, Some(&key)).await?.pop();
+        }
+        Ok(())
+    }
+
+    async fn attempt(&self, message: &MessageDelivery, failures: u32) -> Result<(), Setback> {
+        let payload = message.encode_to_vec();
+        let handled = handled_within(self.limit, self.receive.receive(None, &payload)).await;
+        handled.map_err(|error| {
+            tracing::warn!(subscription = self.subscription, id = message.id(), %error, "a message is parked");
+            setback(error, failures)
+        })
+    }
+}
+
+/// By the budget and the pauses that the coordinator has for its own deliveries.
+fn setback(error: PhaseTwoError, before: u32) -> Setback {
+    let (failures, problem, pause) = match error {
+        PhaseTwoError::Unavailable { reason } => (before, reason, Some(RELAY_PAUSE)),
+        PhaseTwoError::Failed { reason } if before + 1 < RETRY_BUDGET => {
+            let pause = (BACKOFF_FIRST_MS << before).min(BACKOFF_CAP_MS);
+            (before + 1, reason, Some(Duration::from_millis(pause)))
+        }
+        PhaseTwoError::Failed { reason } | PhaseTwoError::Stuck { reason, .. } => {
+            (before + 1, reason, None)
+        }
+    };
+    Setback {
+        failures,
+        problem,
+        pause,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_end_with_a_person_and_outages_do_not() {
+        let failed = |before| {
+            setback(
+                PhaseTwoError::Failed {
+                    reason: String::new(),
+                },
+                before,
+            )
+            .pause
+            .map(|pause| pause.as_millis())
+        };
+        assert_eq!(
+            [0, 1, 14, 15].map(failed),
+            [Some(100), Some(200), Some(30_000), None]
+        );
+        let outage = setback(
+            PhaseTwoError::Unavailable {
+                reason: String::new(),
+            },
+            15,
+        );
+        assert_eq!((outage.failures, outage.pause), (15, Some(RELAY_PAUSE)));
+    }
+}

@@ -1,0 +1,287 @@
+//! Sends the messages that were written in a database: one agent at a time, in their order.
+//!
+//! What is in the table is unsent, or nobody knows; what was accepted is deleted. So no memory decides
+//! anything, and whoever takes over after a crash may send some again: subscribers know repeats.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use accede_proto::v1::{MessageRefused, OutgoingMessage, message_refused::Code};
+use async_trait::async_trait;
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Trouble, lease::Lease};
+use crate::{
+    agent::limits::{
+        RELAY_BATCH, RELAY_BATCH_BYTES, RELAY_CLOSED, RELAY_IDLE_FIRST, RELAY_IDLE_LONGEST,
+        RELAY_IDLE_SHARE, RELAY_NO_TABLE, RELAY_PAUSE, RELAY_QUICK_LOOK,
+    },
+    clock, message,
+    store::messages::{
+        MessageTables,
+        lease::Applicant,
+        outbox::{Fate, Waiting},
+    },
+};
+
+/// Of each message of a request: whether its row may go, or why not.
+pub(super) type Outcomes = Vec<Result<(), MessageRefused>>;
+
+/// Where messages are sent.
+#[async_trait]
+pub(super) trait Transport: Send {
+    /// Comes before each look at the table.
+    async fn ready(&mut self, lease: &mut Lease) -> Result<(), Trouble>;
+
+    /// When one is refused, so are the later ones of its key.
+    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Trouble>;
+}
+
+/// The topic and the key of messages that must stay in order.
+pub(super) type Line = (String, String);
+
+pub(super) fn line(message: &OutgoingMessage) -> Option<Line> {
+    message.key.clone().map(|key| (message.topic.clone(), key))
+}
+
+pub(super) struct Relay {
+    database: Arc<str>,
+    tables: Arc<dyn MessageTables>,
+    transport: Box<dyn Transport>,
+    lease: Lease,
+    /// Topics whose messages are not taken, and when to ask again.
+    closed: HashMap<String, Instant>,
+}
+
+/// What one pass through the table came to.
+#[derive(Debug, PartialEq, Eq)]
+enum Passed {
+    /// Some messages were sent or dropped: there may be more.
+    Moved,
+    /// Nothing can be done at this moment.
+    Nothing,
+    /// Another agent sends.
+    NotMine,
+}
+
+/// What a pass has left behind. Later messages of the same lines wait for the next pass.
+#[derive(Debug, Default)]
+struct Pass {
+    held: HashSet<Line>,
+    closed: Vec<String>,
+    /// Rows that were sent or dropped, and are not deleted yet.
+    gone: Vec<i64>,
+}
+
+impl Relay {
+    pub(super) fn new(
+        database: Arc<str>,
+        tables: Arc<dyn MessageTables>,
+        transport: Box<dyn Transport>,
+        agent: &str,
+    ) -> Self {
+        let lease = Lease::new(Arc::clone(&tables), Applicant::new(agent, None));
+        Self {
+            database,
+            tables,
+            transport,
+            lease,
+            closed: HashMap::new(),
+        }
+    }
+
+    /// Sends what there is, until it is stopped.
+    pub(super) async fn run(mut self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.keep_sending()).await;
+        self.lease.hand_over().await;
+    }
+
+    async fn keep_sending(&mut self) {
+        // People make the table when they need it.
+        while !matches!(self.tables.has("accede_outbox").await, Ok(true)) {
+            sleep(RELAY_NO_TABLE).await;
+        }
+        let mut pause = RELAY_IDLE_FIRST;
+        loop {
+            let ready = self.transport.ready(&mut self.lease).await;
+            let begun = clock::now();
+            let passed = match ready {
+                Ok(())
+                    if pause == RELAY_IDLE_LONGEST && self.tables.is_empty().await == Ok(true) =>
+                {
+                    Ok(Passed::Nothing)
+                }
+                Ok(()) => self.pass().await,
+                Err(reason) => Err(reason),
+            };
+            match passed {
+                Ok(Passed::Moved) => pause = RELAY_IDLE_FIRST,
+                Ok(Passed::NotMine) => sleep(RELAY_IDLE_LONGEST).await,
+                Ok(Passed::Nothing) => {
+                    // Where much waits that cannot be sent, a look takes long.
+                    if let Some(slow) = (clock::now() - begun).checked_sub(RELAY_QUICK_LOOK) {
+                        sleep((slow * RELAY_IDLE_SHARE).min(RELAY_CLOSED)).await;
+                    }
+                    pause = match timeout(pause, self.tables.written()).await {
+                        // It may still have to be committed, or decided.
+                        Ok(()) => RELAY_IDLE_FIRST,
+                        Err(_) => (pause * 2).min(RELAY_IDLE_LONGEST),
+                    };
+                }
+                Err(reason) => {
+                    tracing::warn!(resource = %self.database, %reason, "could not send messages; will try again");
+                    // The trouble may be this agent's alone.
+                    self.lease.hand_over().await;
+                    sleep(RELAY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Goes through the table from its beginning, and no further than it reached when the pass began.
+    /// Otherwise:
+    ///
+    /// 1. The first page is read while row 5 is not committed.
+    /// 2. Row 5 commits, and then row 900, the next one of its key.
+    /// 3. The second page has row 900, which overtakes row 5.
+    async fn pass(&mut self) -> Result<Passed, Trouble> {
+        let closed = self
+            .closed
+            .iter()
+            .filter(|(_, until)| clock::now() < **until);
+        let mut pass = Pass {
+            closed: closed.map(|(topic, _)| topic.clone()).collect(),
+            ..Pass::default()
+        };
+        let tables = Arc::clone(&self.tables);
+        let mut page = tables.read(i64::MIN, RELAY_BATCH, &pass.closed).await?;
+        let end = page.first().map_or(0, |first| first.newest);
+        let mut passed = Passed::Nothing;
+        while let Some(last) = page.last().map(|last| last.id) {
+            if !self.lease.is_mine().await? {
+                passed = Passed::NotMine;
+                break;
+            }
+            let (gone, closed) = (std::mem::take(&mut pass.gone), pass.closed.clone());
+            let has_next = page.len() == RELAY_BATCH && last < end;
+            let next = async {
+                match has_next {
+                    true => tables.read(last, RELAY_BATCH, &closed).await,
+                    false => Ok(Vec::new()),
+                }
+            };
+            let (sent, next, deleted) =
+                tokio::join!(self.send_page(page, &mut pass), next, tables.delete(&gone));
+            deleted?;
+            sent?;
+            page = next?;
+            page.retain(|waiting| waiting.id <= end);
+            if !pass.gone.is_empty() {
+                passed = Passed::Moved;
+            }
+        }
+        tables.delete(&pass.gone).await?;
+        Ok(passed)
+    }
+
+    /// Sends what can be sent, in requests of a sensible size.
+    async fn send_page(&mut self, page: Vec<Waiting>, pass: &mut Pass) -> Result<(), Trouble> {
+        let (mut request, mut bytes) = (Vec::new(), 0);
+        for waiting in page {
+            let line = line(&waiting.message);
+            let is_held = line.as_ref().is_some_and(|line| pass.held.contains(line));
+            if waiting.fate == Fate::Drop {
+                pass.gone.push(waiting.id);
+            } else if waiting.fate == Fate::Wait
+                || is_held
+                || pass.closed.contains(&waiting.message.topic)
+            {
+                pass.held.extend(line);
+            } else if let Err(problem) = check(&waiting.message) {
+                self.set_aside(waiting.id, &problem).await?;
+                pass.held.extend(line);
+            } else {
+                bytes += waiting.message.encoded_len();
+                request.push(waiting);
+            }
+            if bytes >= RELAY_BATCH_BYTES {
+                bytes = 0;
+                self.send(std::mem::take(&mut request), pass).await?;
+            }
+        }
+        self.send(request, pass).await
+    }
+
+    async fn send(&mut self, request: Vec<Waiting>, pass: &mut Pass) -> Result<(), Trouble> {
+        if request.is_empty() {
+            return Ok(());
+        }
+        let messages = request.iter().map(|waiting| waiting.message.clone());
+        let outcomes = self.transport.send(messages.collect()).await?;
+        for (Waiting { id, message, .. }, outcome) in request.into_iter().zip(outcomes) {
+            let Err(refused) = outcome else {
+                self.closed.remove(&message.topic);
+                pass.gone.push(id);
+                continue;
+            };
+            pass.held.extend(line(&message));
+            match refused.code() {
+                Code::NeverPossible => self.set_aside(id, &refused.reason).await?,
+                Code::BehindAnother => {}
+                _ if pass.closed.contains(&message.topic) => {}
+                Code::NobodyListens | Code::TooMuchWaiting | Code::Unspecified => {
+                    self.close(&message.topic, &refused);
+                    pass.closed.push(message.topic);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_aside(&mut self, row: i64, reason: &str) -> Result<(), Trouble> {
+        tracing::error!(
+            resource = %self.database,
+            row,
+            reason,
+            "a message can never be sent as it is, and later ones of its key wait; see \
+             `accede message list URL --stuck`"
+        );
+        Ok(self.tables.set_aside(row, reason).await?)
+    }
+
+    /// Leaves a topic alone for a while.
+    fn close(&mut self, topic: &str, refused: &MessageRefused) {
+        let pause = match refused.retry_after_ms {
+            0 => RELAY_CLOSED,
+            pause => Duration::from_millis(pause.into()),
+        };
+        let again = clock::now() + pause;
+        if self.closed.insert(topic.to_owned(), again).is_none() {
+            tracing::warn!(
+                resource = %self.database,
+                topic,
+                reason = refused.reason,
+                "messages of a topic are not taken now; they stay in accede_outbox"
+            );
+        }
+    }
+}
+
+/// Plain SQL can write what `publish` would refuse.
+fn check(message: &OutgoingMessage) -> Result<(), String> {
+    if message.message_id.is_empty() {
+        return Err("its message_id is not a UUID".to_owned());
+    }
+    let checked = message::check(
+        &message.topic,
+        message.key.as_deref(),
+        &message.headers,
+        &message.body,
+    );
+    checked.map_err(|error| error.to_string())
+}

@@ -1,0 +1,65 @@
+//! What the layer answers by itself.
+
+use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
+use tonic::{Code, Status, body::Body};
+
+use crate::limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_IDEMPOTENT_BODY_BYTES};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("this request needs an Idempotency-Key; send the same one with each repeat")]
+    NoKey,
+    #[error(
+        "a request has one Idempotency-Key, of 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes; use a UUID"
+    )]
+    MalformedKey,
+    #[error("the Idempotency-Key is not a token of this service, or is too old; fetch a new one")]
+    NoToken,
+    #[error(
+        "the Idempotency-Key was used for another request or with other credentials; use a new key"
+    )]
+    OtherRequest,
+    #[error(
+        "the request with this Idempotency-Key took effect long ago, and its answer is no longer kept"
+    )]
+    AnswerForgotten,
+    #[error("the request's body broke off, or has more than {MAX_IDEMPOTENT_BODY_BYTES} bytes")]
+    RequestBody,
+    #[error(
+        "the answer broke off, or has more than {MAX_IDEMPOTENT_BODY_BYTES} bytes; nothing took effect"
+    )]
+    AnswerBody,
+    #[error(
+        "the request may or may not have taken effect; repeat it with the same Idempotency-Key"
+    )]
+    Database(#[from] sqlx::Error),
+}
+
+impl Refusal {
+    pub(super) fn into_response(self, is_grpc: bool) -> Response<Body> {
+        let (status, code) = match &self {
+            Self::NoKey | Self::MalformedKey | Self::NoToken => {
+                (StatusCode::BAD_REQUEST, Code::InvalidArgument)
+            }
+            Self::OtherRequest => (StatusCode::UNPROCESSABLE_ENTITY, Code::FailedPrecondition),
+            Self::AnswerForgotten => (StatusCode::CONFLICT, Code::AlreadyExists),
+            Self::RequestBody => (StatusCode::PAYLOAD_TOO_LARGE, Code::OutOfRange),
+            Self::AnswerBody => (StatusCode::INTERNAL_SERVER_ERROR, Code::Internal),
+            Self::Database(error) => {
+                // Callers from outside are not told what the database said.
+                tracing::warn!(%error, "the local transaction of a request has failed");
+                (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable)
+            }
+        };
+        if is_grpc {
+            return Status::new(code, self.to_string()).into_http();
+        }
+        let mut response = Response::new(Body::new(self.to_string()));
+        *response.status_mut() = status;
+        response.headers_mut().insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("text/plain; charset=utf-8"),
+        );
+        response
+    }
+}

@@ -1,0 +1,59 @@
+//! What tells one request from another.
+
+use http::{
+    header::{AUTHORIZATION, COOKIE},
+    request::Parts,
+};
+use sha2::{Digest as _, Sha256};
+use uuid::Uuid;
+
+use super::refusal::Refusal;
+use crate::limits::MAX_IDEMPOTENCY_KEY_BYTES;
+
+/// The key of a request: its header, or for a form, which cannot set one, a parameter of its URL.
+pub(super) fn key(request: &Parts) -> Result<Option<&[u8]>, Refusal> {
+    let headers = request.headers.get_all("idempotency-key").iter();
+    let query = request.uri.query().unwrap_or_default().split('&');
+    let in_query = query.filter_map(|pair| pair.strip_prefix("idempotency-key="));
+    let mut keys = headers
+        .map(http::HeaderValue::as_bytes)
+        .chain(in_query.map(str::as_bytes));
+    let key = match (keys.next(), keys.next()) {
+        (None, _) => return Ok(None),
+        (Some([b'"', key @ .., b'"'] | key), None) => key,
+        (Some(_), Some(_)) => return Err(Refusal::MalformedKey),
+    };
+    match key.len() {
+        1..=MAX_IDEMPOTENCY_KEY_BYTES => Ok(Some(key)),
+        _ => Err(Refusal::MalformedKey),
+    }
+}
+
+/// The id of a caller's key in `accede_inbox`.
+pub(super) fn id(caller: Option<&str>, key: &[u8]) -> Uuid {
+    let caller = Uuid::new_v5(&Uuid::nil(), caller.unwrap_or_default().as_bytes());
+    Uuid::new_v5(&caller, key)
+}
+
+/// The same for a request and its repeats. The credentials count if nothing else tells who calls.
+pub(super) fn digest(request: &Parts, caller: Option<&str>, body: &[u8]) -> Vec<u8> {
+    let path = request
+        .uri
+        .path_and_query()
+        .map_or("", |path| path.as_str());
+    let credentials = [AUTHORIZATION, COOKIE]
+        .into_iter()
+        .filter(|_| caller.is_none());
+    let credentials = credentials
+        .flat_map(|name| request.headers.get_all(name))
+        .map(http::HeaderValue::as_bytes);
+    let mut digest = Sha256::new();
+    for part in [request.method.as_str().as_bytes(), path.as_bytes(), body]
+        .into_iter()
+        .chain(credentials)
+    {
+        digest.update((part.len() as u64).to_be_bytes());
+        digest.update(part);
+    }
+    digest.finalize().to_vec()
+}

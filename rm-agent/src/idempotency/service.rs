@@ -1,0 +1,173 @@
+//! The way of one request: claim its key, call the handler, keep the answer, commit.
+
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http_body_util::Full;
+use prost::Message as _;
+use tonic::body::Body;
+use tower_layer::Layer;
+use tower_service::Service;
+use uuid::Uuid;
+
+use super::{
+    Demand, IdempotencyLayer, Once, REQUESTS, TOKENS,
+    answer::{Answer, whole},
+    refusal::Refusal,
+    request,
+};
+use crate::store::messages::inbox::Notes;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A service behind an [`IdempotencyLayer`].
+#[derive(Debug)]
+pub struct Idempotent<S, DB: Notes = sqlx::Postgres> {
+    inner: S,
+    layer: IdempotencyLayer<DB>,
+}
+
+impl<S, DB: Notes> Layer<S> for IdempotencyLayer<DB> {
+    type Service = Idempotent<S, DB>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        Idempotent {
+            inner,
+            layer: self.clone(),
+        }
+    }
+}
+
+impl<S: Clone, DB: Notes> Clone for Idempotent<S, DB> {
+    fn clone(&self) -> Self {
+        self.layer.layer(self.inner.clone())
+    }
+}
+
+impl<S: tonic::server::NamedService, DB: Notes> tonic::server::NamedService for Idempotent<S, DB> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S, DB, In, Out> Service<Request<In>> for Idempotent<S, DB>
+where
+    S: Service<Request<Body>, Response = Response<Out>, Future: Send> + Clone + Send + 'static,
+    DB: Notes,
+    In: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    Out: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<In>) -> Self::Future {
+        // The one that was found ready serves this request.
+        let Self { mut inner, layer } = std::mem::replace(self, self.clone());
+        let kind = request.headers().get(CONTENT_TYPE);
+        let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        let request = request.map(Body::new);
+        Box::pin(async move {
+            let once = Once::new(layer.pool.clone());
+            let answered = match layer.admit(&once, request).await {
+                Ok(Admitted::New(mut request, claim)) => {
+                    request.extensions_mut().insert(once.clone());
+                    let response = inner.call(request).await?.map(Body::new);
+                    conclude(once, claim, response).await
+                }
+                Ok(Admitted::Repeat(response)) => Ok(response),
+                Err(refusal) => Err(refusal),
+            };
+            Ok(answered.unwrap_or_else(|refusal| refusal.into_response(is_grpc)))
+        })
+    }
+}
+
+/// A key that the request's transaction has noted.
+struct Claim {
+    id: Uuid,
+    digest: Vec<u8>,
+}
+
+enum Admitted {
+    New(Request<Body>, Option<Claim>),
+    Repeat(Response<Body>),
+}
+
+impl<DB: Notes> IdempotencyLayer<DB> {
+    async fn admit(&self, once: &Once<DB>, request: Request<Body>) -> Result<Admitted, Refusal> {
+        if request.method().is_safe() {
+            return Ok(Admitted::New(request, None));
+        }
+        let (head, body) = request.into_parts();
+        let key = match (request::key(&head)?, self.demand) {
+            (Some(key), _) => key,
+            (None, Demand::Nothing) => {
+                return Ok(Admitted::New(Request::from_parts(head, body), None));
+            }
+            (None, Demand::Key | Demand::Token) => return Err(Refusal::NoKey),
+        };
+        // Before the transaction, so that a slow caller holds no connection.
+        let (body, _) = whole(body).await.ok_or(Refusal::RequestBody)?;
+        let caller = self.caller.as_ref().map(|caller| caller(&head));
+        let id = request::id(caller.as_deref(), key);
+        let digest = request::digest(&head, caller.as_deref(), &body);
+        let mut tx = once.transaction().await?;
+        // A repeat that comes while the first request is under way waits here for its end.
+        if !DB::note(&mut tx, id, REQUESTS).await? {
+            return repeat(DB::answer(&mut tx, id).await?, &digest).map(Admitted::Repeat);
+        }
+        if self.demand == Demand::Token {
+            // Another spelling of the same token would be another key.
+            let token = Uuid::try_parse_ascii(key)
+                .ok()
+                .filter(|token| token.to_string().as_bytes() == key);
+            if !DB::is_noted(&mut tx, token.ok_or(Refusal::NoToken)?, TOKENS).await? {
+                return Err(Refusal::NoToken);
+            }
+        }
+        let request = Request::from_parts(head, Body::new(Full::new(body)));
+        Ok(Admitted::New(request, Some(Claim { id, digest })))
+    }
+}
+
+fn repeat(kept: Option<Vec<u8>>, digest: &[u8]) -> Result<Response<Body>, Refusal> {
+    let answer = kept
+        .and_then(|kept| Answer::decode(&kept[..]).ok())
+        .ok_or(Refusal::AnswerForgotten)?;
+    if answer.request != digest {
+        return Err(Refusal::OtherRequest);
+    }
+    let mut response = answer.into_response();
+    response
+        .headers_mut()
+        .insert("idempotent-replayed", HeaderValue::from_static("true"));
+    Ok(response)
+}
+
+/// Commits with a success. Any other answer rolls back and leaves the key free.
+async fn conclude<DB: Notes>(
+    once: Once<DB>,
+    claim: Option<Claim>,
+    mut response: Response<Body>,
+) -> Result<Response<Body>, Refusal> {
+    let Some(mut tx) = once.end().await else {
+        return Ok(response);
+    };
+    let extensions = std::mem::take(response.extensions_mut());
+    let mut answer = Answer::read(response).await.ok_or(Refusal::AnswerBody)?;
+    if answer.is_success() {
+        if let Some(claim) = claim {
+            answer.request = claim.digest;
+            DB::keep_answer(&mut tx, claim.id, &answer.encode_to_vec()).await?;
+        }
+        tx.commit().await?;
+    }
+    let mut response = answer.into_response();
+    *response.extensions_mut() = extensions;
+    Ok(response)
+}

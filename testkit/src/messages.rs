@@ -1,0 +1,112 @@
+//! Trying out a subscriber.
+
+use accede_rm_agent::{
+    message::Message,
+    testkit::{Recipient, polled},
+};
+use futures_util::future::join;
+
+use crate::{
+    play::persist,
+    report::{Broken, Report, Rule},
+    script::{Case, Delivery},
+    trial::Trial,
+};
+
+/// The subscriber that is tried out.
+#[derive(Debug)]
+pub struct Messages(pub(crate) Recipient);
+
+impl Trial<Messages> {
+    /// Plays. `message` makes the n-th message of a case, from 0, anew each time; a case has two at most.
+    ///
+    /// # Errors
+    /// The first rule that is broken.
+    pub async fn run(self, message: impl Fn(u64) -> Message) -> Result<Report, Broken> {
+        let expected = self.undisturbed(&message).await;
+        let expected = expected.map_err(|rule| Broken {
+            rule,
+            seed: 0,
+            story: Vec::new(),
+        })?;
+        let mut report = Report::default();
+        for seed in self.seeds() {
+            let (case, mut story) = (Case::draw(seed), Vec::new());
+            let played = self
+                .play(
+                    &case,
+                    &message,
+                    &expected[case.scripts.len() - 1],
+                    &mut story,
+                )
+                .await;
+            played.map_err(|rule| Broken { rule, seed, story })?;
+            report.cases += 1;
+            report.committed += case.scripts.len() as u64;
+        }
+        Ok(report)
+    }
+
+    /// What the first message leaves, and what both do.
+    async fn undisturbed(&self, message: impl Fn(u64) -> Message) -> Result<Vec<String>, Rule> {
+        self.begin_anew().await?;
+        let mut left = Vec::new();
+        for number in 0..2 {
+            self.deliver(&message(number)).await?;
+            left.push(self.look_at_end().await?);
+        }
+        Ok(left)
+    }
+
+    async fn play(
+        &self,
+        case: &Case,
+        message: impl Fn(u64) -> Message,
+        expected: &str,
+        story: &mut Vec<String>,
+    ) -> Result<(), Rule> {
+        self.begin_anew().await?;
+        let mut late = Vec::new();
+        for script in &case.scripts {
+            let (number, message) = (script.number, message(script.number));
+            let receive = || self.subject.0.receive(&message);
+            for delivery in &script.deliveries {
+                let how = match delivery {
+                    Delivery::Dies(polls) => {
+                        polled(*polls, receive()).await;
+                        format!("to an agent that dies after step {polls}")
+                    }
+                    Delivery::Once => {
+                        drop(receive().await);
+                        "and its answer is lost".to_owned()
+                    }
+                    Delivery::Twice => {
+                        drop(join(receive(), receive()).await);
+                        "to two agents at once".to_owned()
+                    }
+                };
+                story.push(format!("message {number} comes {how}"));
+            }
+            story.push(format!("message {number} comes"));
+            self.deliver(&message).await?;
+            late.extend(script.echo.then_some((number, message)));
+        }
+        for (number, message) in late {
+            story.push(format!("message {number} comes once more"));
+            self.deliver(&message).await?;
+        }
+        match self.look_at_end().await? {
+            found if found == expected => Ok(()),
+            found => Err(Rule::SameAsUndisturbed {
+                expected: expected.to_owned(),
+                found,
+            }),
+        }
+    }
+
+    async fn deliver(&self, message: &Message) -> Result<(), Rule> {
+        persist(|| self.subject.0.receive(message))
+            .await
+            .map_err(Rule::Finishes)
+    }
+}

@@ -1,0 +1,22 @@
+//! Whoever writes a message does not wait for the relay, whatever that waits for.
+
+use super::Invariant;
+use crate::oracle::{Facts, News};
+
+pub(super) struct WritersNeverWait;
+
+impl Invariant for WritersNeverWait {
+    fn name(&self) -> &'static str {
+        "writers_never_wait"
+    }
+
+    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
+        match news {
+            News::Writes {
+                message,
+                waits: true,
+            } => Err(format!("the writer of {message} waits for the relay")),
+            _ => Ok(()),
+        }
+    }
+}

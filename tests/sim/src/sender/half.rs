@@ -1,0 +1,138 @@
+//! Half messages for work in a model store, which may or may not happen, and whose end is often not told.
+
+use std::collections::BTreeMap;
+
+use accede_core::{
+    Attempt, BranchId, Command, Epoch, FinishBranch, Order, Outcome, PrepareMessage, Problem,
+    Reply, Subscribe, Xid,
+};
+
+use super::{Connection, KEYS, Numbered};
+use crate::{message::Ask, oracle::Origin, outside::Outside};
+
+const ANSWERER: &str = "avatars";
+const QUESTIONS: &str = "accede.half.avatars";
+
+#[derive(Debug, Default)]
+pub(super) struct Halves {
+    last_number: u64,
+    /// By the tags of their requests.
+    preparing: BTreeMap<u64, Numbered>,
+    publishing: BTreeMap<u64, Xid>,
+    running: BTreeMap<Numbered, Xid>,
+    /// Whether the work has happened.
+    store: BTreeMap<Numbered, bool>,
+}
+
+impl Halves {
+    pub(super) fn look(&mut self, out: &mut Outside, connection: &mut Connection) {
+        let waiting = out
+            .oracle
+            .facts
+            .witness
+            .subscriptions()
+            .find_map(|(topic, _, known)| (**topic == *QUESTIONS).then(|| known.waiting()));
+        // Nobody tells this model when its connection breaks, so it connects anew now and then.
+        if waiting != Some(0) && out.random.chance(150) {
+            connection.ask(out, Ask::Attach(vec![(ANSWERER.into(), None)]));
+            let subscribe = Subscribe {
+                topic: QUESTIONS.into(),
+                name: ANSWERER.into(),
+            };
+            connection.ask(out, Ask::Command(Command::Subscribe(subscribe)));
+        }
+        if !out.calm && out.random.chance(100) {
+            self.last_number += 1;
+            let message = Numbered {
+                key: KEYS,
+                number: self.last_number,
+            };
+            let prepare = PrepareMessage {
+                topic: QUESTIONS.into(),
+                payload: message.message().payload,
+                ask_after_ms: out.random.between(0, 3_000) as u32,
+            };
+            let tag = connection.ask(out, Ask::Command(Command::PrepareMessage(prepare)));
+            self.preparing.insert(tag, message);
+        }
+        if out.random.chance(300)
+            && let Some((message, xid)) = self.running.pop_first()
+        {
+            let happened = out.random.chance(700);
+            self.store.insert(message, happened);
+            if happened {
+                out.oracle
+                    .facts
+                    .messages
+                    .origins
+                    .insert(message, Origin::Happened);
+            }
+            // Otherwise its process dies here.
+            if out.random.chance(500) {
+                self.end(out, connection, message, xid);
+            }
+        }
+    }
+
+    /// Confirms or cancels, as the store says. Work that has not begun cannot any more.
+    fn end(&mut self, out: &mut Outside, connection: &mut Connection, message: Numbered, xid: Xid) {
+        if *self.store.entry(message).or_default() {
+            self.publishing
+                .insert(connection.publish(out, [message]), xid);
+        } else {
+            connection.ask(out, finished(xid));
+        }
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        out: &mut Outside,
+        connection: &mut Connection,
+        tag: u64,
+        reply: &Reply,
+    ) {
+        match (
+            reply,
+            self.preparing.remove(&tag),
+            self.publishing.remove(&tag),
+        ) {
+            (Reply::MessagePrepared(xid), Some(message), _)
+                if !self.store.contains_key(&message) =>
+            {
+                self.running.insert(message, *xid);
+            }
+            (Reply::Published(outcomes), _, Some(xid)) if outcomes == &[Ok(())] => {
+                connection.ask(out, finished(xid));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn asked(&mut self, out: &mut Outside, connection: &mut Connection, order: &Order) {
+        let message = Numbered::read(&order.payload).expect("it was written here");
+        let outcome = if out.goes_wrong(out.rates.failed_order) {
+            Outcome::Failed(Problem::default())
+        } else if out.goes_wrong(out.rates.stuck_order) {
+            Outcome::Stuck(Problem::default())
+        } else if self.running.contains_key(&message) {
+            Outcome::Unavailable(Problem::default())
+        } else {
+            return self.end(out, connection, message, order.xid);
+        };
+        connection.ask(out, answer(order.xid, order.attempt, order.epoch, outcome));
+    }
+}
+
+fn finished(xid: Xid) -> Ask {
+    answer(xid, Attempt(0), Epoch(0), Outcome::Finished)
+}
+
+fn answer(xid: Xid, attempt: Attempt, epoch: Epoch, outcome: Outcome) -> Ask {
+    Ask::Command(Command::FinishBranch(FinishBranch {
+        xid,
+        branch: BranchId(1),
+        attempt,
+        epoch,
+        outcome,
+    }))
+}

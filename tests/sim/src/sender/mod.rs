@@ -1,0 +1,142 @@
+//! A model service that sends messages: out of an outbox, and as half messages.
+
+mod half;
+mod outbox;
+
+use std::fmt;
+
+use accede_core::{Command, Message as Published, Payload, ProcessId, Publish};
+
+use self::{half::Halves, outbox::Outbox};
+use crate::{
+    agenda::Event,
+    message::{Address, Answer, Ask, Message, Peer},
+    outside::Outside,
+};
+
+/// Whether a bug is planted in these models.
+macro_rules! planted {
+    ($bug:ident) => {{
+        #[cfg(feature = "planted-bugs")]
+        let is = accede_core::planted::is(accede_core::planted::Bug::$bug);
+        #[cfg(not(feature = "planted-bugs"))]
+        let is = false;
+        is
+    }};
+}
+use planted;
+
+/// What all messages are about.
+pub(crate) const TOPIC: &str = "orders";
+/// The number of keys. Messages of the last one have none: they may arrive in any order.
+pub(crate) const KEYS: u8 = 4;
+
+/// One message: the messages of each key are numbered from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Numbered {
+    pub(crate) key: u8,
+    pub(crate) number: u64,
+}
+
+impl Numbered {
+    /// Whether its key has an order.
+    pub(crate) fn is_keyed(self) -> bool {
+        self.key + 1 < KEYS
+    }
+
+    /// Half messages have a number of their own in place of a key.
+    pub(crate) fn is_half(self) -> bool {
+        self.key == KEYS
+    }
+
+    fn message(self) -> Published {
+        let mut bytes = vec![self.key];
+        bytes.extend(self.number.to_le_bytes());
+        Published {
+            topic: TOPIC.into(),
+            key: self.is_keyed().then(|| format!("key {}", self.key).into()),
+            payload: Payload::from(&bytes[..]),
+            may_go_unheard: false,
+        }
+    }
+
+    /// Reads what a subscriber gets.
+    pub(crate) fn read(payload: &[u8]) -> Option<Self> {
+        let (key, number) = payload.split_first()?;
+        let number = u64::from_le_bytes(number.try_into().ok()?);
+        Some(Self { key: *key, number })
+    }
+}
+
+impl fmt::Display for Numbered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "message {} of key {}", self.number, self.key)
+    }
+}
+
+/// Its connection to the coordinator.
+#[derive(Debug, Default)]
+struct Connection {
+    last_tag: u64,
+}
+
+impl Connection {
+    /// Returns the tag that the answer will have.
+    fn ask(&mut self, out: &mut Outside, ask: Ask) -> u64 {
+        self.last_tag += 1;
+        let me = Peer {
+            address: Address::Sender,
+            life: 0,
+            process: ProcessId(2),
+            session: 0,
+        };
+        out.ask(me, self.last_tag, ask);
+        self.last_tag
+    }
+
+    fn publish(&mut self, out: &mut Outside, messages: impl IntoIterator<Item = Numbered>) -> u64 {
+        let messages = messages.into_iter().map(Numbered::message).collect();
+        self.ask(out, Ask::Command(Command::Publish(Publish { messages })))
+    }
+}
+
+/// The service. Its database and its store never lose anything; its process forgets what it was doing.
+#[derive(Debug, Default)]
+pub(crate) struct Sender {
+    connection: Connection,
+    outbox: Outbox,
+    halves: Halves,
+}
+
+impl Sender {
+    /// Does what is due.
+    pub(crate) fn look(&mut self, out: &mut Outside) {
+        if out.plan.messages_per_key == 0 {
+            return;
+        }
+        let ms = out.random.between(50, 400);
+        out.later(ms, Event::Sender);
+        self.outbox.write(out);
+        self.outbox.relay(out, &mut self.connection);
+        self.halves.look(out, &mut self.connection);
+    }
+
+    pub(crate) fn receive(&mut self, out: &mut Outside, message: Message) {
+        match message {
+            Message::Answer {
+                tag,
+                answer: Answer::Reply(reply),
+            } => {
+                self.outbox.answered(tag, &reply);
+                self.halves.answered(out, &mut self.connection, tag, &reply);
+            }
+            Message::Order(order) => self.halves.asked(out, &mut self.connection, &order),
+            _ => {}
+        }
+    }
+
+    /// What is not done yet, if anything.
+    pub(crate) fn unfinished(&self) -> Option<&'static str> {
+        (!self.outbox.is_empty()).then_some("the outbox is not empty")
+    }
+}

@@ -1,0 +1,179 @@
+//! A model outbox with its writers and its relay. Rows commit in another order than they are numbered, and
+//! some wait for the decisions of the clients' transactions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use accede_core::{Decision, Reply, Status, Xid};
+
+use super::{Connection, KEYS, Numbered, planted};
+use crate::{
+    oracle::{News, Origin},
+    outside::Outside,
+};
+
+/// Rows that the relay reads at once: few, so that much happens between two pages.
+const PAGE: usize = 3;
+/// Milliseconds after which the relay gives up waiting for an answer, and begins anew.
+const PATIENCE_MS: u64 = 1_500;
+
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    rows: BTreeMap<u64, Row>,
+    last_id: u64,
+    /// Of each key: the row whose local transaction is open. The next writer waits for it.
+    open: BTreeMap<u8, (u64, Row)>,
+    written: BTreeMap<u8, u64>,
+    pass: Option<Pass>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Row {
+    message: Numbered,
+    of: Option<Xid>,
+}
+
+/// All that the relay remembers.
+#[derive(Debug, Default)]
+struct Pass {
+    after: u64,
+    end: u64,
+    held: BTreeSet<u8>,
+    sent: Option<Sent>,
+}
+
+#[derive(Debug)]
+struct Sent {
+    tag: u64,
+    at: u64,
+    rows: Vec<(u64, Numbered)>,
+    /// The relay holds locks on them, and on the gap behind them.
+    is_locked: bool,
+}
+
+impl Outbox {
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.open.is_empty()
+    }
+
+    /// Some writers commit, and others begin.
+    pub(super) fn write(&mut self, out: &mut Outside) {
+        for key in 0..KEYS {
+            if !out.random.chance(500) {
+                continue;
+            }
+            if let Some((id, row)) = self.open.remove(&key) {
+                let origin = row.of.map_or(Origin::Happened, Origin::Branch);
+                out.oracle
+                    .facts
+                    .messages
+                    .origins
+                    .insert(row.message, origin);
+                self.rows.insert(id, row);
+            }
+            let number = self.written.entry(key).or_default();
+            if *number == out.plan.messages_per_key || out.calm {
+                continue;
+            }
+            *number += 1;
+            let message = Numbered {
+                key,
+                number: *number,
+            };
+            let sent = self.pass.as_ref().and_then(|pass| pass.sent.as_ref());
+            let waits = sent.is_some_and(|sent| sent.is_locked);
+            out.tell(&News::Writes { message, waits });
+            let of = out.random.chance(200).then(|| {
+                let mut all = out.oracle.facts.witness.transactions_after(None);
+                all.find(|known| known.status() == Status::Active)
+                    .map(|known| known.xid())
+            });
+            self.last_id += 1;
+            self.open.insert(
+                key,
+                (
+                    self.last_id,
+                    Row {
+                        message,
+                        of: of.flatten(),
+                    },
+                ),
+            );
+        }
+    }
+
+    /// The relay reads one page and sends it, as the agent's does.
+    pub(super) fn relay(&mut self, out: &mut Outside, connection: &mut Connection) {
+        let is_late = |pass: &mut Pass| {
+            pass.sent
+                .as_ref()
+                .is_some_and(|sent| out.now - sent.at > PATIENCE_MS)
+        };
+        self.pass.take_if(is_late);
+        let newest = self.rows.keys().next_back().copied().unwrap_or_default();
+        let end = if planted!(PassWithoutEnd) {
+            u64::MAX
+        } else {
+            newest
+        };
+        let pass = self.pass.get_or_insert_with(|| Pass {
+            end,
+            ..Pass::default()
+        });
+        if pass.sent.is_some() {
+            return;
+        }
+        let behind = self
+            .rows
+            .range(pass.after + 1..)
+            .map(|(id, row)| (*id, *row));
+        let page: Vec<_> = behind
+            .filter(|(id, _)| *id <= pass.end)
+            .take(PAGE)
+            .collect();
+        if page.is_empty() {
+            self.pass = None;
+            return;
+        }
+        let mut rows = Vec::new();
+        for (id, Row { message, of }) in page {
+            pass.after = id;
+            let of = of.filter(|_| !planted!(HeldMessageSent));
+            let decision = of.map_or(Some(&Decision::Commit), |xid| {
+                out.oracle.facts.decisions.get(&xid)
+            });
+            match decision {
+                Some(Decision::RollBack) if !planted!(TakenBackMessageStays) => {
+                    self.rows.remove(&id);
+                }
+                Some(Decision::Commit)
+                    if !(message.is_keyed() && pass.held.contains(&message.key)) =>
+                {
+                    rows.push((id, message))
+                }
+                _ => drop(pass.held.insert(message.key)),
+            }
+        }
+        if !rows.is_empty() {
+            let tag = connection.publish(out, rows.iter().map(|(_, message)| *message));
+            pass.sent = Some(Sent {
+                tag,
+                at: out.now,
+                rows,
+                is_locked: planted!(RelayLocksRows),
+            });
+        }
+    }
+
+    pub(super) fn answered(&mut self, tag: u64, reply: &Reply) {
+        let (Some(pass), Reply::Published(outcomes)) = (&mut self.pass, reply) else {
+            return;
+        };
+        let sent = pass.sent.take_if(|sent| sent.tag == tag);
+        for ((id, message), outcome) in sent.into_iter().flat_map(|sent| sent.rows).zip(outcomes) {
+            match outcome {
+                Ok(()) => drop(self.rows.remove(&id)),
+                Err(_) => drop(pass.held.insert(message.key)),
+            }
+        }
+    }
+}
