@@ -136,7 +136,7 @@ mod tests {
             "none",
             "12 (",
             "1 min 1 s",
-            "--status stuck",
+            "message list --stuck",
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
