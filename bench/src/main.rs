@@ -9,6 +9,7 @@ mod core;
 mod messages;
 mod modes;
 mod quiet;
+mod repeat;
 mod report;
 mod tc;
 

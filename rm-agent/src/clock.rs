@@ -11,17 +11,12 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// The time of day, for people. It may jump.
+/// Milliseconds since 1970, for people. This clock may jump.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one reader of time in this crate"
 )]
-pub(crate) fn wall() -> SystemTime {
-    SystemTime::now()
-}
-
-/// Milliseconds since 1970.
 pub(crate) fn wall_ms() -> u64 {
-    let since = wall().duration_since(std::time::UNIX_EPOCH);
+    let since = SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.unwrap_or_default().as_millis() as u64
 }

@@ -6,13 +6,10 @@ use std::time::Duration;
 use accede_rm_agent::{AtPool, RmAgent};
 use accede_tm_client::{Options, TransactionClient};
 use anyhow::Context as _;
-use tokio::{
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{server::Database, store::RESOURCE};
-use crate::{clock, coordinator::Coordinator};
+use crate::{coordinator::Coordinator, repeat};
 
 /// Writers.
 pub(super) const WRITERS: u32 = 32;
@@ -98,25 +95,12 @@ impl Hot {
         sqlx::raw_sql("VACUUM stock")
             .execute(self.pool.plain())
             .await?;
-        let start = clock::now();
-        let until = start + time;
-        let mut running = JoinSet::new();
-        for _ in 0..WRITERS {
-            let (pool, transactions) = (self.pool.clone(), self.transactions.clone());
-            running.spawn(async move {
-                let mut count = 0_u64;
-                while clock::now() < until {
-                    one(&pool, &transactions, open).await?;
-                    count += 1;
-                }
-                anyhow::Ok(count)
-            });
-        }
-        let mut count = 0;
-        while let Some(ended) = running.join_next().await {
-            count += ended??;
-        }
-        Ok(count as f64 / (clock::now() - start).as_secs_f64())
+        let both = (self.pool.clone(), self.transactions.clone());
+        let write = move || {
+            let (pool, transactions) = both.clone();
+            async move { one(&pool, &transactions, open).await }
+        };
+        repeat::per_second(WRITERS, time, write).await
     }
 
     /// Ends the sessions and closes the connections.

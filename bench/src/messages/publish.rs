@@ -2,12 +2,10 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use tokio::task::JoinSet;
-
 use super::{Figures, Options, WARM_UP, Workload, body, place::Place};
 use crate::{
-    clock,
     quiet::Gate,
+    repeat,
     report::{Sample, median, progress},
 };
 
@@ -63,23 +61,10 @@ async fn measure(
 }
 
 async fn load(place: &Arc<Place>, time: Duration, tasks: u32, tells: bool) -> anyhow::Result<f64> {
-    let message = || vec![b'x'; body::BYTES];
-    let start = clock::now();
-    let mut running = JoinSet::new();
-    for _ in 0..tasks {
-        let place = Arc::clone(place);
-        running.spawn(async move {
-            let mut count = 0_u64;
-            while clock::now() - start < time {
-                place.change(tells.then(message)).await?;
-                count += 1;
-            }
-            anyhow::Ok(count)
-        });
-    }
-    let mut count = 0;
-    while let Some(ended) = running.join_next().await {
-        count += ended??;
-    }
-    Ok(count as f64 / (clock::now() - start).as_secs_f64())
+    let place = Arc::clone(place);
+    let change = move || {
+        let place = Arc::clone(&place);
+        async move { Ok(place.change(tells.then(|| vec![b'x'; body::BYTES])).await?) }
+    };
+    repeat::per_second(tasks, time, change).await
 }

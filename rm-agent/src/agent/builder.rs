@@ -327,15 +327,9 @@ impl RmAgentBuilder {
             let (database, rooms) = place.unzip();
             let rooms =
                 rooms.unwrap_or_else(|| Rooms::new(self.limits.rollbacks, self.limits.steps));
-            match (
-                act.action.bind(
-                    (&act.resource, act.database.as_deref()),
-                    &prepared,
-                    &pools,
-                    database,
-                )?,
-                &messaging.broker,
-            ) {
+            let names = (act.resource.as_str(), act.database.as_deref());
+            let participant = act.action.bind(names, &prepared, &pools, database)?;
+            match (participant, &messaging.broker) {
                 (Participant::Subscriber { receive, .. }, Some(broker)) => {
                     messaging.readers.push(Reader {
                         subscription: act.resource,
@@ -422,8 +416,11 @@ impl RmAgentBuilder {
         }
         let answers = |act: &Act| matches!(act.action, Unstarted::Answerer(_));
         if self.broker.is_some() && self.actions.iter().any(answers) {
-            return wrong("half messages are delivered by the coordinator, so subscribers at the broker would not get \
-                 them; use an agent without a broker for them".to_owned());
+            return wrong(
+                "half messages are delivered by the coordinator, so subscribers at the broker \
+                 would not get them; use an agent without a broker for them"
+                    .to_owned(),
+            );
         }
         if self.limits.commit_batch == 0
             || self.limits.sweep_batch == 0

@@ -31,14 +31,9 @@ impl Context<'_> {
         for (at, xid) in waiting.iter().enumerate() {
             self.drop_delivery(*xid, command, at < MAX_DROPPED_KNOWN);
         }
-        if self
-            .state
-            .subscriptions
-            .urls
-            .remove(&command.name)
-            .is_some()
-            && self.state.needs(&command.name).is_none()
-        {
+        // No agent ever shows the name of a URL's subscription, so none would free it.
+        let url = self.state.subscriptions.urls.remove(&command.name);
+        if url.is_some() && self.state.needs(&command.name).is_none() {
             self.state.actions.remove(&command.name);
         }
         Ok(waiting.len() as u64)
