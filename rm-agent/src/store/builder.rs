@@ -246,7 +246,7 @@ impl<DB: Dialect> Settings<DB> {
     pub(super) fn steps(&self, options: Options<DB>) -> Arc<Lender<DB>> {
         let pool = self.pool.clone().min_connections(0);
         let pool = pool.max_connections(self.step_connections);
-        Lender::new(pool.connect_lazy_with(options), !self.own_pool)
+        Lender::private(pool.connect_lazy_with(options), !self.own_pool)
     }
 
     /// The settings of those that finish branches.

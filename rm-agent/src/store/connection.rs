@@ -284,6 +284,8 @@ impl<DB: Lendable> Drop for Held<DB> {
         } else if let (Some(lender), false) = (&self.lender, self.touched) {
             let session = std::mem::take(&mut self.session);
             lender.take_back(connection, session, self.loans + 1);
+        } else if let Some(lender) = &self.lender {
+            lender.give_back(connection);
         }
     }
 }

@@ -11,6 +11,7 @@ use sqlx::{Connection as _, Pool, pool::PoolConnection};
 
 use super::{
     connection::{Held, Lendable},
+    nesting,
     places::{Places, has_branch},
 };
 use crate::{clock, error::Error, limits};
@@ -29,6 +30,8 @@ pub(super) struct Lender<DB: Lendable> {
     pool: Pool<DB>,
     /// Off when the application has settings of its own for connections that are given back.
     keeps: bool,
+    /// The application takes connections of the pool, too.
+    is_shared: bool,
     /// For transactions that have no branch yet.
     places: Arc<Places>,
     shelf: Mutex<Shelf<DB>>,
@@ -52,6 +55,15 @@ struct Kept<DB: Lendable> {
 
 impl<DB: Lendable> Lender<DB> {
     pub(super) fn new(pool: Pool<DB>, keeps: bool) -> Arc<Self> {
+        Self::of(pool, keeps, true)
+    }
+
+    /// For a pool that only the agent uses.
+    pub(super) fn private(pool: Pool<DB>, keeps: bool) -> Arc<Self> {
+        Self::of(pool, keeps, false)
+    }
+
+    fn of(pool: Pool<DB>, keeps: bool, is_shared: bool) -> Arc<Self> {
         let shelf = Shelf {
             kept: Vec::new(),
             waiting: 0,
@@ -61,6 +73,7 @@ impl<DB: Lendable> Lender<DB> {
             places: Places::new(pool.options().get_max_connections()),
             pool,
             keeps,
+            is_shared,
             shelf: Mutex::new(shelf),
         })
     }
@@ -175,13 +188,13 @@ impl<DB: Lendable> Lender<DB> {
             return drop(connection.detach());
         };
         if !self.keeps || loans >= limits::LOANS {
-            return;
+            return self.give_back(connection);
         }
         let mut shelf = self.shelf.lock();
         if shelf.waiting > 0 {
             // To the pool, after the lock.
             drop(shelf);
-            return drop(connection);
+            return self.give_back(connection);
         }
         shelf.kept.push(Kept {
             connection,
@@ -191,6 +204,13 @@ impl<DB: Lendable> Lender<DB> {
         });
         if !std::mem::replace(&mut shelf.tended, true) {
             runtime.spawn(tend(Arc::downgrade(self)));
+        }
+    }
+
+    /// Gives a connection without an open transaction back to the pool.
+    pub(super) fn give_back(&self, connection: PoolConnection<DB>) {
+        if self.is_shared {
+            nesting::leave(connection);
         }
     }
 
@@ -204,7 +224,9 @@ impl<DB: Lendable> Lender<DB> {
         shelf.tended = !shelf.kept.is_empty();
         let tended = shelf.tended;
         drop(shelf);
-        drop(unused);
+        for kept in unused {
+            self.give_back(kept.connection);
+        }
         tended
     }
 }

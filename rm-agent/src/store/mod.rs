@@ -25,6 +25,7 @@ mod lock_check;
 pub(crate) mod mariadb;
 pub(crate) mod messages;
 mod missed;
+mod nesting;
 mod newest;
 pub(crate) mod outcome;
 mod own_tables;

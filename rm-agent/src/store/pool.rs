@@ -89,7 +89,7 @@ impl<DB: Dialect> AtPool<DB> {
             resource,
             lender: connections.application,
             stepper: connections.steps,
-            finisher: Lender::new(connections.phase_two.clone(), true),
+            finisher: Lender::private(connections.phase_two.clone(), true),
             phase_two: connections.phase_two,
             registrar,
             lock_wait,

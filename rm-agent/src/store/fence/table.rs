@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use sqlx::Pool;
+use sqlx::{Connection as _, Pool};
 use uuid::Uuid;
 
 use super::{FencedTransaction, Fences, Opened, Promise, Status, Tried};
@@ -13,6 +13,7 @@ use crate::{
         branch::left,
         connection::Held,
         finish::{BranchKey, PhaseTwoError},
+        nesting,
         outcome::NotCommitted,
         own_tables::OwnTables,
         pool::AtPool,
@@ -21,6 +22,8 @@ use crate::{
 };
 
 const TABLE: &str = "accede_fence";
+/// sqlx rolls everything back when a call of `begin()` fails or is dropped half-way.
+const ROLLED_BACK: &str = "it was rolled back when the handler failed to begin a savepoint";
 
 impl<DB: OwnTables> Fences for AtPool<DB> {
     type Transaction = FencedTransaction<DB>;
@@ -66,14 +69,18 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
     ) -> BoxFuture<'t, Result<(), NotCommitted>> {
         Box::pin(async move {
             let FencedTransaction { held, begun, .. } = transaction;
-            let Some(begun) = begun else {
-                return Err(NotCommitted {
-                    error: Error::Broken {
-                        reason: "it has not begun as a try".to_owned(),
-                    },
-                    certain: true,
-                });
+            let broken = |reason: &str| NotCommitted {
+                error: Error::Broken {
+                    reason: reason.to_owned(),
+                },
+                certain: true,
             };
+            let begun = begun
+                .as_ref()
+                .ok_or_else(|| broken("it has not begun as a try"))?;
+            if !held.peek().is_in_transaction() {
+                return Err(broken(ROLLED_BACK));
+            }
             let insert = format!(
                 "INSERT INTO {} (xid, branch_id, status, resource, payload, created) \
                  VALUES ({}, {}, {}, {}, {}, {})",
@@ -102,7 +109,10 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         // this moment is waited for.
         let enter = enter::<DB>(TABLE, key, resource, Status::Barred);
         Box::pin(async move {
-            let (held, rows) = DB::open(self, enter).await?;
+            let (mut held, rows) = DB::open(self, enter).await?;
+            nesting::enter::<DB>(held.get())
+                .await
+                .map_err(|error| DB::failure(&error))?;
             let status = status::<DB>(&rows)?;
             let transaction = FencedTransaction {
                 pool: self.clone(),
@@ -250,6 +260,11 @@ async fn commit_after<DB: OwnTables>(
     transaction: &mut FencedTransaction<DB>,
     last: String,
 ) -> Result<(), PhaseTwoError> {
+    if !transaction.is_in_transaction() {
+        return Err(PhaseTwoError::Failed {
+            reason: format!("the local transaction cannot commit: {ROLLED_BACK}"),
+        });
+    }
     let commit = DB::commit_fenced(transaction.begun.is_some());
     let closed = DB::send(transaction.held.get(), last + commit);
     closed.await.map_err(|error| DB::failure(&error))?;
@@ -264,6 +279,9 @@ async fn begin<DB: OwnTables>(
     patience: Duration,
 ) -> Result<FencedTransaction<DB>, Error> {
     let begun = DB::begin_try(at, &mut held, of, patience).await?;
+    nesting::enter::<DB>(held.get())
+        .await
+        .map_err(Error::database("beginning the branch"))?;
     Ok(FencedTransaction {
         pool: at.clone(),
         held,

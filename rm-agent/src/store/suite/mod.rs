@@ -106,6 +106,7 @@ macro_rules! everywhere {
             }
             receiving {
                 a_message_takes_effect_once,
+                a_nested_transaction_of_a_handler_commits_nothing,
                 a_message_comes_again_if_its_global_transaction_rolls_back,
                 a_message_that_nobody_can_read_is_stuck,
                 an_ignored_error_loses_no_message,

@@ -13,6 +13,7 @@ use accede_proto::v1::{
     MessageDelivery, Publish as PublishRequest, WaitingMessage, waiting_message::For,
 };
 use prost::Message as _;
+use sqlx::Connection as _;
 use uuid::Uuid;
 
 use super::{Fixture, STOCK, Tested, key, messages::give_up, run, stuck, xa::SOON, xid};
@@ -24,6 +25,7 @@ use crate::{
     },
     store::{
         FencedTransaction,
+        fence::Fences,
         finish::PhaseTwoError,
         ledger,
         messages::{
@@ -136,6 +138,37 @@ pub(super) async fn a_message_takes_effect_once<DB: Tested>() {
     );
     assert!(one.is_ok() || two.is_ok(), "{one:?} {two:?}");
     assert_eq!(f.stock().await[0], "1,8,a");
+}
+
+/// In each kind of transaction that handlers get: of a try, of a step or a message, and of phase two.
+pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let take = |count| format!("UPDATE stock SET count = count - {count} WHERE product = 1");
+    for kind in ["try", "try", "step", "step", "finish", "finish"] {
+        let mut tx = match kind {
+            "try" => Fences::begin(&f.pool, SOON).await.expect(kind),
+            "step" => f.pool.begin_step(SOON).await.expect(kind),
+            _ => f.pool.open(key(1), "stock").await.expect(kind).0,
+        };
+        run(&mut tx, &take(1)).await.expect(kind);
+        let mut nested = tx.begin().await.expect(kind);
+        DB::send(&mut nested, take(2)).await.expect(kind);
+        nested.commit().await.expect(kind);
+        let mut dropped = tx.begin().await.expect(kind);
+        DB::send(&mut dropped, take(4)).await.expect(kind);
+        drop(dropped);
+        let seen = run(&mut tx, "DELETE FROM stock WHERE count = 7").await;
+        assert_eq!(seen.expect(kind), 1, "{kind}");
+        <crate::any::AtPool<DB> as Fences>::roll_back(&mut tx).await;
+        drop(tx);
+        assert_eq!(f.stock().await[0], "1,10,a", "{kind}");
+    }
+    // The application's own transactions on these connections are real ones again.
+    let mut all = Vec::new();
+    for _ in 0..f.pool.plain().options().get_max_connections() {
+        all.push(f.pool.plain().acquire().await.expect("a connection"));
+    }
+    assert!(!all.iter().any(|one| one.is_in_transaction()));
 }
 
 /// Takes what it is told of, each time in another global transaction.
