@@ -3,11 +3,18 @@ groups:
   - name: accede
     rules:
       - alert: AccedeDown
-        expr: absent(accede_leader) or accede_leader == 0
+        expr: absent(accede_leader) or max by (job) (accede_leader) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: No coordinator leads; nothing can be decided.
+      - alert: AccedeMemberMissing
+        expr: accede_members_present < accede_members
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A member of the cluster does not answer; the next failure may stop the cluster.
+          action: accede cluster status; see docs/cluster.md
       - alert: AccedeStuck
         expr: accede_transactions{status="stuck"} > 0
         labels: { severity: critical }

@@ -3,12 +3,13 @@
 use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     "accede/v1/common.proto",
     "accede/v1/transactions.proto",
     "accede/v1/branches.proto",
     "accede/v1/operator.proto",
     "accede/v1/saga.proto",
+    "accede/v1/cluster.proto",
     "accede/v1/messages.proto",
 ];
 

@@ -1,5 +1,7 @@
 //! The command line.
 
+mod access;
+mod cluster;
 mod message;
 mod subscription;
 
@@ -16,10 +18,12 @@ use clap::{
 use clap_complete::Shell;
 
 pub(crate) use self::{
+    access::{NewCertificates, NewToken, Tls, Token},
+    cluster::{Cluster, Recover, Restore},
     message::{Message, Relay, Which},
     subscription::{Remove, Subscription},
 };
-use crate::{text, view};
+use crate::{client::Target, text, view};
 
 /// Where the coordinator is unless told otherwise.
 pub(crate) const DEFAULT_COORDINATOR: &str = "http://127.0.0.1:7700";
@@ -34,6 +38,7 @@ Examples:
   accede lock list --waited-for                 Rows that transactions wait for
   accede resource list                          Databases and actions, and who needs them
   accede subscription list                      Who receives messages, and how many wait
+  accede cluster status                         Who leads, and who is missing
   accede schema create postgres://app@localhost/stock
                                                 Prepare a database for AT mode
 
@@ -48,15 +53,8 @@ Exit codes: 0 done, 1 failed, 2 wrong use (a flag, a setting or a URL).";
     arg_required_else_help = true
 )]
 pub(crate) struct Cli {
-    /// The coordinator's address.
-    #[arg(
-        long,
-        global = true,
-        value_name = "URL",
-        env = "ACCEDE_COORDINATOR",
-        default_value = DEFAULT_COORDINATOR
-    )]
-    pub(crate) coordinator: String,
+    #[command(flatten)]
+    pub(crate) coordinator: Target,
     /// Print JSON as the last line of stdout; everything else goes to stderr.
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -124,6 +122,23 @@ Examples:
     /// Prepare a database for AT mode, or hand it to another coordinator.
     #[command(subcommand)]
     Schema(Schema),
+    /// Look at the members of a cluster, and change them.
+    #[command(subcommand)]
+    Cluster(Cluster),
+    /// Write everything that a running coordinator knows into a file.
+    #[command(after_help = "Example:\n  accede backup /backups/accede.snap")]
+    Backup {
+        /// The file; one that exists is replaced when the new one is complete.
+        file: PathBuf,
+    },
+    /// Fill an empty data directory from a backup, when all others are lost.
+    Restore(Restore),
+    /// Make certificates for coordinators and their clients.
+    #[command(subcommand)]
+    Tls(Tls),
+    /// Make a token for a client.
+    #[command(subcommand)]
+    Token(Token),
     /// Print what makes a shell complete this command.
     #[command(after_help = "\
 Examples:

@@ -1,15 +1,25 @@
 //! Asks a coordinator, and turns each failure into one sentence.
 
-use std::{error::Error as _, time::Duration};
+use std::{error::Error as _, io, time::Duration};
 
-use accede_link::session::normalize_address;
-use accede_proto::v1::{operator_client::OperatorClient, transactions_client::TransactionsClient};
+use accede_link::session::{Credentials, Dialer, normalize_addresses};
+use accede_proto::{
+    header,
+    v1::{
+        Empty, GetStatusRequest, cluster_client::ClusterClient, cluster_member::Role,
+        operator_client::OperatorClient, transactions_client::TransactionsClient,
+    },
+};
+use clap::Args;
+use tokio::time::timeout;
 use tonic::{
-    Code, Status,
-    transport::{Channel, Endpoint},
+    Code, Request, Status,
+    metadata::AsciiMetadataValue,
+    service::{Interceptor, interceptor::InterceptedService},
+    transport::Channel,
 };
 
-use crate::failure::Failure;
+use crate::{args::DEFAULT_COORDINATOR, failure::Failure, output::write_line, text};
 
 /// How long one attempt to connect may take.
 const CONNECT: Duration = Duration::from_secs(5);
@@ -18,39 +28,146 @@ const ANSWER: Duration = Duration::from_secs(30);
 /// Largest answer, in bytes. It has room for a full list of transactions.
 const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
+/// Whom a command asks, and how.
+#[derive(Debug, Args)]
+pub(crate) struct Target {
+    /// The coordinator's address, or those of several members with commas between them.
+    ///
+    /// For TLS, set ACCEDE_CLIENT_CA, and either ACCEDE_CLIENT_TOKEN_FILE or
+    /// ACCEDE_CLIENT_CERTIFICATE and ACCEDE_CLIENT_KEY.
+    #[arg(long = "coordinator", global = true, value_name = "URL",
+          env = "ACCEDE_COORDINATOR", default_value = DEFAULT_COORDINATOR)]
+    pub(crate) addresses: String,
+    /// With local, a member answers from its own state, also without a majority.
+    #[arg(long, global = true, value_name = "HOW", default_value = header::LINEARIZABLE,
+          value_parser = [header::LINEARIZABLE, header::LOCAL])]
+    read: String,
+}
+
+#[cfg(test)]
+impl Target {
+    pub(crate) fn at(addresses: &str) -> Self {
+        Self {
+            addresses: addresses.to_owned(),
+            read: header::LINEARIZABLE.to_owned(),
+        }
+    }
+}
+
+/// What every request carries.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Headers {
+    authorization: Option<AsciiMetadataValue>,
+    read: Option<AsciiMetadataValue>,
+}
+
+impl Interceptor for Headers {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        for (name, value) in [
+            ("authorization", &self.authorization),
+            (header::READ, &self.read),
+        ] {
+            if let Some(value) = value {
+                request.metadata_mut().insert(name, value.clone());
+            }
+        }
+        Ok(request)
+    }
+}
+
+type Connection = InterceptedService<Channel, Headers>;
+
 /// A connection to one coordinator.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     address: String,
     /// For what operators ask and do.
-    pub(crate) operator: OperatorClient<Channel>,
+    pub(crate) operator: OperatorClient<Connection>,
     /// For transactions that are begun and ended by hand.
-    pub(crate) transactions: TransactionsClient<Channel>,
+    pub(crate) transactions: TransactionsClient<Connection>,
+    /// For members and backups.
+    pub(crate) cluster: ClusterClient<Connection>,
 }
 
 impl Coordinator {
-    /// Connects.
+    /// Connects to the first member that knows a leader, else to the first that answers.
     ///
     /// # Errors
-    /// When the address is not valid, or nothing answers there.
-    pub(crate) async fn connect(address: &str) -> Result<Self, Failure> {
-        let address = normalize_address(address).map_err(Failure::usage)?;
-        let endpoint = Endpoint::from_shared(address.clone()).map_err(Failure::usage)?;
-        let endpoint = endpoint.connect_timeout(CONNECT).timeout(ANSWER);
-        let channel = endpoint
-            .connect()
-            .await
-            .map_err(|error| unreachable(&address, &innermost(&error)))?;
-        Ok(Self::over(channel, address))
+    /// When an address is not valid, or nothing answers.
+    pub(crate) async fn connect(target: &Target) -> Result<Self, Failure> {
+        Self::connect_for(target, ANSWER).await
     }
 
-    fn over(channel: Channel, address: String) -> Self {
-        let operator = OperatorClient::new(channel.clone());
+    /// The same for a call that may take this long.
+    pub(crate) async fn connect_for(target: &Target, patience: Duration) -> Result<Self, Failure> {
+        let addresses = normalize_addresses(&target.addresses).map_err(Failure::usage)?;
+        let mut best = Err(Failure::usage("--coordinator is empty"));
+        for address in &addresses {
+            let mut found = Self::open(address, target, patience).await;
+            if let (Ok(member), true) = (&mut found, addresses.len() > 1) {
+                match timeout(CONNECT, member.knows_leader()).await {
+                    Ok(true) => {
+                        best = found;
+                        break;
+                    }
+                    Ok(false) => {}
+                    Err(_) => found = Err(unreachable(address, "it does not answer")),
+                }
+            }
+            best = best.or(found);
+        }
+        let mut chosen = best?;
+        if target.read == header::LOCAL {
+            chosen.tell_age().await?;
+        }
+        Ok(chosen)
+    }
+
+    async fn open(address: &str, target: &Target, patience: Duration) -> Result<Self, Failure> {
+        let dialer = Dialer::new(address, &Credentials::from_env()).map_err(Failure::usage)?;
+        let channel = timeout(
+            CONNECT,
+            dialer.connect(|endpoint| endpoint.timeout(patience)),
+        )
+        .await
+        .map_err(|_| unreachable(address, "it does not answer"))?
+        .map_err(|error| unreachable(address, &innermost(&error)))?;
+        let headers = Headers {
+            authorization: dialer.authorization,
+            read: target.read.parse().ok(),
+        };
+        Ok(Self::over(channel, headers, address.to_owned()))
+    }
+
+    fn over(channel: Channel, headers: Headers, address: String) -> Self {
+        let connection = InterceptedService::new(channel, headers);
+        let operator = OperatorClient::new(connection.clone());
         Self {
             address,
             operator: operator.max_decoding_message_size(MAX_ANSWER_BYTES),
-            transactions: TransactionsClient::new(channel),
+            transactions: TransactionsClient::new(connection.clone()),
+            cluster: ClusterClient::new(connection),
         }
+    }
+
+    async fn knows_leader(&mut self) -> bool {
+        let answer = self.cluster.list_members(Empty {}).await;
+        let mut members = answer.iter().flat_map(|all| &all.get_ref().members);
+        members.any(|member| member.present && member.role() == Role::Leader)
+    }
+
+    async fn tell_age(&mut self) -> Result<(), Failure> {
+        let answer = self.operator.get_status(GetStatusRequest {}).await;
+        let answer = answer.map_err(|status| self.failure(&status))?;
+        let age = answer.metadata().get(header::AGE_MS);
+        let age = match age.and_then(|ms| ms.to_str().ok()?.parse().ok()) {
+            Some(ms) => format!("was current {} ago", text::duration(ms)),
+            None => "is from before its start".to_owned(),
+        };
+        write_line(
+            &mut io::stderr(),
+            &format!("The state of {} {age}.", self.address),
+        )
     }
 
     /// What a failed call means.
@@ -70,6 +187,11 @@ impl Coordinator {
                 "{address} did not answer within {} s",
                 ANSWER.as_secs()
             )),
+            _ if status.source().is_some() => Failure::failed(format!(
+                "the connection to {address} failed: {}; check that the address has https:// if the \
+                 coordinator uses TLS, and that its authority has signed ACCEDE_CLIENT_CERTIFICATE",
+                innermost(status)
+            )),
             _ if message.is_empty() => Failure::failed(format!(
                 "{address} refused without a reason ({:?})",
                 status.code()
@@ -80,6 +202,12 @@ impl Coordinator {
 }
 
 fn unreachable(address: &str, reason: &str) -> Failure {
+    if reason.contains("certificate") {
+        return Failure::failed(format!(
+            "cannot trust the coordinator at {address}: {reason}; name its authority in \
+             ACCEDE_CLIENT_CA, and call it by a name of its certificate"
+        ));
+    }
     Failure::failed(format!(
         "cannot reach a coordinator at {address}: {reason}; start one with `accede serve`, or \
          name another address with --coordinator or ACCEDE_COORDINATOR"
@@ -109,7 +237,7 @@ mod tests {
         let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = free.local_addr().expect("bound").to_string();
         drop(free);
-        let failure = Coordinator::connect(&address)
+        let failure = Coordinator::connect(&Target::at(&address))
             .await
             .expect_err("nobody listens");
         let text = failure.to_string();
@@ -123,12 +251,12 @@ mod tests {
     #[tokio::test]
     async fn an_address_that_is_none_is_wrong_use() {
         for bad in [
-            "https://127.0.0.1:7700",
+            "grpc://127.0.0.1:7700",
             "http://127.0.0.1",
             "http://:1",
             "a b",
         ] {
-            let failure = Coordinator::connect(bad).await.expect_err(bad);
+            let failure = Coordinator::connect(&Target::at(bad)).await.expect_err(bad);
             assert_eq!(failure.code(), 2, "{failure}");
             assert!(
                 failure.to_string().contains("http://127.0.0.1:7700"),
@@ -139,8 +267,9 @@ mod tests {
 
     #[tokio::test]
     async fn refusals_are_told_as_they_are() {
-        let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-        let coordinator = Coordinator::over(channel, "http://127.0.0.1:1".to_owned());
+        let channel = Channel::from_static("http://127.0.0.1:1").connect_lazy();
+        let coordinator =
+            Coordinator::over(channel, Headers::default(), "http://127.0.0.1:1".to_owned());
         for (status, expected) in [
             (
                 Status::not_found("transaction 1 was never begun"),

@@ -1,12 +1,17 @@
 //! `accede`: the coordinator daemon and what operators need, in one binary.
 
+mod access;
 mod args;
+mod backup;
 mod by_hand;
 mod check_config;
 mod client;
+mod clock;
+mod cluster;
 mod dev;
 mod example;
 mod failure;
+mod file;
 mod lock;
 mod manual;
 mod message;
@@ -28,7 +33,7 @@ use mimalloc::MiMalloc;
 use serde::Serialize;
 
 use crate::{
-    args::{Cli, Verb},
+    args::{Cli, Tls, Token, Verb},
     client::Coordinator,
     failure::Failure,
     output::Output,
@@ -97,8 +102,13 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
                 subscription::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
             }
             Verb::Message(what) => message::run(what, &cli.coordinator, output).await,
-            Verb::Relay(given) => relay::run(&given, &cli.coordinator, output).await,
+            Verb::Relay(given) => relay::run(&given, &cli.coordinator.addresses, output).await,
             Verb::Schema(what) => schema::run(&what, &cli.coordinator, output).await,
+            Verb::Cluster(what) => cluster::run(what, &cli.coordinator, output).await,
+            Verb::Backup { file } => backup::take(&file, &cli.coordinator, output).await,
+            Verb::Restore(given) => backup::restore(&given, output),
+            Verb::Tls(Tls::Create(given)) => access::create_certificates(&given, output),
+            Verb::Token(Token::Create(given)) => access::create_token(&given, output),
             Verb::Completions { shell } => manual::completions(shell, output),
             Verb::Manual { folder } => manual::write(&folder, output),
         }

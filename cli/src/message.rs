@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     args::{Message, Which},
-    client::Coordinator,
+    client::{Coordinator, Target},
     failure::Failure,
     output::Output,
     schema::failure,
@@ -23,7 +23,11 @@ const DELIVERIES: u32 = 100;
 ///
 /// # Errors
 /// When the coordinator or the database cannot be asked, or has no such message.
-pub(crate) async fn run(what: Message, coordinator: &str, output: Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    what: Message,
+    coordinator: &Target,
+    output: Output,
+) -> Result<(), Failure> {
     match what {
         Message::List {
             url,
@@ -76,7 +80,7 @@ pub(crate) async fn run(what: Message, coordinator: &str, output: Output) -> Res
 
 async fn list(
     url: Option<&str>,
-    coordinator: &str,
+    coordinator: &Target,
     wanted: ListMessagesRequest,
 ) -> Result<ListMessagesResponse, Failure> {
     if let Some(url) = url {
@@ -87,7 +91,7 @@ async fn list(
     Ok(answer.map_err(|status| from.failure(&status))?.into_inner())
 }
 
-async fn find(which: &Which, coordinator: &str) -> Result<ListMessagesResponse, Failure> {
+async fn find(which: &Which, coordinator: &Target) -> Result<ListMessagesResponse, Failure> {
     let wanted = ListMessagesRequest {
         message_id: Some(which.id.clone()),
         subscription: which.subscription.clone(),
@@ -114,7 +118,7 @@ async fn find(which: &Which, coordinator: &str) -> Result<ListMessagesResponse, 
 /// The one delivery of a message that is stuck, or that is `or_unsent`.
 async fn to_repair(
     which: &Which,
-    coordinator: &str,
+    coordinator: &Target,
     or_unsent: bool,
 ) -> Result<WaitingMessage, Failure> {
     let mut all = find(which, coordinator).await?.messages;
@@ -140,7 +144,7 @@ async fn to_repair(
 
 async fn retry(
     which: &Which,
-    coordinator: &str,
+    coordinator: &Target,
     by: String,
     reason: String,
 ) -> Result<(), Failure> {
@@ -164,7 +168,7 @@ async fn retry(
 
 async fn give_up(
     which: &Which,
-    coordinator: &str,
+    coordinator: &Target,
     compensate: bool,
     by: String,
     reason: String,

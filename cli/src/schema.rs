@@ -10,7 +10,13 @@ use accede_rm_agent::{
 };
 use serde::Serialize;
 
-use crate::{args::Schema, client::Coordinator, failure::Failure, output::Output, view};
+use crate::{
+    args::Schema,
+    client::{Coordinator, Target},
+    failure::Failure,
+    output::Output,
+    view,
+};
 
 /// What `accede schema … --json` prints.
 #[derive(Serialize)]
@@ -24,7 +30,11 @@ struct Answer {
 ///
 /// # Errors
 /// When the URL is none, the database cannot be reached, or is not as it should be.
-pub(crate) async fn run(what: &Schema, coordinator: &str, output: Output) -> Result<(), Failure> {
+pub(crate) async fn run(
+    what: &Schema,
+    coordinator: &Target,
+    output: Output,
+) -> Result<(), Failure> {
     let (done, sql, text) = match what {
         Schema::Create { url } => {
             schema::create(url).await.map_err(|error| failure(&error))?;
@@ -58,7 +68,7 @@ struct Adopted {
 }
 
 /// Ties a database to the coordinator's cluster.
-async fn adopt(url: &str, coordinator: &str, output: Output) -> Result<(), Failure> {
+async fn adopt(url: &str, coordinator: &Target, output: Output) -> Result<(), Failure> {
     // A URL that is none is told before anybody is asked.
     schema::print(url).map_err(|error| failure(&error))?;
     let mut to = Coordinator::connect(coordinator).await?;
@@ -128,7 +138,7 @@ mod tests {
                 Schema::Adopt { url: url.into() },
                 Schema::Print { url: url.into() },
             ] {
-                let failure = run(&what, NOBODY, PLAIN).await.expect_err(url);
+                let failure = run(&what, &Target::at(NOBODY), PLAIN).await.expect_err(url);
                 assert_eq!(failure.code(), 2);
                 assert!(failure.to_string().contains("postgres://user"), "{failure}");
             }
@@ -141,7 +151,7 @@ mod tests {
         let port = free.local_addr().expect("bound").port();
         drop(free);
         let url = format!("postgres://a@127.0.0.1:{port}/b");
-        let failure = run(&Schema::Check { url }, NOBODY, PLAIN)
+        let failure = run(&Schema::Check { url }, &Target::at(NOBODY), PLAIN)
             .await
             .expect_err("nobody listens");
         assert_eq!(failure.code(), 1);

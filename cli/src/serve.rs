@@ -23,9 +23,11 @@ use crate::{
     text,
 };
 
-/// openraft tells of every election and vote; only its warnings concern an operator. A filter
-/// that names openraft itself wins.
-const QUIET: &str = "openraft=warn";
+/// openraft tells of every election and vote; only its warnings concern an operator. Some parts
+/// warn of each heartbeat to a member that is down, which the daemon itself reports once. A filter
+/// that names the same part wins.
+const QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core=off,\
+                     openraft::engine::handler::replication_handler=off";
 
 /// Signals within this time of each other are one.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);

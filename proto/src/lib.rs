@@ -6,6 +6,7 @@
 
 pub mod callback;
 pub mod cloud_event;
+pub mod header;
 pub mod message;
 mod xid;
 

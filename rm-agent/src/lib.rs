@@ -31,6 +31,7 @@ pub mod testkit;
 pub mod three_phase;
 
 /// How a service learns of its caller's transaction and passes it on.
+pub use accede_link::session::Credentials;
 pub use accede_link::{
     context::{
         NoTransaction, TransactionContext, carry, current_xid, scope, spawn_in_transaction, suspend,

@@ -43,6 +43,18 @@ pub fn release_binary() -> &'static Path {
     BINARY.get_or_init(|| built("release"))
 }
 
+/// More transactions than this need a daemon with optimizations.
+pub const MOST_UNOPTIMIZED: u64 = 100_000;
+
+/// The one that handles so many transactions soon enough.
+#[must_use]
+pub fn binary_for(transactions: u64) -> &'static Path {
+    match transactions > MOST_UNOPTIMIZED {
+        true => release_binary(),
+        false => binary(),
+    }
+}
+
 fn built(profile: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own file");
     let target = test.ancestors().nth(3).expect("tests lie in target/*/deps");
@@ -139,18 +151,25 @@ impl Daemon {
         arguments: &[&str],
     ) -> anyhow::Result<Self> {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let log = data_dir.with_extension("log");
+        let mut command = Command::new(binary);
+        command.arg("serve").args(arguments);
+        command
+            .args(["--listen", &addr.to_string(), "--data-dir"])
+            .arg(data_dir);
+        Self::run(command, addr, data_dir.with_extension("log"))
+    }
+
+    /// Starts a command that serves at `addr`, with its output in the file `log`.
+    ///
+    /// # Errors
+    /// If the process cannot be made.
+    pub fn run(mut command: Command, addr: SocketAddr, log: PathBuf) -> anyhow::Result<Self> {
         let output = std::fs::File::options()
             .create(true)
             .append(true)
             .open(&log)?;
-        let mut command = Command::new(binary);
         without_settings(&mut command);
         let child = command
-            .arg("serve")
-            .args(arguments)
-            .args(["--listen", &addr.to_string(), "--data-dir"])
-            .arg(data_dir)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(output)

@@ -10,7 +10,7 @@ use accede_proto::v1::{CoordinatorStatus, GetStatusRequest, operator_client::Ope
 use accede_tests::{
     bulk::{Bulk, Until},
     clock,
-    daemon::{Daemon, binary, free_port, release_binary},
+    daemon::{Daemon, MOST_UNOPTIMIZED, binary_for, free_port},
     eventually, setting,
 };
 
@@ -25,15 +25,9 @@ const IN_SNAPSHOT: u64 = 256;
 /// Program, threads, connections and requests under way.
 const BASE: u64 = 96 << 20;
 
-/// More than this are measured with optimizations.
-const MOST_UNOPTIMIZED: u64 = 100_000;
-
 /// A daemon for so many transactions that knows at most `known` ended ones.
 fn start(data: &Path, port: u16, transactions: u64, known: u64) -> anyhow::Result<Daemon> {
-    let binary = match transactions > MOST_UNOPTIMIZED {
-        true => release_binary(),
-        false => binary(),
-    };
+    let binary = binary_for(transactions);
     let (snapshot, segment) = (SNAPSHOT_BYTES.to_string(), SEGMENT_BYTES.to_string());
     let known = known.to_string();
     let mut arguments = vec!["--snapshot-bytes", &snapshot, "--segment-bytes", &segment];

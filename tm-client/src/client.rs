@@ -10,8 +10,8 @@ use std::{
 };
 
 use accede_link::session::{
-    ClusterId, ConnectProblem, Session, SessionError, SessionLimits, SessionOptions, SessionStatus,
-    TransactionFrames,
+    ClusterId, ConnectProblem, Credentials, Session, SessionError, SessionLimits, SessionOptions,
+    SessionStatus, TransactionFrames,
 };
 use accede_proto::{
     Xid,
@@ -91,6 +91,7 @@ pub(crate) struct Patience {
 pub struct TransactionClientBuilder {
     name: String,
     session: SessionOptions,
+    credentials: Credentials,
     patience: Patience,
 }
 
@@ -105,6 +106,13 @@ impl TransactionClientBuilder {
     /// A further member of the same cluster; the client follows its leader.
     pub fn member(mut self, address: impl Into<String>) -> Self {
         self.session.addresses.push(address.into());
+        self
+    }
+
+    /// How it checks a coordinator with TLS, and shows who it is. Without this, the environment says
+    /// that: see [`Credentials::from_env`].
+    pub fn credentials(mut self, credentials: Credentials) -> Self {
+        self.credentials = credentials;
         self
     }
 
@@ -162,7 +170,8 @@ impl TransactionClientBuilder {
         let client = rand::random::<u64>().max(1);
         let worker = Arc::new(Worker::new(name, client, self.session.cluster.is_some()));
         let role = Arc::clone(&worker);
-        let session = Session::start(&self.session, role).map_err(Error::Configuration)?;
+        let session = Session::start_with(&self.session, self.credentials, role)
+            .map_err(Error::Configuration)?;
         let renewal = tokio::spawn(renewal::keep_lease(Arc::clone(&worker), session.clone()));
         Ok(TransactionClient {
             inner: Arc::new(Inner {
@@ -185,6 +194,7 @@ impl TransactionClient {
     pub fn builder(address: impl Into<String>) -> TransactionClientBuilder {
         TransactionClientBuilder {
             name: program_name(),
+            credentials: Credentials::from_env(),
             session: SessionOptions {
                 addresses: vec![address.into()],
                 ..SessionOptions::default()
@@ -237,7 +247,7 @@ impl TransactionClient {
     ///
     /// # Errors
     /// [`Error::CannotBegin`], [`Error::TooManyBegins`], [`Error::ShutDown`],
-    /// [`Error::InvalidOption`]; nothing was begun.
+    /// [`Error::Overloaded`], [`Error::InvalidOption`]; nothing was begun.
     pub async fn begin(&self, options: Options) -> Result<GlobalTransaction, Error> {
         self.begin_frame(options, None).await
     }

@@ -45,6 +45,15 @@ pub enum Error {
         /// The bound that was reached.
         unlogged: usize,
     },
+    /// Retry later: the coordinator has just refused a begin, to finish what has begun first.
+    /// Nothing was done.
+    #[error(
+        "cannot begin a transaction: the coordinator is overloaded; retry in {retry_after:.0?}"
+    )]
+    Overloaded {
+        /// When this client begins transactions again.
+        retry_after: Duration,
+    },
     /// The client was shut down; make a new one. Nothing was done.
     #[error("the transaction client was shut down")]
     ShutDown,
@@ -274,6 +283,7 @@ impl From<Error> for tonic::Status {
             }
             Error::CannotBegin { .. }
             | Error::TooManyBegins { .. }
+            | Error::Overloaded { .. }
             | Error::ShutDown
             | Error::OutcomeUnavailable { .. } => Self::unavailable(text),
             Error::Required { .. }

@@ -111,7 +111,7 @@ mod xid_maker;
 pub use accede_link::{
     context::{self, NoTransaction, TransactionContext, current_xid, spawn_in_transaction},
     propagate,
-    session::{ClusterId, ConnectProblem, SessionError, SessionLimits, SessionStatus},
+    session::{ClusterId, ConnectProblem, Credentials, SessionError, SessionLimits, SessionStatus},
 };
 pub use accede_proto::{Xid, v1::refusal::Code as RefusalCode};
 pub use accede_tm_macros::global_transaction;

@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use accede_link::session::{
@@ -49,6 +50,8 @@ struct State {
     /// One for each open transaction of this process.
     open: HashMap<Xid, RefusedCell>,
     opening_sent: Option<Instant>,
+    /// Until then, the coordinator wants no begins.
+    overloaded_until: Option<Instant>,
     shut_down: bool,
 }
 
@@ -99,12 +102,19 @@ impl Worker {
         if state.shut_down {
             return Err(Error::ShutDown);
         }
+        // Refused here, a transaction costs the coordinator and the databases nothing.
+        let now = clock::now();
+        if let Some(until) = state.overloaded_until.filter(|until| *until > now) {
+            return Err(Error::Overloaded {
+                retry_after: until - now,
+            });
+        }
         if state.begins.is_full() {
             return Ok(Err(Missing::BeginRoom));
         }
         // Should the process be paused right after the clock was read, the id is
         // still unique, as nobody else gets the range; its begin is then refused.
-        let xid = match state.maker.make(clock::now()) {
+        let xid = match state.maker.make(now) {
             Ok(xid) => xid,
             Err(reason) => {
                 self.wants_renewal.notify_one();
@@ -207,9 +217,14 @@ impl Worker {
         let Some(xid) = Xid::from_u64(refused.xid) else {
             return;
         };
-        let refusal = Refusal::from_wire(refused.refusal.unwrap_or_default());
+        let refusal = refused.refusal.unwrap_or_default();
+        let pause = Duration::from_millis(refusal.retry_after_ms.into());
+        let refusal = Refusal::from_wire(refusal);
         tracing::warn!(%xid, reason = %refusal, "the coordinator refused to begin a transaction");
         let mut state = self.state.lock();
+        if refusal.code == Code::Overloaded {
+            state.overloaded_until = Some(clock::now() + pause.min(limits::RETRY_PAUSE_LONGEST));
+        }
         state.begins.refused(xid);
         if let Some(cell) = state.open.get(&xid) {
             // A repeat says the same.

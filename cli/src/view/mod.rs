@@ -1,6 +1,7 @@
 //! The coordinator's answers as JSON and as tables. The field names are the
 //! stable part of `--json`: times end in their unit, ids are hex text.
 
+mod members;
 mod message;
 mod resources;
 mod row_locks;
@@ -9,6 +10,7 @@ mod subscriptions;
 mod transactions;
 mod waiting;
 
+pub(crate) use members::MembersView;
 pub(crate) use resources::ResourcesView;
 pub(crate) use row_locks::RowLocksView;
 pub(crate) use status::StatusView;

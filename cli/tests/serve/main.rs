@@ -200,7 +200,7 @@ fn wrong_settings_are_wrong_use() {
         ),
         (vec!["schema", "create", "oracle://a/b"], "oracle"),
         (
-            vec!["status", "--coordinator", "https://a:1"],
+            vec!["status", "--coordinator", "grpc://127.0.0.1:1"],
             "http://127.0.0.1:7700",
         ),
         (vec!["tx", "show", "xyz"], "16 hex digits"),

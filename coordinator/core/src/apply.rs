@@ -13,15 +13,11 @@ impl State {
     /// and returns the answer. Entries must come in log order.
     ///
     /// # Panics
-    /// If time runs backwards in the log, or a rule of the state machine itself is broken: both
-    /// are bugs, and going on could tear a transaction.
+    /// If a rule of the state machine itself is broken: that is a bug, and going on could tear a
+    /// transaction.
     pub fn apply(&mut self, entry: Entry, effects: &mut Effects) -> Reply {
-        assert!(
-            entry.at >= self.now,
-            "entry {} goes back in time",
-            entry.index
-        );
-        self.now = entry.at;
+        // An entry that could not be applied would stop every replica, again at each start.
+        self.now = self.now.max(entry.at);
         let mut cx = Context {
             state: self,
             effects,
@@ -54,5 +50,26 @@ impl State {
             Command::PrepareMessage(c) => cx.prepare_message(c),
             Command::DropMessage(c) => cx.drop_message(c),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{TakeOffice, Timestamp, WallTime};
+
+    #[test]
+    fn an_entry_with_an_earlier_time_turns_no_clock_back() {
+        let mut state = State::new();
+        for (index, at) in [(1, 1050), (2, 1001)] {
+            let entry = Entry {
+                index,
+                at: Timestamp(at),
+                wall: WallTime(0),
+                command: Command::TakeOffice(TakeOffice::default()),
+            };
+            state.apply(entry, &mut Effects::new());
+        }
+        assert_eq!((state.now(), state.epoch().0), (Timestamp(1050), 2));
     }
 }

@@ -38,6 +38,10 @@ pub(crate) use self::{
 /// The version that [`encode_batch`] writes.
 pub const BATCH_VERSION: u8 = 1;
 
+/// Members of a cluster compare this number. Raise it with every new version of a batch or a snapshot,
+/// every new tag, and every change of what an entry does.
+pub const LEVEL: u32 = 1;
+
 /// What one log entry holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {

@@ -48,6 +48,22 @@ impl Worker {
     }
 }
 
+impl crate::State {
+    /// Whether this process holds a worker id.
+    #[must_use]
+    pub fn has_lease(&self, process: ProcessId) -> bool {
+        self.leased.contains_key(&process)
+    }
+
+    /// For a state whose later entries are lost: new leases begin above those that may have been
+    /// renewed until `wall`.
+    pub fn skip_lost_xids(&mut self, wall: WallTime) {
+        for worker in self.workers.values_mut() {
+            worker.ceiling_ms = worker.ceiling_ms.max(wall.since_xid_epoch()) + LEASE_RANGE_MS;
+        }
+    }
+}
+
 /// Who holds a worker id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Holder {

@@ -1,6 +1,8 @@
-//! The one place of this crate that reads time: how long a forced write took.
+//! The one place of this crate that reads time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// A running stopwatch.
 #[derive(Clone, Copy, Debug)]

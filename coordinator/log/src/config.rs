@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::error::OpenError;
 use crate::fs::{Fs, RealFs};
+use crate::identity::Seat;
 use crate::wal::format::{HEADER_BYTES, RECORD_OVERHEAD};
 
 /// Default size of one segment file, in bytes.
@@ -74,7 +75,7 @@ pub struct LogConfig {
     /// The cluster that the directory must belong to. `None`: the one on disk, or a new one at the
     /// first start.
     pub cluster_id: Option<ClusterId>,
-    /// This replica's id inside the cluster.
+    /// The id of the node that founds a cluster. Nodes that join one get random ids.
     pub node_id: u64,
     /// Bytes of one segment file. Existing segments keep their size.
     pub segment_bytes: u64,
@@ -90,6 +91,11 @@ pub struct LogConfig {
     pub cache_bytes: usize,
     /// The file system. Crash tests use a simulated one.
     pub fs: Arc<dyn Fs>,
+    /// Write on the caller's thread. For a simulated file system in simulated time, which would not
+    /// wait for another thread.
+    pub writes_inline: bool,
+    /// What an empty directory becomes. `None`: the first node of a cluster.
+    pub(crate) seat: Option<Seat>,
 }
 
 impl LogConfig {
@@ -108,6 +114,8 @@ impl LogConfig {
             max_in_flight_bytes: 64 * 1024 * 1024,
             cache_bytes: DEFAULT_CACHE_BYTES,
             fs: Arc::new(RealFs),
+            writes_inline: false,
+            seat: None,
         }
     }
 

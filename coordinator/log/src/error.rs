@@ -106,6 +106,14 @@ pub enum OpenError {
         /// Bytes free now.
         available: u64,
     },
+    /// The directory cannot be used in this cluster, or for what was asked.
+    #[error("cannot use the data directory {}: {what}", dir.display())]
+    Unfit {
+        /// The data directory.
+        dir: PathBuf,
+        /// Why, and what to do.
+        what: String,
+    },
     /// A configured value is out of range.
     #[error("log configuration: {what}")]
     Config {
@@ -133,6 +141,13 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    pub(crate) fn unfit(dir: &Path, what: impl Into<String>) -> Self {
+        Self::Unfit {
+            dir: dir.to_path_buf(),
+            what: what.into(),
+        }
+    }
+
     /// Wraps an I/O error with the action and the path it happened on.
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
@@ -205,6 +220,11 @@ pub enum LogFailure {
         /// What was tried and what the operating system answered.
         what: String,
     },
+    /// This node is no longer a member of its cluster.
+    NotAMember {
+        /// Why, and what to do.
+        what: String,
+    },
     /// The replication core or the state machine ended by itself, which is a bug.
     Core {
         /// What it said.
@@ -241,6 +261,7 @@ impl fmt::Display for LogFailure {
                 "the log in {} failed: {what}. Nothing in flight was acknowledged; check the disk and start again",
                 dir.display()
             ),
+            Self::NotAMember { what } => f.write_str(what),
             Self::Core { what } => write!(f, "the replication core stopped: {what}"),
         }
     }

@@ -4,18 +4,49 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use crate::config::ClusterId;
+use crate::config::{ClusterId, LogConfig};
 use crate::error::OpenError;
 use crate::fs::{self, Fs};
-use crate::wal::format::{VERSION, u32_at};
+use crate::wal::format::{NUMBER_LIMIT, u32_at, u64_at};
 
 /// Name of the file.
 pub(crate) const NAME: &str = "IDENTITY";
 const MAGIC: &[u8; 8] = b"ACCDIDN\n";
+/// Version 1 names the cluster. It is still written for the first node of a cluster.
 const BYTES: usize = 32;
+/// Version 2 adds a [`Seat`].
+const WITH_SEAT: u32 = 2;
+const BYTES_WITH_SEAT: usize = 48;
 
-/// The cluster that the directory belongs to; `None` if it was never used.
-pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<ClusterId>, OpenError> {
+/// What the file says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    pub(crate) cluster: ClusterId,
+    /// `None`: this node founded the cluster.
+    pub(crate) seat: Option<Seat>,
+}
+
+/// A node's place in its cluster. It is kept on the same disk as the node's log and vote: a node
+/// that has lost those is a new one, and cannot vote a second time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Seat {
+    pub(crate) node: u64,
+    /// Changes when a cluster goes on from a backup, or without its majority. Logs of different
+    /// lineages do not fit together.
+    pub(crate) lineage: u64,
+}
+
+impl Identity {
+    pub(crate) fn seat(&self, config: &LogConfig) -> Seat {
+        self.seat.unwrap_or(Seat {
+            node: config.node_id,
+            lineage: 0,
+        })
+    }
+}
+
+/// Whose directory it is; `None` if it was never used.
+pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenError> {
     let path = dir.join(NAME);
     let content = match fs::read_file(fs, &path) {
         Ok(content) => content,
@@ -31,31 +62,45 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<ClusterId>, OpenErr
         return Err(damaged("this is not an identity file"));
     }
     let version = u32_at(&content, 8);
-    if version > u32::from(VERSION) {
-        let supported = u32::from(VERSION);
+    if version > WITH_SEAT {
         return Err(OpenError::NewerVersion {
             file: path,
             found: version,
-            supported,
+            supported: WITH_SEAT,
         });
     }
-    if crc32fast::hash(&content[16..BYTES]) != u32_at(&content, 12) {
+    let end = if version == WITH_SEAT {
+        BYTES_WITH_SEAT
+    } else {
+        BYTES
+    };
+    if content.get(16..end).map(crc32fast::hash) != Some(u32_at(&content, 12)) {
         return Err(damaged("the checksum does not match"));
     }
     let mut id = [0; 16];
     id.copy_from_slice(&content[16..BYTES]);
-    Ok(Some(ClusterId(u128::from_le_bytes(id))))
+    Ok(Some(Identity {
+        cluster: ClusterId(u128::from_le_bytes(id)),
+        seat: (version == WITH_SEAT).then(|| Seat {
+            node: u64_at(&content, 32),
+            lineage: u64_at(&content, 40),
+        }),
+    }))
 }
 
 /// Writes the file, durable.
-pub(crate) fn write(fs: &dyn Fs, dir: &Path, cluster: ClusterId) -> io::Result<()> {
-    let id = cluster.0.to_le_bytes();
-    let mut content = Vec::with_capacity(BYTES);
-    content.extend_from_slice(MAGIC);
-    content.extend_from_slice(&u32::from(VERSION).to_le_bytes());
-    content.extend_from_slice(&crc32fast::hash(&id).to_le_bytes());
-    content.extend_from_slice(&id);
-    fs::write_file(fs, dir, NAME, &[&content])
+pub(crate) fn write(fs: &dyn Fs, dir: &Path, identity: Identity) -> Result<(), OpenError> {
+    let mut ids = identity.cluster.0.to_le_bytes().to_vec();
+    if let Some(seat) = identity.seat {
+        ids.extend_from_slice(&seat.node.to_le_bytes());
+        ids.extend_from_slice(&seat.lineage.to_le_bytes());
+    }
+    let version = identity.seat.map_or(1, |_| WITH_SEAT);
+    let mut content = MAGIC.to_vec();
+    content.extend_from_slice(&version.to_le_bytes());
+    content.extend_from_slice(&crc32fast::hash(&ids).to_le_bytes());
+    content.extend_from_slice(&ids);
+    fs::write_file(fs, dir, NAME, &[&content]).map_err(OpenError::io("write", &dir.join(NAME)))
 }
 
 /// Refuses a file of another cluster.
@@ -70,9 +115,48 @@ pub(crate) fn same(file: &Path, expected: ClusterId, found: ClusterId) -> Result
     })
 }
 
-/// A new cluster's id, from the operating system's random numbers.
-pub(crate) fn new_cluster() -> io::Result<ClusterId> {
-    let mut id = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut id)?;
-    Ok(ClusterId(u128::from_le_bytes(id)))
+pub(crate) fn new_cluster() -> Result<ClusterId, OpenError> {
+    random().map(|id| ClusterId(u128::from_le_bytes(id)))
+}
+
+/// A number that nobody else has. It fits the field of a vote that holds the node.
+pub(crate) fn new_number() -> Result<u64, OpenError> {
+    random().map(|bytes| u64::from_le_bytes(bytes) % NUMBER_LIMIT)
+}
+
+fn random<const N: usize>() -> Result<[u8; N], OpenError> {
+    let (source, mut bytes) = (Path::new("/dev/urandom"), [0; N]);
+    let read = File::open(source).and_then(|mut file| file.read_exact(&mut bytes));
+    read.map(|()| bytes).map_err(OpenError::io("read", source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::RealFs;
+
+    #[test]
+    fn both_versions_are_read_and_written_as_ever() {
+        for (folder, seat) in [
+            ("v1", None),
+            (
+                "identity-v2",
+                Some(Seat {
+                    node: 7,
+                    lineage: 9,
+                }),
+            ),
+        ] {
+            let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("tests/golden")
+                .join(folder);
+            let cluster = ClusterId(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
+            let identity = Identity { cluster, seat };
+            assert_eq!(read(&RealFs, &golden).unwrap(), Some(identity));
+            let dir = tempfile::tempdir().unwrap();
+            write(&RealFs, dir.path(), identity).unwrap();
+            let bytes = |dir: &Path| std::fs::read(dir.join(NAME)).unwrap();
+            assert_eq!(bytes(dir.path()), bytes(&golden));
+        }
+    }
 }

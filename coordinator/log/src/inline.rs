@@ -7,7 +7,6 @@
 //! Each start leads in a term of its own. An error of the disk is final: drop the log, then open
 //! the directory again, as a process that ended and was started anew would.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -16,14 +15,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use openraft::EntryPayload;
-use openraft::impls::BasicNode;
 use parking_lot::Mutex;
 
 use crate::StateMachine;
 use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError};
 use crate::raft::machine::{Around, Machine};
-use crate::raft::types::{self, Command, Entry, Members};
+use crate::raft::members;
+use crate::raft::types::{self, Command, Entry};
 use crate::start::{self, Recovered};
 use crate::stats::LogStats;
 use crate::wal::format::Kind;
@@ -59,19 +58,14 @@ impl<S: StateMachine> InlineLog<S> {
     /// As [`crate::Log::open`].
     pub fn open(config: &LogConfig, machine: S) -> Result<Self, OpenError> {
         let recovered = start::recover(config, machine, Drive::Inline)?;
+        at_once(recovered.close_gap()).map_err(OpenError::io("write", &config.data_dir))?;
         let Recovered {
             wal,
             machine,
             around,
-            cluster,
+            identity,
             fresh,
         } = recovered;
-        // A log that lost its tail below the snapshot goes on behind the snapshot, as the
-        // replication core does it: an entry that the snapshot covers would not be applied.
-        let applied = machine.applied().as_ref().map(types::mark);
-        if let Some(mark) = applied.filter(|_| wal.shared.memory.lock().last() < applied) {
-            at_once(wal.purge(mark)).map_err(OpenError::io("write", &config.data_dir))?;
-        }
         let (last, vote) = {
             let memory = wal.shared.memory.lock();
             (memory.last(), memory.vote)
@@ -79,7 +73,7 @@ impl<S: StateMachine> InlineLog<S> {
         let terms = [last.map(|mark| mark.term), vote.map(|vote| vote.term)];
         let mut log = Self {
             config: config.clone(),
-            cluster,
+            cluster: identity.cluster,
             wal,
             machine,
             around,
@@ -96,10 +90,7 @@ impl<S: StateMachine> InlineLog<S> {
     fn lead(&mut self, fresh: bool) -> io::Result<()> {
         let node = self.config.node_id;
         if fresh {
-            let voters = vec![BTreeSet::from([node])];
-            let nodes = BTreeMap::from([(node, BasicNode::new(""))]);
-            let members = Members::new(voters, nodes).map_err(io::Error::other)?;
-            self.decide(0, EntryPayload::Membership(members))?;
+            self.decide(0, EntryPayload::Membership(members::alone(node)))?;
         }
         let vote = Vote {
             term: self.term,
@@ -233,6 +224,8 @@ fn unfinished() -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::sim::{Faults, SimFs};
 

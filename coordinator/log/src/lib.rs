@@ -2,7 +2,7 @@
 //! state machine with them. It knows entries as bytes.
 //!
 //! One path serves one node and many: a cluster of one voter needs a data directory and nothing
-//! else. The bytes on disk are described in `FORMAT.md`.
+//! else; [`cluster`] joins several. The bytes on disk are described in `FORMAT.md`.
 //!
 //! ```no_run
 //! # use accede_log::{Log, LogConfig, StateMachine};
@@ -31,7 +31,9 @@
 //! # }
 //! ```
 
+pub mod backup;
 mod clock;
+pub mod cluster;
 mod config;
 mod error;
 pub mod fs;
@@ -58,7 +60,7 @@ pub use stats::LogStats;
 
 /// What the log drives.
 ///
-/// All calls come from one task. After [`StateMachine::restore`] (or on the new value, if there
+/// Calls come one after the other. After [`StateMachine::restore`] (or on the new value, if there
 /// is no snapshot) every decided entry is applied exactly once, in index order.
 pub trait StateMachine: Send + 'static {
     /// The answer to the proposer.

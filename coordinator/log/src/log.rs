@@ -1,65 +1,58 @@
 //! The handle that the rest of the process holds.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
-use openraft::impls::BasicNode;
 use openraft::raft::ClientWriteResult;
-use openraft::{Raft, ReadPolicy, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::StateMachine;
+use crate::cluster::Member;
 use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError, ProposeError};
-use crate::raft::machine::{Around, Machine};
-use crate::raft::network::NoPeers;
-use crate::raft::store::LogStore;
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Bug};
+use crate::raft::core::{self, Core, keep_snapshots, watch_leadership};
+use crate::raft::machine::{Around, aside};
 use crate::raft::types::{Command, InFlight, Types, Waiter};
-use crate::start::{self, Recovered};
+use crate::start;
 use crate::stats::LogStats;
 use crate::wal::Failure;
 use crate::wal::queue::Wal;
 use crate::wal::recover::Drive;
-
-/// Milliseconds between two heartbeats of a leader. Nothing is sent while there are no peers.
-const HEARTBEAT_MS: u64 = 250;
-/// Milliseconds without a heartbeat after which a follower stands for election, at least and at
-/// most.
-const ELECTION_MS: std::ops::Range<u64> = 1500..3000;
 
 /// Who decides entries at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
     /// This replica, in this term. Propose the entry that takes office.
     Leader {
-        /// The term; higher than that of every earlier leader.
+        /// The term; higher than that of every other leader before.
         term: u64,
     },
-    /// Another replica, or none. Send callers there.
+    /// Another replica, or none. Send callers there. A leader that no majority answers counts as
+    /// none; it may lead again in the same term.
     Follower {
         /// The leader's node id, if known.
         leader: Option<u64>,
     },
 }
 
-type Core<S> = Raft<Types<<S as StateMachine>::Response>, Machine<S>>;
-
 struct Inner<S: StateMachine> {
     raft: Core<S>,
     wal: Arc<Wal>,
     around: Around,
     cluster: ClusterId,
+    member: Option<Member>,
     in_flight: Arc<InFlight>,
     config: LogConfig,
     leadership: watch::Receiver<Leadership>,
@@ -130,35 +123,42 @@ impl<S: StateMachine> Log<S> {
     /// # Errors
     /// Every [`OpenError`] names the file, the reason and what to do. Nothing runs afterwards.
     pub async fn open(config: LogConfig, machine: S) -> Result<Self, OpenError> {
-        let for_recovery = config.clone();
-        let recovered = tokio::task::spawn_blocking(move || {
-            start::recover(&for_recovery, machine, Drive::Threads)
-        })
-        .await;
-        let dir = config.data_dir.clone();
-        let broken = |reason: String| OpenError::Replication { dir, reason };
-        match recovered {
-            Ok(recovered) => Self::run(config, recovered?).await.map_err(broken),
-            Err(panic) => Err(broken(panic.to_string())),
-        }
+        Self::run(config, machine, None).await
     }
 
-    async fn run(config: LogConfig, recovered: Recovered<S>) -> Result<Self, String> {
-        let Recovered {
-            wal,
-            machine,
-            around,
-            cluster,
-            fresh,
-        } = recovered;
-        let raft = match start_core(&config, &wal, machine, cluster, fresh).await {
+    /// Opens the log of a member of a cluster. With an empty directory, it first waits until
+    /// another member has a cluster, or until all of them answer and can found one.
+    ///
+    /// # Errors
+    /// As [`Log::open`]. The member is then stopped.
+    pub async fn open_as(member: &Member, machine: S) -> Result<Self, OpenError> {
+        let opened = async {
+            let config = member.find_cluster().await?;
+            Self::run(config, machine, Some(member.clone())).await
+        };
+        opened.await.inspect_err(|_| member.stop())
+    }
+
+    async fn run(config: LogConfig, machine: S, member: Option<Member>) -> Result<Self, OpenError> {
+        let drive = if config.writes_inline {
+            Drive::Inline
+        } else {
+            Drive::Threads
+        };
+        let for_recovery = config.clone();
+        let recovered =
+            tokio::task::spawn_blocking(move || start::recover(&for_recovery, machine, drive));
+        let recovered = recovered
+            .await
+            .map_err(|panic| core::not_started(&config, &panic))??;
+        let (wal, around) = (Arc::clone(&recovered.wal), recovered.around.clone());
+        let cluster = recovered.identity.cluster;
+        let raft = match core::start(&config, recovered, member.as_ref()).await {
             Ok(raft) => raft,
-            Err(reason) => {
-                around.stopping.store(true, Relaxed);
-                // The directory is free again when the caller hears of it; that this may fail
-                // changes nothing for it.
-                let _ = tokio::task::spawn_blocking(move || wal.end()).await;
-                return Err(reason);
+            Err(error) => {
+                // The directory is free again when the caller hears of it.
+                aside(move || wal.end()).await;
+                return Err(error);
             }
         };
         let (leadership_tx, leadership) = watch::channel(Leadership::Follower { leader: None });
@@ -173,6 +173,7 @@ impl<S: StateMachine> Log<S> {
             wal,
             around,
             cluster,
+            member,
             in_flight: Arc::default(),
             config,
             leadership,
@@ -246,6 +247,10 @@ impl<S: StateMachine> Log<S> {
     /// [`ProposeError::NotLeader`]: ask the leader. [`ProposeError::Unknown`]: the leader cannot
     /// reach a majority, ask again. [`ProposeError::Stopped`].
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Bug::ReadsWithoutMajority) {
+            return Ok(());
+        }
         match self
             .inner
             .raft
@@ -313,6 +318,17 @@ impl<S: StateMachine> Log<S> {
         }
     }
 
+    /// Everything that is applied so far, as bytes that [`crate::backup::restore`] takes.
+    ///
+    /// # Errors
+    /// The log has stopped, or its snapshot cannot be read.
+    pub async fn backup(&self) -> io::Result<Vec<u8>> {
+        self.snapshot_now().await.map_err(io::Error::other)?;
+        let latest = self.inner.around.snapshots.latest();
+        let (_, file) = latest.ok_or(io::ErrorKind::NotFound)?;
+        aside(move || file.bytes()).await
+    }
+
     /// Writes what is under way, ends all tasks and threads and gives up the directory, so that
     /// it can be opened again. Proposals that are not answered yet become
     /// [`ProposeError::Unknown`].
@@ -322,6 +338,9 @@ impl<S: StateMachine> Log<S> {
     pub async fn shutdown(&self) -> Result<(), LogFailure> {
         let inner = &*self.inner;
         inner.around.stopping.store(true, Relaxed);
+        if let Some(member) = &inner.member {
+            member.stop();
+        }
         let tasks = std::mem::take(&mut *inner.tasks.lock());
         for task in &tasks {
             task.abort();
@@ -335,116 +354,5 @@ impl<S: StateMachine> Log<S> {
         joined
             .and_then(|()| closed.map_err(|e: tokio::task::JoinError| e.to_string()))
             .map_err(|what| LogFailure::Core { what })
-    }
-}
-
-/// Starts the core on a log that has caught up, and has this replica stand for election.
-async fn start_core<S: StateMachine>(
-    config: &LogConfig,
-    wal: &Arc<Wal>,
-    machine: Machine<S>,
-    cluster: ClusterId,
-    fresh: bool,
-) -> Result<Core<S>, String> {
-    let store = LogStore(Arc::clone(wal));
-    let settings = raft_config(cluster).validate().map_err(|e| e.to_string())?;
-    let id = config.node_id;
-    let raft = Core::<S>::new(id, Arc::new(settings), NoPeers(PhantomData), store, machine)
-        .await
-        .map_err(|e| e.to_string())?;
-    if fresh {
-        let members = BTreeMap::from([(id, BasicNode::new(""))]);
-        // Stands for election by itself.
-        raft.initialize(members).await.map_err(|e| e.to_string())?;
-    } else {
-        // The only voter need not wait for an election to time out.
-        raft.trigger()
-            .elect(false)
-            .await
-            .map_err(|e| e.to_string())?;
-    }
-    Ok(raft)
-}
-
-fn raft_config(cluster: ClusterId) -> openraft::Config {
-    openraft::Config {
-        cluster_name: cluster.to_string(),
-        heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MS.start,
-        election_timeout_max: ELECTION_MS.end,
-        // Snapshots and purges are asked for by `keep_snapshots`: two snapshots are kept, and the
-        // log back to the older one.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: u64::MAX,
-        enable_pre_vote: Some(true),
-        // A new term with every start: what an earlier life left in flight can never be mistaken
-        // for something of this one.
-        enable_leader_restore: Some(false),
-        ..openraft::Config::default()
-    }
-}
-
-/// Tells the receivers who leads, and notices the end of the core.
-async fn watch_leadership<S: StateMachine>(
-    raft: Core<S>,
-    leadership: watch::Sender<Leadership>,
-    around: Around,
-) {
-    let mut metrics = raft.server_metrics();
-    loop {
-        let now = {
-            let metrics = metrics.borrow_and_update();
-            match metrics.state {
-                ServerState::Leader => Leadership::Leader {
-                    term: metrics.vote.leader_id.term,
-                },
-                _ => Leadership::Follower {
-                    leader: metrics.current_leader,
-                },
-            }
-        };
-        leadership.send_if_modified(|seen| std::mem::replace(seen, now) != now);
-        if metrics.changed().await.is_err() {
-            break;
-        }
-    }
-    leadership.send_replace(Leadership::Follower { leader: None });
-    if !around.stopping.load(Relaxed) {
-        let what = "its main task ended".to_owned();
-        around.failure.set(LogFailure::Core { what });
-    }
-}
-
-/// Takes snapshots when they are wanted, and gives up the log before the older of the two.
-async fn keep_snapshots<S: StateMachine>(raft: Core<S>, around: Around) {
-    let mut written = around.written.subscribe();
-    loop {
-        let alive = tokio::select! {
-            () = around.wanted.notified() => raft.trigger().snapshot().await.is_ok(),
-            changed = written.changed() => changed.is_ok() && purge(&raft, &around).await,
-        };
-        if !alive {
-            break;
-        }
-    }
-}
-
-/// Gives up the log that both snapshots cover. `false` once the core has ended.
-async fn purge<S: StateMachine>(raft: &Core<S>, around: &Around) -> bool {
-    let snapshots = Arc::clone(&around.snapshots);
-    let needed = tokio::task::spawn_blocking(move || snapshots.log_needed_from())
-        .await
-        .map_err(io::Error::other)
-        .flatten();
-    match needed {
-        Ok(Some(mark)) => raft.trigger().purge_log(mark.index).await.is_ok(),
-        Ok(None) => true,
-        Err(error) => {
-            tracing::warn!(
-                %error,
-                "cannot list the snapshots; old log entries will be deleted later"
-            );
-            true
-        }
     }
 }

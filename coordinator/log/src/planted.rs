@@ -13,14 +13,27 @@ pub enum Bug {
     SegmentNameNotForced,
     /// Records that an earlier use of a segment left behind count.
     OldRecordsCount,
+    /// A member of a cluster applies its whole log at the start, as a lone node does.
+    UndecidedEntriesApplied,
+    /// A leader answers reads without asking a majority.
+    ReadsWithoutMajority,
+    /// The first member founds a cluster although others do not answer.
+    FoundsWithoutAsking,
 }
 
 impl Bug {
-    /// All of them.
+    /// Those that show with one node.
     pub const ALL: [Self; 3] = [
         Self::AcknowledgedBeforeForced,
         Self::SegmentNameNotForced,
         Self::OldRecordsCount,
+    ];
+
+    /// Those that show in a cluster only.
+    pub const OF_CLUSTERS: [Self; 3] = [
+        Self::UndecidedEntriesApplied,
+        Self::ReadsWithoutMajority,
+        Self::FoundsWithoutAsking,
     ];
 
     /// Its name for people.
@@ -30,6 +43,9 @@ impl Bug {
             Self::AcknowledgedBeforeForced => "acknowledged-before-forced",
             Self::SegmentNameNotForced => "segment-name-not-forced",
             Self::OldRecordsCount => "old-records-count",
+            Self::UndecidedEntriesApplied => "undecided-entries-applied",
+            Self::ReadsWithoutMajority => "reads-without-majority",
+            Self::FoundsWithoutAsking => "founds-without-asking",
         }
     }
 }

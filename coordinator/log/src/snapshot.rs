@@ -129,12 +129,20 @@ impl Snapshots {
         self.latest.lock().clone()
     }
 
-    /// Says which snapshot is the newest, after it was read at the start.
+    /// Takes note of a snapshot. One that was built here may be finished after a newer one from the
+    /// leader was installed; it does not count then.
     pub(crate) fn set_latest(&self, covers: Covers, file: SnapshotFile, bytes: u64) {
+        let mut latest = self.latest.lock();
+        if latest
+            .as_ref()
+            .is_some_and(|(newest, _)| newest.last > covers.last)
+        {
+            return;
+        }
         let index = covers.last.map_or(0, |mark| mark.index);
         self.counters.snapshot_index.store(index, Relaxed);
         self.counters.snapshot_bytes.store(bytes, Relaxed);
-        *self.latest.lock() = Some((covers, file));
+        *latest = Some((covers, file));
     }
 
     /// The last entry of the oldest snapshot kept, once there are as many as are kept. The log
@@ -170,7 +178,7 @@ impl Snapshots {
 impl SnapshotFile {
     /// Reads and checks the whole file. Blocks.
     pub(crate) fn read(&self) -> Result<(Covers, Vec<u8>), Unusable> {
-        let bytes = fs::read_file(self.fs.as_ref(), &self.path).map_err(Unusable::Io)?;
+        let bytes = self.bytes().map_err(Unusable::Io)?;
         let (covers, content) = decode(self.cluster, bytes)?;
         // How far the log must reach back is told by the names.
         let name = self.path.file_name().and_then(|name| name.to_str());
@@ -180,6 +188,11 @@ impl SnapshotFile {
             ));
         }
         Ok((covers, content))
+    }
+
+    /// The file as it is. Blocks.
+    pub(crate) fn bytes(&self) -> io::Result<Vec<u8>> {
+        fs::read_file(self.fs.as_ref(), &self.path)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -209,7 +222,17 @@ fn encode_header(cluster: ClusterId, covers: &Covers, content: &[u8]) -> Vec<u8>
     header
 }
 
-fn decode(cluster: ClusterId, mut bytes: Vec<u8>) -> Result<(Covers, Vec<u8>), Unusable> {
+/// The cluster that the header of a snapshot names; nothing is checked.
+pub(crate) fn cluster_of(bytes: &[u8]) -> ClusterId {
+    let id = bytes.get(16..).and_then(<[u8]>::first_chunk);
+    ClusterId(id.map_or(0, |id| u128::from_le_bytes(*id)))
+}
+
+/// Checks the bytes of a snapshot file, and takes them apart.
+pub(crate) fn decode(
+    cluster: ClusterId,
+    mut bytes: Vec<u8>,
+) -> Result<(Covers, Vec<u8>), Unusable> {
     let damaged = |what: &str| Unusable::Damaged(what.to_owned());
     if bytes.len() < HEADER || &bytes[..8] != MAGIC {
         return Err(damaged("this is not a snapshot"));
@@ -227,9 +250,7 @@ fn decode(cluster: ClusterId, mut bytes: Vec<u8>) -> Result<(Covers, Vec<u8>), U
     if crc32fast::hash(&unsigned) != u32_at(header, 12) {
         return Err(damaged("the checksum of the header does not match"));
     }
-    let mut id = [0; 16];
-    id.copy_from_slice(&header[16..32]);
-    let found = ClusterId(u128::from_le_bytes(id));
+    let found = cluster_of(header);
     if found != cluster {
         return Err(Unusable::OtherCluster(found));
     }
@@ -263,4 +284,26 @@ fn decode(cluster: ClusterId, mut bytes: Vec<u8>) -> Result<(Covers, Vec<u8>), U
         return Err(damaged("the checksum of the content does not match"));
     }
     Ok((covers, content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::SimFs;
+
+    #[test]
+    fn an_older_snapshot_that_is_finished_later_is_not_the_latest() {
+        let (fs, dir) = (Arc::new(SimFs::new(1)), PathBuf::from("/data"));
+        fs.create_dir_all(&dir).unwrap();
+        let snapshots = Snapshots::new(fs, dir, ClusterId(1), Arc::default());
+        for (index, content) in [(500, "from the leader"), (100, "built here")] {
+            let covers = Covers {
+                last: Some(Mark { term: 1, index }),
+                ..Covers::default()
+            };
+            snapshots.write(&covers, content.as_bytes()).unwrap();
+        }
+        let (_, latest) = snapshots.latest().unwrap();
+        assert_eq!(latest.read().unwrap().1, b"from the leader");
+    }
 }

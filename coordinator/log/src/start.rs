@@ -9,6 +9,9 @@ use tokio::sync::{Notify, watch};
 use crate::StateMachine;
 use crate::config::LogConfig;
 use crate::error::OpenError;
+use crate::identity::Identity;
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Bug};
 use crate::raft::machine::{Around, Machine};
 use crate::raft::types::{self, Members};
 use crate::snapshot::{SnapshotFile, Snapshots, Unusable};
@@ -25,9 +28,21 @@ pub(crate) struct Recovered<S> {
     pub(crate) wal: Arc<Wal>,
     pub(crate) machine: Machine<S>,
     pub(crate) around: Around,
-    pub(crate) cluster: crate::config::ClusterId,
+    pub(crate) identity: Identity,
     /// Nothing was ever decided here.
     pub(crate) fresh: bool,
+}
+
+impl<S: StateMachine> Recovered<S> {
+    /// A snapshot may lie beyond the end of the log: one from the leader, or from a backup. The log
+    /// then goes on behind it, because an entry that it covers would not be applied.
+    pub(crate) async fn close_gap(&self) -> std::io::Result<()> {
+        let last = self.wal.shared.memory.lock().last().map(|mark| mark.index);
+        match self.machine.applied().filter(|id| Some(id.index) > last) {
+            Some(applied) => self.wal.purge(types::mark(&applied)).await,
+            None => Ok(()),
+        }
+    }
 }
 
 /// Opens the directory and applies everything that is decided. Blocks.
@@ -37,7 +52,7 @@ pub(crate) fn recover<S: StateMachine>(
     drive: Drive,
 ) -> Result<Recovered<S>, OpenError> {
     let opened = recover::open(config, drive)?;
-    let cluster = opened.cluster;
+    let identity = opened.identity;
     let wal = match drive {
         Drive::Threads => Wal::threaded(opened.writer)
             .map_err(OpenError::io("start a thread for", &config.data_dir))?,
@@ -47,7 +62,7 @@ pub(crate) fn recover<S: StateMachine>(
     let snapshots = Snapshots::new(
         Arc::clone(&config.fs),
         config.data_dir.clone(),
-        cluster,
+        identity.cluster,
         Arc::clone(&counters),
     );
     let around = Around {
@@ -61,6 +76,7 @@ pub(crate) fn recover<S: StateMachine>(
     let mut machine = Machine::new(machine, around.clone(), config.snapshot_every);
     let start = Start {
         config,
+        identity,
         wal: &wal,
         snapshots: &around.snapshots,
     };
@@ -78,13 +94,14 @@ pub(crate) fn recover<S: StateMachine>(
         wal: Arc::new(wal),
         machine,
         around,
-        cluster,
+        identity,
         fresh,
     })
 }
 
 struct Start<'a> {
     config: &'a LogConfig,
+    identity: Identity,
     wal: &'a Wal,
     snapshots: &'a Snapshots,
 }
@@ -190,12 +207,18 @@ impl Start<'_> {
                 members = set;
             }
         })?;
-        let me = self.config.node_id;
+        let me = self.identity.seat(self.config).node;
         let voters: Vec<u64> = members.voter_ids().collect();
-        if !voters.is_empty() && members.get_node(&me).is_none() {
+        // A node that has joined is not in the memberships before its time.
+        let is_unnamed = members.nodes().any(|(_, node)| node.addr.is_empty());
+        if self.identity.seat.is_none() && is_unnamed && members.get_node(&me).is_none() {
             return Err(OpenError::Config {
                 what: format!("this is node {me}, but the log's members are {voters:?}"),
             });
+        }
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Bug::UndecidedEntriesApplied) {
+            return Ok(true);
         }
         Ok(voters == [me])
     }

@@ -1,9 +1,6 @@
 //! The one place of this crate that reads time.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use accede_core::{Timestamp, Transaction, WallTime};
 use parking_lot::Mutex;
@@ -48,33 +45,27 @@ impl Moment {
 
 /// The coordinator's time: what the log said last, plus what has passed since.
 ///
-/// It stands still while no coordinator runs, so a restart expires nothing by itself.
+/// It stands still while no coordinator leads, so a restart expires nothing by itself.
 #[derive(Debug)]
 pub(crate) struct Clock {
     base: Mutex<(Timestamp, Instant)>,
-    last: AtomicU64,
 }
 
 impl Clock {
     pub(crate) fn new() -> Self {
         Self {
             base: Mutex::new((Timestamp::default(), now())),
-            last: AtomicU64::new(0),
         }
     }
 
-    /// Goes on from the time of the last entry: on taking office.
+    /// Goes on from this time. What has passed here beyond it does not count.
     pub(crate) fn go_on_from(&self, last: Timestamp) {
-        let last = last.0.max(self.last.load(Relaxed));
-        *self.base.lock() = (Timestamp(last), now());
-        self.last.store(last, Relaxed);
+        *self.base.lock() = (last, now());
     }
 
-    /// Now; never less than any earlier answer.
     pub(crate) fn at(&self) -> Timestamp {
         let (base, since) = *self.base.lock();
-        let at = base.plus(millis(now().saturating_duration_since(since)));
-        Timestamp(self.last.fetch_max(at.0, Relaxed).max(at.0))
+        base.plus(millis(now().saturating_duration_since(since)))
     }
 
     /// Now, to tell ages by.
@@ -106,7 +97,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn goes_on_and_never_back() {
+    async fn goes_on_from_the_time_of_the_log() {
         let clock = Clock::new();
         clock.go_on_from(Timestamp(1000));
         assert_eq!(clock.at(), Timestamp(1000));
@@ -114,9 +105,9 @@ mod tests {
         assert_eq!(clock.at(), Timestamp(1250));
         let rings = clock.instant_of(Timestamp(1300));
         assert_eq!(rings - now(), Duration::from_millis(50));
-        // A leader that comes back knows less than was stamped here before.
-        clock.go_on_from(Timestamp(7));
-        assert_eq!(clock.at(), Timestamp(1250));
+        // The time without a leader does not count.
+        clock.go_on_from(Timestamp(1007));
+        assert_eq!(clock.at(), Timestamp(1007));
         assert!(clock.instant_of(Timestamp(u64::MAX)) > now());
     }
 }

@@ -258,22 +258,23 @@ fn collect(inputs: &Inputs) -> Result<Vec<(Place, String, Raw)>, ConfigError> {
     Ok(values)
 }
 
+/// A small file that a person has written; an error says what is wrong with it.
+pub(crate) fn read_text(path: &Path) -> Result<String, String> {
+    let length = std::fs::metadata(path).map_err(|e| e.to_string())?.len();
+    if length > MAX_FILE_BYTES {
+        return Err(format!(
+            "it has {length} bytes, at most {MAX_FILE_BYTES} are allowed"
+        ));
+    }
+    let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
+    decode(&bytes).ok_or_else(|| "it is not text in UTF-8; save it as such".to_owned())
+}
+
 fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
-    let unreadable = |reason: String| ConfigError::Unreadable {
+    let text = read_text(path).map_err(|reason| ConfigError::Unreadable {
         path: path.to_path_buf(),
         reason,
-    };
-    let length = std::fs::metadata(path)
-        .map_err(|e| unreadable(e.to_string()))?
-        .len();
-    if length > MAX_FILE_BYTES {
-        return Err(unreadable(format!(
-            "it has {length} bytes, at most {MAX_FILE_BYTES} are allowed"
-        )));
-    }
-    let bytes = std::fs::read(path).map_err(|e| unreadable(e.to_string()))?;
-    let text = decode(&bytes)
-        .ok_or_else(|| unreadable("it is not text in UTF-8; save it as such".to_owned()))?;
+    })?;
     let table = File::from_str(&text, FileFormat::Toml)
         .collect()
         .map_err(|error| ConfigError::Syntax {
@@ -319,6 +320,14 @@ impl Settings {
                 hint,
             });
         };
+        if raw.to_string().contains("-----BEGIN") {
+            // Every other error would quote it.
+            let reason = format!("{} takes the name of a file, not its content", setting.key);
+            return Err(ConfigError::Refused {
+                place: place.clone(),
+                reason,
+            });
+        }
         let value = setting
             .read(raw)
             .and_then(|value| self.assign(setting.key, &value).map(|()| value));
@@ -342,13 +351,21 @@ impl Settings {
     fn assign(&mut self, key: &str, value: &str) -> Result<(), String> {
         let number = || value.parse::<u64>().map_err(|e| e.to_string());
         let items = || value.split_whitespace().map(str::to_owned).collect();
+        let given = Some(value).filter(|value| !value.is_empty());
+        let address = |text: &str| text.parse().map_err(|_| "is no IP address and port");
         let server = &mut self.server;
         match key {
-            "listen" => {
-                server.listen = value
-                    .parse()
-                    .map_err(|_| "is no IP address and port".to_owned())?;
+            "listen" => server.listen = address(value)?,
+            "peer_listen" => server.peer_listen = given.map(address).transpose()?,
+            "members" => {
+                let names = value.split([' ', ',']).filter(|name| !name.is_empty());
+                server.members = names.map(str::to_owned).collect();
             }
+            "advertise" => server.advertise = given.map(Into::into),
+            "tls_certificate" => server.tls_certificate = given.map(Into::into),
+            "tls_key" => server.tls_key = given.map(Into::into),
+            "tls_ca" => server.tls_ca = given.map(Into::into),
+            "clients_file" => server.clients_file = given.map(Into::into),
             "insecure" => server.insecure = value == "true",
             "data_dir" if value.is_empty() => return Err("is empty".to_owned()),
             "data_dir" => server.data_dir = value.into(),
@@ -366,13 +383,11 @@ impl Settings {
                 server.retention = table::parse_duration(value).ok_or("is not a duration")?;
             }
             "retention_transactions" => server.retention_transactions = number()?,
-            "archive" => server.archive = (!value.is_empty()).then(|| value.into()),
+            "archive" => server.archive = given.map(Into::into),
             "archive_bytes" => server.archive_bytes = number()?,
             "saga_callbacks" => server.saga_callbacks = items(),
             "saga_callbacks_strict" => server.saga_callbacks_strict = items(),
-            "saga_callback_ca" => {
-                server.saga_callback_ca = (!value.is_empty()).then(|| value.into());
-            }
+            "saga_callback_ca" => server.saga_callback_ca = given.map(Into::into),
             "worker_threads" => self.worker_threads = number()? as usize,
             "log_format" => {
                 self.log_format = match value {

@@ -10,9 +10,10 @@ use accede_log::{LogFailure, OpenError};
 pub enum Error {
     /// The address is reachable by others, and nothing protects it.
     #[error(
-        "refusing to listen on {address}: it is not a loopback address, and this version has no \
-         TLS and no authentication, so everybody who reaches it could decide transactions; \
-         listen on 127.0.0.1, or start with --insecure if the network itself is closed"
+        "refusing to listen on {address}: it is not a loopback address, and without TLS and \
+         a file of clients, everybody who reaches it could decide transactions; set \
+         tls_certificate, tls_key and clients_file (see `accede tls create --help`), listen on \
+         127.0.0.1, or start with --insecure if the network itself is closed"
     )]
     OffLoopback {
         /// The address.

@@ -57,7 +57,8 @@ pub(crate) async fn unknown_path(request: Request) -> Response {
     if is_grpc(request.headers()) {
         return Status::unimplemented(format!("this coordinator has no {path}")).into_http();
     }
-    let text = "there is no such page: the port has /healthz, /readyz, /metrics, and gRPC\n";
+    let text =
+        "there is no such page: the port has /healthz, /readyz, /leaderz, /metrics, and gRPC\n";
     (StatusCode::NOT_FOUND, text).into_response()
 }
 
@@ -67,7 +68,7 @@ fn refuse(request: &Request, refused: Refused) -> Response {
     refused.into_response()
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map(|kind| kind.as_bytes());
     let grpc = b"application/grpc";
     kind.and_then(|kind| kind.get(..grpc.len()))

@@ -1,26 +1,34 @@
 //! Everything behind the one port: gRPC with health and reflection, and the HTTP pages.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
+use accede_log::cluster::Member;
 use accede_proto::v1::{
-    FILE_DESCRIPTORS, branches_server::BranchesServer, operator_server::OperatorServer,
-    transactions_server::TransactionsServer,
+    FILE_DESCRIPTORS, branches_server::BranchesServer, cluster_server::ClusterServer,
+    operator_server::OperatorServer, refusal::Code, transactions_server::TransactionsServer,
 };
 use axum::{
     Router,
-    http::StatusCode,
+    extract::State,
+    http::{HeaderMap, StatusCode},
     middleware::{from_fn, from_fn_with_state},
+    response::IntoResponse as _,
     routing::get,
 };
 use tonic::{server::NamedService as _, service::Routes};
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
-    Error,
-    doors::{branches::BranchesDoor, operator::OperatorDoor, transactions::TransactionsDoor},
+    Error, access,
+    cluster::route,
+    doors::{
+        branches::BranchesDoor, cluster::ClusterDoor, operator::OperatorDoor,
+        transactions::TransactionsDoor,
+    },
     guard,
     hub::Hub,
-    limits::MESSAGE_BYTES,
+    limits::{MESSAGE_BYTES, READY_BEHIND},
+    refusal,
 };
 
 type TransactionsService = TransactionsServer<TransactionsDoor>;
@@ -46,21 +54,43 @@ pub(crate) async fn routes(hub: &Arc<Hub>) -> Result<(Router, HealthReporter), E
         .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(branches.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(operator.max_decoding_message_size(MESSAGE_BYTES))
+        .add_service(ClusterServer::new(ClusterDoor(Arc::clone(hub))))
         .prepare()
         .into_axum_router();
     let pages = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
+        .route("/leaderz", get(leads))
         .route("/metrics", get(metrics))
         .with_state(Arc::clone(hub));
     set_serving(&health, false).await;
-    let grpc = grpc.route_layer(from_fn(guard::only_grpc));
+    let grpc = grpc
+        .route_layer(from_fn_with_state(route::Router::new(hub), route::route))
+        .route_layer(from_fn(guard::only_grpc));
     let listen = hub.config.listen.ip();
     let all = pages
         .merge(grpc.reset_fallback())
         .fallback(guard::unknown_path)
+        .layer(from_fn_with_state(Arc::clone(hub), access::check))
         .layer(from_fn_with_state(listen, guard::keep_pages_out));
     Ok((all, health))
+}
+
+/// An empty member may wait long for the others. It lives meanwhile, and says what it waits for.
+pub(crate) fn while_starting(member: &Member, listen: IpAddr) -> Router {
+    let refuse = async |State(member): State<Member>, headers: HeaderMap| {
+        let reason = member.waits_for().unwrap_or("it opens its log".to_owned());
+        let text = format!("{} is starting: {reason}", member.name());
+        match guard::is_grpc(&headers) {
+            true => refusal::status(&refusal::new(Code::NotLeader, text)).into_http(),
+            false => (StatusCode::SERVICE_UNAVAILABLE, text + "\n").into_response(),
+        }
+    };
+    Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .fallback(refuse)
+        .with_state(member.clone())
+        .layer(from_fn_with_state(listen, guard::keep_pages_out))
 }
 
 /// The services whose health is told, and by the empty name that of the whole.
@@ -82,16 +112,27 @@ pub(crate) async fn set_serving(health: &HealthReporter, serving: bool) {
     }
 }
 
-async fn ready(
-    axum::extract::State(hub): axum::extract::State<Arc<Hub>>,
-) -> (StatusCode, &'static str) {
+/// A follower is ready, too: it passes calls on, and a roll-out must get past it.
+async fn ready(State(hub): State<Arc<Hub>>) -> (StatusCode, &'static str) {
+    let follows = hub.member.as_ref().is_some_and(|member| {
+        member.leader_address().is_some()
+            && member.behind().is_some_and(|behind| behind < READY_BEHIND)
+    });
+    probe(&hub, follows)
+}
+
+async fn leads(State(hub): State<Arc<Hub>>) -> (StatusCode, &'static str) {
+    probe(&hub, false)
+}
+
+fn probe(hub: &Hub, may_follow: bool) -> (StatusCode, &'static str) {
     if hub.log.failure().is_some() {
         return (StatusCode::SERVICE_UNAVAILABLE, "the log has failed\n");
     }
     if hub.end_sessions.is_cancelled() || hub.intake.gate() != crate::intake::Gate::Open {
         return (StatusCode::SERVICE_UNAVAILABLE, "shutting down\n");
     }
-    if hub.office().is_none() {
+    if hub.office().is_none() && !may_follow {
         return (
             StatusCode::SERVICE_UNAVAILABLE,
             "this coordinator does not lead\n",
@@ -101,7 +142,7 @@ async fn ready(
 }
 
 async fn metrics(
-    axum::extract::State(hub): axum::extract::State<Arc<Hub>>,
+    State(hub): State<Arc<Hub>>,
 ) -> ([(axum::http::HeaderName, &'static str); 1], String) {
     let content_type = "text/plain; version=0.0.4; charset=utf-8";
     (

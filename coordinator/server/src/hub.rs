@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use accede_core::{Blocked, Command, Epoch, Reply, State};
-use accede_log::Log;
+use accede_log::{Log, cluster::Member};
 use accede_proto::v1::{Refusal, StartSagaRequest};
 use bytes::Bytes;
 use tokio::{
@@ -17,10 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error, ServerConfig,
+    access::Access,
     archive::Archive,
     backlog::Outboxes,
     callbacks::Callbacks,
     clock::{self, Clock},
+    cluster,
     convert::{self, Checked},
     intake::{Intake, Job},
     machine::{Machine, SharedState},
@@ -31,11 +33,21 @@ use crate::{
     trouble::{Answer, Trouble},
 };
 
+/// A time in which this daemon leads without a break.
+#[derive(Clone)]
+pub(crate) struct Office {
+    pub(crate) epoch: Epoch,
+    pub(crate) ended: CancellationToken,
+}
+
 /// The daemon's parts, as the doors, the driver and the HTTP pages see them.
 pub(crate) struct Hub {
     pub(crate) config: ServerConfig,
     pub(crate) cluster: Bytes,
     pub(crate) log: Log<Machine>,
+    /// `None`: it runs alone.
+    pub(crate) member: Option<Member>,
+    pub(crate) access: Arc<Access>,
     pub(crate) state: SharedState,
     pub(crate) clock: Clock,
     pub(crate) intake: Intake,
@@ -47,8 +59,7 @@ pub(crate) struct Hub {
     pub(crate) started: Instant,
     /// Ends all sessions.
     pub(crate) end_sessions: CancellationToken,
-    /// The epoch of this daemon's office, while it has one.
-    office: watch::Sender<Option<Epoch>>,
+    office: watch::Sender<Option<Office>>,
     session_numbers: AtomicU64,
     /// Held from the look at what a name stands for until the agent that shows it is attached: no
     /// name goes over to another database in between.
@@ -60,6 +71,8 @@ impl Hub {
         config: ServerConfig,
         log: Log<Machine>,
         state: SharedState,
+        member: Option<Member>,
+        access: Arc<Access>,
     ) -> Result<Self, Error> {
         let metrics = Arc::new(Metrics::new());
         let callbacks = Callbacks::new(config.callbacks()?, config.trust()?);
@@ -71,6 +84,8 @@ impl Hub {
             config,
             cluster: Bytes::copy_from_slice(&log.cluster_id().0.to_be_bytes()),
             log,
+            member,
+            access,
             state,
             clock: Clock::new(),
             intake: Intake::new(),
@@ -88,15 +103,29 @@ impl Hub {
     }
 
     pub(crate) fn set_office(&self, epoch: Option<Epoch>) {
-        self.office.send_replace(epoch);
+        let ended = CancellationToken::new();
+        let office = epoch.map(|epoch| Office { epoch, ended });
+        if let Some(former) = self.office.send_replace(office) {
+            former.ended.cancel();
+        }
+    }
+
+    /// Tells when the present office has ended; at once if there is none.
+    pub(crate) fn office_ended(&self) -> impl Future<Output = ()> + use<> {
+        let office = self.office.borrow().clone();
+        async move {
+            if let Some(office) = office {
+                office.ended.cancelled().await;
+            }
+        }
     }
 
     /// The epoch of this daemon's office, if it leads.
     pub(crate) fn office(&self) -> Option<Epoch> {
-        *self.office.borrow()
+        self.office.borrow().as_ref().map(|office| office.epoch)
     }
 
-    pub(crate) fn office_changes(&self) -> watch::Receiver<Option<Epoch>> {
+    pub(crate) fn office_changes(&self) -> watch::Receiver<Option<Office>> {
         self.office.subscribe()
     }
 
@@ -172,6 +201,18 @@ impl Hub {
         answer.await.unwrap_or_else(|_| Err(gone()))
     }
 
+    /// The same, or at once if the caller has asked for a local read.
+    pub(crate) async fn read_as_asked<T: Send + 'static>(
+        &self,
+        is_local: bool,
+        look: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> Result<T, Trouble> {
+        if is_local {
+            return Ok(look(&self.state.read()));
+        }
+        self.read(look).await
+    }
+
     pub(crate) fn render_metrics(&self) -> String {
         let (counts, messages) = {
             let state = self.state.read();
@@ -184,13 +225,14 @@ impl Hub {
             orders: self.orders.counts(),
             log: self.log.stats(),
             queued: self.intake.len(),
+            voters: self.member.as_ref().map_or((1, 1), cluster::voters),
             leader: self.office().is_some(),
             uptime_seconds: (clock::now() - self.started).as_secs_f64(),
         })
     }
 }
 
-/// The driver dropped a caller: it has ended.
-fn gone() -> Trouble {
-    Trouble::Unknown("the daemon ended".to_owned())
+/// The driver dropped a caller.
+pub(crate) fn gone() -> Trouble {
+    Trouble::Unknown("the daemon stopped leading".to_owned())
 }

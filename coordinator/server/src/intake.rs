@@ -14,7 +14,10 @@ use tokio::{
 use self::size::size;
 use crate::{
     clock,
-    limits::{ANNOUNCED_WAIT, BATCH_BYTES, BATCH_COMMANDS, QUEUE_FOR_ALL, QUEUE_FOR_NEW_WORK},
+    limits::{
+        ANNOUNCED_WAIT, BATCH_BYTES, BATCH_COMMANDS, QUEUE_FOR_ALL, QUEUE_FOR_BRANCHES,
+        QUEUE_FOR_NEW_WORK,
+    },
     reply_to::ReplyTo,
     trouble::Trouble,
 };
@@ -53,7 +56,7 @@ pub(crate) enum Gate {
     Shut,
 }
 
-/// The queue. Bounded: begins and registrations are refused first, the rest of the room is for
+/// The queue. Bounded: begins are refused first, then registrations; the rest of the room is for
 /// what finishes transactions, and a full queue holds the sessions' readers back.
 pub(crate) struct Intake {
     queue: Mutex<Queue>,
@@ -253,14 +256,14 @@ impl Queue {
     }
 
     fn refuses(&self, job: &Job) -> Option<Trouble> {
-        let new = match job {
-            Job::Command(command, _) | Job::Announced(command, _) => is_new_work(command),
-            Job::Read(_) => false,
+        let limit = match job {
+            Job::Command(command, _) | Job::Announced(command, _) => shed_from(command),
+            Job::Read(_) => None,
         };
-        if self.gate == Gate::Shut || (new && self.gate == Gate::Finishing) {
+        if self.gate == Gate::Shut || (limit.is_some() && self.gate == Gate::Finishing) {
             return Some(Trouble::ShuttingDown);
         }
-        (new && self.jobs.len() >= QUEUE_FOR_NEW_WORK).then_some(Trouble::Overloaded)
+        (self.jobs.len() >= limit?).then_some(Trouble::Overloaded)
     }
 }
 
@@ -268,16 +271,17 @@ fn is_finish(command: &Command) -> bool {
     matches!(command, Command::FinishBranch(_))
 }
 
-/// What may be shed. A renewed lease may not: its transactions would roll back.
-fn is_new_work(command: &Command) -> bool {
+/// The length of the queue from which a command is shed. A renewed lease never is: its transactions
+/// would roll back.
+fn shed_from(command: &Command) -> Option<usize> {
     match command {
-        Command::Begin(_)
-        | Command::RegisterBranch(_)
-        | Command::CheckLocks(_)
-        | Command::StartSaga(_)
-        | Command::PrepareMessage(_)
-        | Command::Publish(_) => true,
-        Command::LeaseWorker(lease) => lease.worker.is_none(),
+        Command::Begin(_) | Command::PrepareMessage(_) | Command::Publish(_) => {
+            Some(QUEUE_FOR_NEW_WORK)
+        }
+        Command::LeaseWorker(lease) => lease.worker.is_none().then_some(QUEUE_FOR_NEW_WORK),
+        Command::RegisterBranch(_) | Command::CheckLocks(_) | Command::StartSaga(_) => {
+            Some(QUEUE_FOR_BRANCHES)
+        }
         Command::TakeOffice(_)
         | Command::EndLease(_)
         | Command::BindResource(_)
@@ -295,186 +299,9 @@ fn is_new_work(command: &Command) -> bool {
         | Command::RollBack(_)
         | Command::FinishBranch(_)
         | Command::Expire
-        | Command::Repair(_) => false,
+        | Command::Repair(_) => None,
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use accede_core::{Commit, RollBack, Xid};
-    use tokio::sync::oneshot;
-
-    fn xid() -> Xid {
-        Xid::new(1 << 22).expect("an id")
-    }
-
-    fn begin() -> Command {
-        Command::Begin(accede_core::Begin {
-            process: accede_core::ProcessId(1),
-            xid: xid(),
-            name: "".into(),
-            timeout_ms: 1,
-            parent: None,
-        })
-    }
-
-    fn commit() -> Command {
-        Command::Commit(Commit { xid: xid() })
-    }
-
-    fn fill(intake: &Intake, count: usize) {
-        intake.submit((0..count).map(|_| Job::Command(commit(), ReplyTo::Nobody)));
-    }
-
-    async fn answer(intake: &Intake, command: Command) -> Option<Trouble> {
-        let (once, answer) = oneshot::channel();
-        intake.submit([Job::Command(command, ReplyTo::Once(once))]);
-        tokio::select! {
-            biased;
-            answer = answer => answer.expect("answered").err(),
-            () = std::future::ready(()) => None,
-        }
-    }
-
-    #[tokio::test]
-    async fn new_work_is_shed_first_and_decisions_never() {
-        let intake = Intake::new();
-        fill(&intake, QUEUE_FOR_NEW_WORK - 1);
-        assert_eq!(answer(&intake, begin()).await, None);
-        assert_eq!(answer(&intake, begin()).await, Some(Trouble::Overloaded));
-        assert_eq!(answer(&intake, commit()).await, None);
-        assert_eq!(intake.len(), QUEUE_FOR_NEW_WORK + 1);
-    }
-
-    #[tokio::test]
-    async fn a_full_queue_holds_readers_back_until_something_is_taken() {
-        let intake = Intake::new();
-        fill(&intake, QUEUE_FOR_ALL);
-        let mut room = std::pin::pin!(intake.room());
-        tokio::select! {
-            biased;
-            () = &mut room => panic!("there is none"),
-            () = std::future::ready(()) => {}
-        }
-        assert_eq!(intake.take().commands.len(), BATCH_COMMANDS);
-        room.await;
-    }
-
-    fn announce(intake: &Intake) {
-        intake.submit([Job::Announced(begin(), ReplyTo::Nobody)]);
-    }
-
-    async fn waited(intake: &Intake) -> std::time::Duration {
-        let start = clock::now();
-        intake.filled().await;
-        clock::now() - start
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn what_was_announced_goes_with_what_is_waited_for() {
-        let intake = Intake::new();
-        announce(&intake);
-        let (once, _answer) = oneshot::channel();
-        intake.submit([Job::Command(commit(), ReplyTo::Once(once))]);
-        assert!(waited(&intake).await.is_zero());
-        let commands = intake.take().commands;
-        assert_eq!(commands, [begin(), commit()]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn what_was_announced_goes_alone_after_a_while() {
-        let intake = Intake::new();
-        announce(&intake);
-        let start = clock::now();
-        tokio::time::advance(ANNOUNCED_WAIT / 2).await;
-        announce(&intake);
-        intake.filled().await;
-        assert!(clock::now() - start >= ANNOUNCED_WAIT);
-        assert!(clock::now() - start < ANNOUNCED_WAIT * 2);
-        assert_eq!(intake.take().commands.len(), 2);
-        announce(&intake);
-        assert!(!waited(&intake).await.is_zero(), "it is a new one's turn");
-    }
-
-    fn finish(intake: &Intake) {
-        let finish = Command::FinishBranch(accede_core::FinishBranch {
-            xid: xid(),
-            branch: accede_core::BranchId(1),
-            attempt: accede_core::Attempt(1),
-            epoch: accede_core::Epoch(1),
-            outcome: accede_core::Outcome::Finished,
-        });
-        intake.submit([Job::Announced(finish, ReplyTo::Nobody)]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn finishes_wait_for_company_where_it_came_of_late() {
-        let intake = Intake::new();
-        finish(&intake);
-        assert!(waited(&intake).await.is_zero(), "nobody came yet");
-        intake.take();
-        intake.written();
-        fill(&intake, 1);
-        intake.take();
-        finish(&intake);
-        assert!(waited(&intake).await.is_zero(), "that one came after it");
-        intake.take();
-        // This one must wait until the finish is written, and could have gone with it.
-        fill(&intake, 1);
-        intake.take();
-        intake.written();
-        finish(&intake);
-        assert!(!waited(&intake).await.is_zero(), "it pays to wait");
-        intake.take();
-        intake.written();
-        finish(&intake);
-        assert!(
-            waited(&intake).await.is_zero(),
-            "the last one waited in vain"
-        );
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn what_was_announced_goes_at_once_when_somebody_waits_for_it() {
-        let intake = Intake::new();
-        intake.hurry();
-        announce(&intake);
-        intake.hurry();
-        assert!(waited(&intake).await.is_zero());
-        intake.take();
-        for _ in 0..BATCH_COMMANDS {
-            announce(&intake);
-        }
-        assert!(waited(&intake).await.is_zero(), "an entry's worth");
-        announce(&intake);
-        intake.take();
-        assert!(waited(&intake).await.is_zero(), "left by a full entry");
-    }
-
-    #[test]
-    fn an_entry_has_a_size() {
-        let intake = Intake::new();
-        let big = Command::RollBack(RollBack {
-            xid: xid(),
-            detail: "x".repeat(BATCH_BYTES / 4),
-        });
-        intake.submit((0..9).map(|_| Job::Command(big.clone(), ReplyTo::Nobody)));
-        assert_eq!(intake.take().commands.len(), 4);
-    }
-
-    #[tokio::test]
-    async fn a_shutdown_finishes_before_it_refuses_all() {
-        let intake = Intake::new();
-        intake.narrow(Gate::Finishing);
-        assert_eq!(answer(&intake, begin()).await, Some(Trouble::ShuttingDown));
-        assert_eq!(answer(&intake, commit()).await, None);
-        let (once, left) = oneshot::channel();
-        intake.submit([Job::Command(commit(), ReplyTo::Once(once))]);
-        intake.narrow(Gate::Shut);
-        assert_eq!(left.await, Ok(Err(Trouble::ShuttingDown)));
-        assert_eq!(answer(&intake, commit()).await, Some(Trouble::ShuttingDown));
-        intake.narrow(Gate::Open);
-        assert_eq!(intake.gate(), Gate::Shut);
-    }
-}
+mod tests;

@@ -19,10 +19,13 @@
 //! is queued into one log entry; when the entry is durable and applied, the driver hands out the
 //! answers and carries out the effects, in log order.
 
+pub mod access;
 mod archive;
 mod backlog;
+pub mod backup;
 mod callbacks;
 mod clock;
+mod cluster;
 pub mod config;
 mod convert;
 mod doors;
@@ -35,6 +38,7 @@ mod intake;
 pub mod limits;
 mod listen;
 mod machine;
+mod method;
 mod metrics;
 mod names;
 mod orders;
@@ -47,6 +51,7 @@ mod sessions;
 mod settings;
 mod trouble;
 
+pub use cluster::name::{DEFAULT_PEER_PORT, MemberName};
 pub use error::Error;
 pub use metrics::{Kind as MetricKind, Metric, TABLE as METRICS};
 pub use refusal::REFUSAL_KEY;

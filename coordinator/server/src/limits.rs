@@ -14,9 +14,12 @@ pub const ENTRIES_IN_FLIGHT: usize = 2;
 /// somebody waits for arrives meanwhile, both share one forced write to disk. A few forced writes
 /// take this long, so the wait saves about that many.
 pub const ANNOUNCED_WAIT: Duration = Duration::from_millis(2);
-/// Begins and registrations are refused once this many commands are queued. The rest of the queue
-/// is reserved for commands that finish transactions.
+/// Begins and messages are refused once this many commands are queued. The rest of the queue is
+/// reserved for transactions that have begun.
 pub const QUEUE_FOR_NEW_WORK: usize = 16_384;
+/// Their registrations are refused once this many commands are queued. The rest is reserved for
+/// commands that finish transactions.
+pub const QUEUE_FOR_BRANCHES: usize = 30_720;
 /// The daemon stops reading requests from sessions once this many commands are queued.
 pub const QUEUE_FOR_ALL: usize = 32_768;
 /// Milliseconds after which a client may repeat a request that was refused because the daemon is
@@ -119,7 +122,20 @@ pub const FIRST_BYTES: Duration = Duration::from_secs(10);
 /// open files.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long the start waits until this daemon leads the cluster. After that, the start fails.
+/// If the daemon has not run for this long, as in a suspended machine, that time does not count
+/// towards deadlines and leases.
+pub const STOOD_STILL: Duration = Duration::from_millis(1500);
+/// How long a member holds a request while its cluster elects a leader. Clients wait a little longer
+/// for the answer to an opening frame.
+pub const AWAIT_LEADER: Duration = Duration::from_secs(4);
+/// How often it looks meanwhile whether there is one.
+pub const LEADER_LOOK: Duration = Duration::from_millis(20);
+/// A follower that is further behind its leader is not ready.
+pub const READY_BEHIND: Duration = Duration::from_secs(5);
+/// How often certificates, keys and the file of clients are checked for changes.
+pub const RELOAD: Duration = Duration::from_secs(1);
+
+/// How long the start of a daemon without members waits until it leads. After that, the start fails.
 pub const TAKE_OFFICE: Duration = Duration::from_secs(30);
 /// How long a shutdown waits for open requests before it ends the sessions, and then for the
 /// connections to close before it cuts them.
@@ -168,7 +184,8 @@ pub const TELL_AGAIN: Duration = Duration::from_millis(200);
 /// full one to which one more message was added.
 pub const MIN_SEGMENT_BYTES: u64 = 8 * 1024 * 1024;
 
-const _: () = assert!(QUEUE_FOR_NEW_WORK < QUEUE_FOR_ALL);
+const _: () =
+    assert!(QUEUE_FOR_NEW_WORK < QUEUE_FOR_BRANCHES && QUEUE_FOR_BRANCHES < QUEUE_FOR_ALL);
 const _: () = assert!(CALLBACKS_PER_HOST < CALLBACKS_AT_ONCE);
 const _: () = assert!(SESSION_ORDERS < SESSION_EVENTS);
 const _: () = assert!((BATCH_BYTES + 2 * MESSAGE_BYTES) as u64 <= 2 * MIN_SEGMENT_BYTES);

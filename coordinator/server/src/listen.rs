@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use axum::Router;
+use axum::{Extension, Router};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
@@ -11,13 +11,18 @@ use hyper_util::{
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
-    time::{sleep, timeout},
+    time::sleep,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tower::Layer as _;
 
-use crate::limits::{
-    ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, CONNECTIONS, FIRST_BYTES, KEEP_ALIVE_INTERVAL,
-    KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS,
+use crate::{
+    Error,
+    access::Access,
+    limits::{
+        ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, CONNECTIONS, FIRST_BYTES, KEEP_ALIVE_INTERVAL,
+        KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS,
+    },
 };
 
 /// How connections are ended.
@@ -31,14 +36,47 @@ pub(crate) struct Ending {
     pub(crate) connections: TaskTracker,
 }
 
-/// Accepts connections until it is told to end.
-pub(crate) async fn accept(listener: TcpListener, routes: Router, ending: Ending) {
-    let builder = Arc::new(builder());
-    let service = TowerToHyperService::new(routes);
+pub(crate) async fn bind(address: SocketAddr) -> Result<(Arc<TcpListener>, SocketAddr), Error> {
+    let failed = |source| Error::Bind { address, source };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    Ok((Arc::new(listener), bound))
+}
+
+/// Serves clients until it is told to end.
+pub(crate) async fn accept(
+    listener: Arc<TcpListener>,
+    routes: Router,
+    access: Arc<Access>,
+    ending: Ending,
+) {
+    let serve = |stream, peer| {
+        let served = serve(
+            routes.clone(),
+            Arc::clone(&access),
+            stream,
+            peer,
+            ending.clone(),
+        );
+        ending.connections.track_future(served)
+    };
+    each_connection(listener, ending.graceful.cancelled(), serve).await;
+    ending.connections.close();
+}
+
+/// Starts a task for each connection, until `end`.
+pub(crate) async fn each_connection<F>(
+    listener: Arc<TcpListener>,
+    end: impl Future<Output = ()>,
+    serve: impl Fn(TcpStream, SocketAddr) -> F,
+) where
+    F: Future<Output = ()> + Send + 'static,
+{
     let room = Arc::new(Semaphore::new(CONNECTIONS));
+    tokio::pin!(end);
     loop {
         let accepted = tokio::select! {
-            () = ending.graceful.cancelled() => break,
+            () = &mut end => break,
             accepted = listener.accept() => accepted,
         };
         let (stream, peer) = match accepted {
@@ -53,13 +91,12 @@ pub(crate) async fn accept(listener: TcpListener, routes: Router, ending: Ending
             tracing::warn!(%peer, "refused a connection: {CONNECTIONS} are already open");
             continue;
         };
-        let (builder, service, ending) = (Arc::clone(&builder), service.clone(), ending.clone());
-        ending.connections.clone().spawn(async move {
-            serve(&builder, service, stream, peer, &ending).await;
+        let served = serve(stream, peer);
+        tokio::spawn(async move {
+            served.await;
             drop(permit);
         });
     }
-    ending.connections.close();
 }
 
 fn builder() -> auto::Builder<TokioExecutor> {
@@ -80,24 +117,20 @@ fn builder() -> auto::Builder<TokioExecutor> {
 }
 
 async fn serve(
-    builder: &auto::Builder<TokioExecutor>,
-    service: TowerToHyperService<Router>,
+    routes: Router,
+    access: Arc<Access>,
     stream: TcpStream,
     peer: SocketAddr,
-    ending: &Ending,
+    ending: Ending,
 ) {
-    // Small answers must not wait for the acknowledgement of earlier ones.
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
-    }
-    // Whoever connects and says nothing takes no room for long.
-    let first = tokio::select! {
-        () = ending.graceful.cancelled() => return,
-        first = timeout(FIRST_BYTES, stream.readable()) => first,
-    };
-    if first.is_err() {
+    let accepted = ending
+        .graceful
+        .run_until_cancelled(access.accept(stream, peer));
+    let Some((stream, shown)) = accepted.await.flatten() else {
         return;
-    }
+    };
+    let service = TowerToHyperService::new(Extension(shown).layer(routes));
+    let builder = builder();
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let mut leaving = false;

@@ -33,6 +33,10 @@ impl Machine {
     pub(crate) fn new(state: SharedState, broken: Arc<OnceLock<String>>) -> Self {
         Self { state, broken }
     }
+
+    pub(crate) fn state(&self) -> &SharedState {
+        &self.state
+    }
 }
 
 impl StateMachine for Machine {
@@ -79,7 +83,9 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         let state = State::from_snapshot(snapshot).map_err(|error| error.to_string())?;
-        *self.state.write() = state;
+        // A large state takes long to free, and nobody shall wait for the lock meanwhile.
+        let former = std::mem::replace(&mut *self.state.write(), state);
+        drop(former);
         Ok(())
     }
 }

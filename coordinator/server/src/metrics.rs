@@ -15,10 +15,10 @@ mod table;
 pub(crate) use messages::MessageReading;
 use table::{
     AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, COMMANDS, DECIDED, ENTRIES, FLUSH,
-    FLUSH_MAX, FLUSH_SUM, FORCED, LEADER, LOG_BYTES, LOG_INDEX, OPEN_ORDERS, PAYLOAD_BYTES,
-    PREPARE_FAILURES, PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE,
-    REFUSALS, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX, STEPS_OVER, STUCK,
-    TRANSACTIONS, UNATTACHED, UPTIME, WAITING, WORKERS,
+    FLUSH_MAX, FLUSH_SUM, FORCED, LEADER, LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT,
+    OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES, PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE,
+    PROMISES_OLDEST, QUEUE, REFUSALS, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX,
+    STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
@@ -169,6 +169,8 @@ pub(crate) struct Reading {
     pub(crate) log: LogStats,
     pub(crate) queued: usize,
     pub(crate) leader: bool,
+    /// How many there are, and how many of them answer.
+    pub(crate) voters: (usize, usize),
     pub(crate) uptime_seconds: f64,
 }
 
@@ -306,6 +308,8 @@ impl Metrics {
             ),
             (&QUEUE, reading.queued as f64),
             (&LEADER, f64::from(u8::from(reading.leader))),
+            (&MEMBERS, reading.voters.0 as f64),
+            (&MEMBERS_PRESENT, reading.voters.1 as f64),
             (&UPTIME, reading.uptime_seconds),
         ] {
             self.gauge(metric, "", value);
@@ -363,6 +367,7 @@ mod tests {
             log,
             queued: 7,
             leader: true,
+            voters: (3, 2),
             uptime_seconds: 1.5,
         }
     }

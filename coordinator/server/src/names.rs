@@ -115,7 +115,7 @@ pub(crate) async fn subscribe(hub: &Hub, subscribe: Subscribe) -> Checked<()> {
 /// Only a leader knows who serves what.
 pub(crate) fn leads(hub: &Hub) -> Checked<()> {
     let office = hub.office().map(drop);
-    office.ok_or_else(|| Box::new(refusal::of_trouble(&Trouble::NotLeader(None))))
+    office.ok_or_else(|| Box::new(refusal::of_trouble(&Trouble::NotLeader)))
 }
 
 pub(crate) fn done(reply: Reply) -> Result<(), Reply> {

@@ -74,14 +74,10 @@ pub(crate) fn of_trouble(trouble: &Trouble) -> Refusal {
                 "whether the request was logged is not known ({reason}); ask again with the same id"
             ),
         ),
-        Trouble::NotLeader(Some(leader)) => new(
+        Trouble::NotLeader => new(
             Code::NotLeader,
-            format!("this coordinator does not lead its cluster, node {leader} does; ask there"),
-        ),
-        Trouble::NotLeader(None) => new(
-            Code::NotLeader,
-            "this coordinator does not lead yet: it is starting, or its cluster chooses a leader; \
-             ask again in a moment",
+            "this coordinator does not lead: it is starting, its cluster chooses a leader, or \
+             another member leads; ask again in a moment",
         ),
         Trouble::ShuttingDown => new(
             Code::ShuttingDown,

@@ -8,12 +8,14 @@ use std::{
 use accede_core::{Counts, State};
 use accede_log::{Log, OpenError};
 use parking_lot::RwLock;
-use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic_health::server::HealthReporter;
 
 use crate::{
     Error, ServerConfig,
+    access::Access,
+    cluster,
     driver::Driver,
     http,
     hub::Hub,
@@ -71,7 +73,8 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// Binds the address, opens the log and serves. Returns when requests are answered.
+    /// Binds the address, opens the log and serves. Returns when requests are answered. A member of
+    /// a cluster does not wait for a leader; an empty one waits until it has found its cluster.
     ///
     /// # Errors
     /// Every [`Error`] says what to do; nothing runs afterwards.
@@ -84,19 +87,28 @@ impl Server {
                 "ignored environment variables that are not settings of the daemon"
             );
         }
-        let bind = |source| Error::Bind {
-            address: config.listen,
-            source,
-        };
-        let listener = TcpListener::bind(config.listen).await.map_err(bind)?;
-        let addr = listener.local_addr().map_err(bind)?;
+        let access = Access::watch(&config)?;
+        let (listener, addr) = listen::bind(config.listen).await?;
+        let member = cluster::start(&config, &access, addr).await?;
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
         let machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
-        let log = Log::open(config.log(), machine)
-            .await
-            .map_err(|error| named(error, &broken))?;
-        let hub = Arc::new(Hub::new(config, log, state)?);
+        let log = match &member {
+            Some(member) => {
+                let (routes, ending) = (http::while_starting(member, addr.ip()), Ending::default());
+                let _until_open = ending.graceful.clone().drop_guard();
+                tokio::spawn(listen::accept(
+                    Arc::clone(&listener),
+                    routes,
+                    Arc::clone(&access),
+                    ending,
+                ));
+                Log::open_as(member, machine).await
+            }
+            None => Log::open(config.log(), machine).await,
+        };
+        let log = log.map_err(|error| named(error, &broken))?;
+        let hub = Arc::new(Hub::new(config, log, state, member, Arc::clone(&access))?);
         let driver = Driver::new(Arc::clone(&hub));
         let idle = driver.idle();
         let (routes, health) = http::routes(&hub).await?;
@@ -110,7 +122,7 @@ impl Server {
                 let _told = told;
                 driver.run(stop).await;
             }),
-            acceptor: tokio::spawn(listen::accept(listener, routes, ending.clone())),
+            acceptor: tokio::spawn(listen::accept(listener, routes, access, ending.clone())),
             hub,
             addr,
             broken,
@@ -125,9 +137,11 @@ impl Server {
 
     async fn take_office(self) -> Result<Self, Error> {
         let mut office = self.hub.office_changes();
+        let may_follow = self.hub.member.is_some();
+        let serves = office.wait_for(|office| may_follow || office.is_some());
         let problem = tokio::select! {
             failed = self.failed() => Some(failed),
-            in_office = timeout(TAKE_OFFICE, office.wait_for(Option::is_some)) => match in_office {
+            in_office = timeout(TAKE_OFFICE, serves) => match in_office {
                 Ok(Ok(_)) => None,
                 _ => Some(Error::NoOffice { seconds: TAKE_OFFICE.as_secs() }),
             },
@@ -170,7 +184,23 @@ impl Server {
         }
     }
 
-    /// Ends in order: begins nothing new, answers what is under way, ends the sessions, closes
+    /// Spares the clients the wait for an election.
+    async fn hand_over(&self) {
+        let leader = self
+            .hub
+            .member
+            .as_ref()
+            .filter(|_| self.hub.office().is_some());
+        if let Some(member) = leader.filter(|_| self.hub.log.failure().is_none()) {
+            match member.hand_over(None).await {
+                Ok(leader) => tracing::info!(leader, "handed over to another member"),
+                Err(reason) => tracing::warn!(reason, "could not hand over to another member"),
+            }
+        }
+    }
+
+    /// Ends in order: lets another member lead,
+    /// begins nothing new, answers what is under way, ends the sessions, closes
     /// the log. Takes a few seconds at most.
     ///
     /// # Errors
@@ -178,6 +208,7 @@ impl Server {
     pub async fn shutdown(mut self) -> Result<Left, Error> {
         tracing::info!("shutting down");
         http::set_serving(&self.health, false).await;
+        self.hand_over().await;
         self.hub.intake.narrow(Gate::Finishing);
         let drained = timeout(DRAIN, self.idle.wait_for(|idle| *idle));
         // An error says that the driver has ended: then nothing is under way either.

@@ -117,7 +117,7 @@ fn begun(session: &TransactionSession, xid: Xid, answer: Answer) {
             });
         }
         // The client announces it again over its next connection: nothing is lost.
-        Err(Trouble::Unknown(_) | Trouble::NotLeader(_) | Trouble::ShuttingDown) => {
+        Err(Trouble::Unknown(_) | Trouble::NotLeader | Trouble::ShuttingDown) => {
             session.output.fail(Status::unavailable(
                 "the begin could not be logged now; connect again and announce it again",
             ));

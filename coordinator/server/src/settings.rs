@@ -13,6 +13,7 @@ use accede_log::{ClusterId, LogConfig, SnapshotEvery, fs::Fs};
 
 use crate::{
     Error,
+    access::Access,
     archive::ArchiveConfig,
     callbacks::{Allowed, Trust},
     limits,
@@ -32,10 +33,24 @@ pub struct ServerConfig {
     pub data_dir: PathBuf,
     /// Where to listen; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Listen also off loopback, where nothing protects the port.
+    /// Listen also off loopback without TLS or a file of clients.
     pub insecure: bool,
-    /// Shown to operators, for example the host's name.
+    /// Shown to operators. In a cluster, one of `members`.
     pub name: String,
+    /// The members of the cluster, this one included.
+    pub members: Vec<String>,
+    /// The address on which a member listens for the others.
+    pub peer_listen: Option<SocketAddr>,
+    /// Where clients are sent when this member leads.
+    pub advertise: Option<String>,
+    /// The certificate of the coordinator, for clients and other members.
+    pub tls_certificate: Option<PathBuf>,
+    /// The key of that certificate.
+    pub tls_key: Option<PathBuf>,
+    /// The authorities that sign the certificates of members and clients.
+    pub tls_ca: Option<PathBuf>,
+    /// The file that says who may do what.
+    pub clients_file: Option<PathBuf>,
     /// The cluster the directory must belong to; `None`: the one on disk, or a new one.
     pub cluster_id: Option<ClusterId>,
     /// Bytes of one log segment; at least [`limits::MIN_SEGMENT_BYTES`].
@@ -75,6 +90,13 @@ impl ServerConfig {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
             insecure: false,
             name: "accede".to_owned(),
+            members: Vec::new(),
+            peer_listen: None,
+            advertise: None,
+            tls_certificate: None,
+            tls_key: None,
+            tls_ca: None,
+            clients_file: None,
             cluster_id: None,
             segment_bytes: log.segment_bytes,
             snapshot_entries: log.snapshot_every.entries,
@@ -103,7 +125,8 @@ impl ServerConfig {
     /// # Errors
     /// [`Error::OffLoopback`] and [`Error::Setting`].
     pub fn check(&self) -> Result<(), Error> {
-        if !self.insecure && !self.listen.ip().is_loopback() {
+        let is_protected = self.tls_certificate.is_some() && self.clients_file.is_some();
+        if !self.insecure && !is_protected && !self.listen.ip().is_loopback() {
             return Err(Error::OffLoopback {
                 address: self.listen,
             });
@@ -154,6 +177,8 @@ impl ServerConfig {
             return Err(setting("archive", &archive.display(), reason));
         }
         self.trust()?;
+        self.check_cluster()?;
+        Access::read(self)?;
         if self.name.is_empty() || self.name.len() > accede_core::limits::MAX_NAME_BYTES {
             let most = accede_core::limits::MAX_NAME_BYTES;
             let reason = format!("it must have 1 to {most} bytes");
@@ -223,7 +248,7 @@ fn prefixes(
     read(given).map_err(|why| setting(name, &given.join(" "), why))
 }
 
-fn setting(setting: &'static str, value: &dyn ToString, reason: String) -> Error {
+pub(crate) fn setting(setting: &'static str, value: &dyn ToString, reason: String) -> Error {
     Error::Setting {
         setting,
         value: value.to_string(),
@@ -248,6 +273,25 @@ mod tests {
         open.listen.set_ip([0, 0, 0, 0].into());
         open.insecure = true;
         open.check().expect("the operator said so");
+    }
+
+    #[test]
+    fn members_that_cannot_work_are_named() {
+        for (name, members, why) in [
+            ("a", "a b", "3 or 5"),
+            ("a", "a b A:7701", "a is named twice"),
+            ("accede", "a b c", "one of the members: a, b, c"),
+            ("a", "a http://b c", "is not a host name"),
+            ("a:7700", "a:7700 b:7700 c:7700", "the port for clients"),
+            ("open", "open b c", "accede tls create"),
+        ] {
+            let text = refused(|config| {
+                config.name = name.to_owned();
+                config.members = members.split(' ').map(str::to_owned).collect();
+                config.peer_listen = (name == "open").then(|| ([0, 0, 0, 0], 7701).into());
+            });
+            assert!(text.contains(why), "{text}");
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ pub(crate) enum Trouble {
     /// It may or may not be in the log: ask again with the same id.
     Unknown(String),
     /// Another daemon leads, or none. Nothing was done.
-    NotLeader(Option<u64>),
+    NotLeader,
     /// The daemon is shutting down. Nothing was done.
     ShuttingDown,
 }
@@ -22,7 +22,7 @@ pub(crate) type Answer = Result<Reply, Trouble>;
 impl From<ProposeError> for Trouble {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::NotLeader { leader } => Self::NotLeader(leader),
+            ProposeError::NotLeader { .. } => Self::NotLeader,
             ProposeError::Overloaded { .. } => Self::Overloaded,
             // Not queued, but the daemon is about to end: its successor knows best.
             other => Self::Unknown(other.to_string()),

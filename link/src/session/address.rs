@@ -1,15 +1,6 @@
 //! The addresses of coordinators.
 
-use tonic::transport::Endpoint;
-
-use super::{SessionError, SessionLimits, limits};
-
-/// One coordinator.
-#[derive(Clone)]
-pub(super) struct Address {
-    pub(super) text: String,
-    pub(super) endpoint: Endpoint,
-}
+use super::{SessionError, limits};
 
 /// Checks a coordinator's address and completes it: `host:port` becomes `http://host:port`.
 ///
@@ -26,8 +17,8 @@ pub fn normalize_address(address: &str) -> Result<String, SessionError> {
         format!("http://{address}")
     };
     let uri: tonic::transport::Uri = text.parse().map_err(|_| invalid("it is not a URL"))?;
-    if uri.scheme_str() != Some("http") {
-        return Err(invalid("only http:// is supported"));
+    if !matches!(uri.scheme_str(), Some("http" | "https")) {
+        return Err(invalid("only http:// and https:// are supported"));
     }
     if uri.host().is_none_or(str::is_empty) || uri.port_u16().is_none() {
         return Err(invalid("host and port are needed"));
@@ -38,37 +29,111 @@ pub fn normalize_address(address: &str) -> Result<String, SessionError> {
     Ok(text.trim_end_matches('/').to_owned())
 }
 
-pub(super) fn addresses(
-    given: &[String],
-    limits: &SessionLimits,
-) -> Result<Vec<Address>, SessionError> {
-    if given.is_empty() {
-        return Err(SessionError::NoAddress);
-    }
-    given
-        .iter()
-        .map(|address| {
-            let text = normalize_address(address)?;
-            let endpoint = Endpoint::from_shared(text.clone())
-                .map_err(|error| SessionError::InvalidAddress {
-                    address: address.clone(),
-                    reason: error.to_string(),
-                })?
-                .connect_timeout(limits.connect)
-                .tcp_nodelay(true)
-                .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
-                .http2_keep_alive_interval(limits.keep_alive_interval)
-                .keep_alive_timeout(limits.keep_alive_timeout)
-                .keep_alive_while_idle(true);
-            Ok(Address { text, endpoint })
-        })
+/// The same for one address, or for several with commas between them.
+///
+/// # Errors
+/// As [`normalize_address`].
+pub fn normalize_addresses(list: &str) -> Result<Vec<String>, SessionError> {
+    list.split(',')
+        .map(str::trim)
+        .map(normalize_address)
         .collect()
+}
+
+/// The addresses that a session goes through: those it was given, then those it was told of.
+pub(super) struct Members {
+    all: Vec<String>,
+    given: usize,
+    at: usize,
+    /// Is tried out of turn. The turns go on all the same, in case it cannot be reached from here.
+    leader: Option<String>,
+}
+
+impl Members {
+    pub(super) fn new(given: &[String]) -> Result<Self, SessionError> {
+        if given.is_empty() {
+            return Err(SessionError::NoAddress);
+        }
+        let all = normalize_addresses(&given.join(","))?;
+        Ok(Self {
+            given: all.len(),
+            all,
+            at: 0,
+            leader: None,
+        })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn current(&self) -> &str {
+        self.leader.as_ref().unwrap_or(&self.all[self.at])
+    }
+
+    /// Goes on to the leader that the current member has named, else to the next member. A leader
+    /// that was itself only named cannot name another one. Returns whether it goes to a leader.
+    pub(super) fn turn(&mut self, named: Option<&str>) -> bool {
+        let left = self.current().to_owned();
+        let named = named.filter(|_| self.leader.is_none());
+        self.leader = named.and_then(|leader| self.told(leader).pop());
+        if self.leader.is_none() {
+            let mut places = (1..=self.len()).map(|step| (self.at + step) % self.len());
+            self.at = places.find(|at| self.all[*at] != left).unwrap_or(self.at);
+        }
+        self.leader.is_some()
+    }
+
+    /// Adds the members that the leader has named. Those that it does not name may only be down.
+    pub(super) fn learn(&mut self, list: &str) {
+        let current = self.current().to_owned();
+        let mut told = self.told(list);
+        told.extend(self.all.drain(self.given..));
+        for address in [current.clone()].into_iter().chain(told) {
+            let has_room = self.len() < self.given + limits::MEMBERS_LEARNED;
+            if has_room && self.place(&address).is_none() {
+                self.all.push(address);
+            }
+        }
+        (self.at, self.leader) = (self.place(&current).unwrap_or(0), None);
+    }
+
+    fn place(&self, address: &str) -> Option<usize> {
+        self.all.iter().position(|known| known == address)
+    }
+
+    /// Nobody talks a client out of TLS.
+    fn told(&self, list: &str) -> Vec<String> {
+        let has_tls = |address: &str| address.starts_with("https:");
+        let mut told = normalize_addresses(list).unwrap_or_default();
+        told.retain(|address| has_tls(address) == has_tls(self.current()));
+        told
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_named_leader_is_tried_out_of_turn_and_members_are_remembered() {
+        let given = ["https://a:1, https://b:1".to_owned()];
+        let mut members = Members::new(&given).unwrap();
+        for (named, next) in [
+            ("https://c:1", "https://c:1"),
+            ("https://a:1", "https://b:1"),
+            ("http://c:1", "https://a:1"),
+            ("https://c:1", "https://c:1"),
+        ] {
+            members.turn(Some(named));
+            assert_eq!(members.current(), next);
+        }
+        members.learn("https://a:1,https://c:1,https://d:1");
+        for next in ["d", "a", "b", "c"] {
+            members.turn(None);
+            assert_eq!(members.current(), format!("https://{next}:1"));
+        }
+    }
 
     #[test]
     fn addresses_are_completed_or_refused_with_a_reason() {
@@ -81,7 +146,7 @@ mod tests {
             "http://tc.example:7700"
         );
         for (bad, why) in [
-            ("https://127.0.0.1:7700", "only http://"),
+            ("grpc://127.0.0.1:7700", "only http://"),
             ("127.0.0.1", "host and port"),
             ("http://:7700", "host and port"),
             ("http://host:7700/path", "path"),

@@ -7,8 +7,11 @@ use std::{
     time::Duration,
 };
 
-use accede_proto::v1::{Refusal, refusal::Code};
-use futures_util::stream::{self, StreamExt as _};
+use accede_proto::{
+    header,
+    v1::{Refusal, refusal::Code},
+};
+use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
@@ -16,8 +19,10 @@ use tokio::{
 use tonic::{Status, Streaming, transport::Channel};
 
 use super::{
-    ClusterId, ConnectProblem, Frames, Outbound, QueuedFrames, Role, SessionStatus,
-    address::Address,
+    ClusterId, ConnectProblem, Credentials, Dialer, Frames, Outbound, QueuedFrames, Role,
+    SessionStatus,
+    address::Members,
+    frames::Headers,
     limits,
     shared::{Next, Shared, Taken},
 };
@@ -29,8 +34,10 @@ const REMINDER: Duration = Duration::from_secs(60);
 pub(super) struct Runner<F: Frames> {
     shared: Arc<Shared<F>>,
     role: Arc<dyn Role<F>>,
-    addresses: Vec<Address>,
-    at: usize,
+    members: Members,
+    credentials: Credentials,
+    /// Of the last connection.
+    headers: Arc<Headers>,
     cluster: Option<ClusterId>,
     generation: u64,
     /// Counts connections whose opening answer came and that have not ended.
@@ -50,7 +57,8 @@ impl<F: Frames> Runner<F> {
     pub(super) fn new(
         shared: Arc<Shared<F>>,
         role: Arc<dyn Role<F>>,
-        addresses: Vec<Address>,
+        members: Members,
+        credentials: Credentials,
         cluster: Option<ClusterId>,
     ) -> Self {
         let now = clock::now();
@@ -58,8 +66,9 @@ impl<F: Frames> Runner<F> {
         Self {
             shared,
             role,
-            addresses,
-            at: 0,
+            members,
+            credentials,
+            headers: Arc::default(),
             cluster,
             generation: 0,
             opened_at: None,
@@ -89,7 +98,7 @@ impl<F: Frames> Runner<F> {
 
     async fn keep_connected(&mut self) {
         loop {
-            let (problem, elsewhere) = self.connection().await;
+            let problem = self.connection().await;
             let lived = self.opened_at.take().map(|opened_at| {
                 self.shared.connection_lost(&problem.to_string());
                 self.role.disconnected();
@@ -101,6 +110,9 @@ impl<F: Frames> Runner<F> {
             if matches!(problem, ConnectProblem::OpenedAnew { .. }) {
                 continue;
             }
+            if self.turn(&problem, lived.is_some()) {
+                continue;
+            }
             self.report(&problem, lived.is_some());
             if lived.is_some_and(|lived| lived >= self.shared.limits.stable_after) {
                 self.failures = 0;
@@ -108,11 +120,21 @@ impl<F: Frames> Runner<F> {
                 self.failures = self.failures.saturating_add(1);
             }
             self.leave_cluster_if_gone(&problem);
-            if lived.is_none() || elsewhere {
-                self.at = (self.at + 1) % self.addresses.len();
-            }
             sleep(self.pause()).await;
         }
+    }
+
+    /// Goes on to another member, also after a connection that has died: its member may have died
+    /// with it. True if a follower has named the leader, so that nothing has failed yet.
+    fn turn(&mut self, problem: &ConnectProblem, was_open: bool) -> bool {
+        let is_sent_on = match problem {
+            ConnectProblem::Refused { refusal, .. } => {
+                !was_open && refusal.code() == Code::NotLeader
+            }
+            _ => false,
+        };
+        let leader = self.headers.answered(header::LEADER).filter(|_| is_sent_on);
+        self.members.turn(leader)
     }
 
     /// One address of another cluster may be a mistake while the right coordinator is down. If all
@@ -123,7 +145,7 @@ impl<F: Frames> Runner<F> {
             return;
         }
         self.strangers += 1;
-        if self.strangers < self.addresses.len() {
+        if self.strangers < self.members.len() {
             return;
         }
         self.strangers = 0;
@@ -140,7 +162,7 @@ impl<F: Frames> Runner<F> {
 
     /// Every address is tried once without a pause, then the round has failed.
     fn pause(&self) -> Duration {
-        let count = u32::try_from(self.addresses.len()).unwrap_or(u32::MAX);
+        let count = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         let rounds = self.failures / count;
         if self.failures > 0 && !self.failures.is_multiple_of(count) {
             return Duration::ZERO;
@@ -191,15 +213,14 @@ impl<F: Frames> Runner<F> {
         }
     }
 
-    /// One connection from its first packet to its end. Answers why it ended and
-    /// whether the coordinator said that another one should be tried.
-    async fn connection(&mut self) -> (ConnectProblem, bool) {
-        let address = self.addresses[self.at].clone();
+    /// One connection from its first packet to its end. Answers why it ended.
+    async fn connection(&mut self) -> ConnectProblem {
+        let address = self.members.current().to_owned();
         self.generation += 1;
         let writer = Writer(Arc::new(Notify::new()));
         let events = match self.open(&address, &writer.0).await {
             Ok(events) => events,
-            Err(problem) => return (problem, true),
+            Err(problem) => return problem,
         };
         self.read(&address, events).await
     }
@@ -207,31 +228,43 @@ impl<F: Frames> Runner<F> {
     /// Connects, sends the opening frame and judges its answer.
     async fn open(
         &mut self,
-        address: &Address,
+        address: &str,
         writable: &Arc<Notify>,
     ) -> Result<Events<F>, ConnectProblem> {
         let unreachable = |reason: String| ConnectProblem::Unreachable {
-            address: address.text.clone(),
+            address: address.to_owned(),
             reason,
         };
         let limits = self.shared.limits;
-        let channel = timeout(limits.connect, address.endpoint.connect())
-            .await
-            .map_err(|_| unreachable(format!("no connection within {:?}", limits.connect)))?
-            .map_err(|error| unreachable(root_cause(&error)))?;
+        let dialer = Dialer::new(address, &self.credentials).map_err(unreachable)?;
+        self.headers = Arc::new(Headers {
+            authorization: dialer.authorization.clone(),
+            ..Headers::default()
+        });
+        let channel = timeout(
+            limits.connect,
+            dialer.connect(|endpoint| limits::applied(&limits, endpoint)),
+        )
+        .await
+        .map_err(|_| unreachable(format!("no connection within {:?}", limits.connect)))?
+        .map_err(|error| unreachable(root_cause(&error)))?;
         let tag = self.shared.next_tag();
         self.reopen.mark_unchanged();
         let opening = F::request(tag, self.role.opening(self.cluster));
-        let outbound = outbound(&self.shared, self.generation, writable, opening);
+        let requests = requests(&self.shared, self.generation, writable, opening);
+        let outbound = Outbound::new(requests, Arc::clone(&self.headers));
         let (first, events) = timeout(limits.opening, first_event::<F>(channel, outbound))
             .await
             .map_err(|_| ConnectProblem::NotACoordinator {
-                address: address.text.clone(),
+                address: address.to_owned(),
                 reason: format!("no answer to the opening frame within {:?}", limits.opening),
             })?
-            .map_err(|status| unreachable(explain(&status)))?;
+            .map_err(|status| not_opened(address, &status))?;
         let (cluster, again) = self.judge_opening(address, tag, first)?;
         self.cluster = Some(cluster);
+        if let Some(list) = self.headers.answered(header::MEMBERS) {
+            self.members.learn(list);
+        }
         // Only now may the queue flow: the role's frames are first in it.
         self.shared.go_live(self.generation, writable, again);
         self.start(address, cluster);
@@ -240,12 +273,12 @@ impl<F: Frames> Runner<F> {
 
     fn judge_opening(
         &mut self,
-        address: &Address,
+        address: &str,
         tag: u64,
         first: Option<F::Event>,
     ) -> Result<(ClusterId, Vec<F::Ask>), ConnectProblem> {
         let garbage = |reason: &str| ConnectProblem::NotACoordinator {
-            address: address.text.clone(),
+            address: address.to_owned(),
             reason: reason.to_owned(),
         };
         let event = first.ok_or_else(|| garbage("it ended the stream without an answer"))?;
@@ -270,7 +303,7 @@ impl<F: Frames> Runner<F> {
         })?;
         if let Some(ours) = self.cluster.filter(|ours| *ours != theirs) {
             return Err(ConnectProblem::OtherCluster {
-                address: address.text.clone(),
+                address: address.to_owned(),
                 ours: ours.to_string(),
                 theirs: format!("it belongs to {theirs}"),
             });
@@ -279,17 +312,17 @@ impl<F: Frames> Runner<F> {
             .role
             .opened(body, theirs, &QueuedFrames(&self.shared))
             .map_err(|reason| ConnectProblem::NotAccepted {
-                address: address.text.clone(),
+                address: address.to_owned(),
                 reason,
             })?;
         Ok((theirs, again))
     }
 
-    fn opening_refused(&self, address: &Address, refusal: Refusal) -> ConnectProblem {
+    fn opening_refused(&self, address: &str, refusal: Refusal) -> ConnectProblem {
         self.role.opening_refused(&refusal);
         if refusal.code() == Code::OtherCluster {
             return ConnectProblem::OtherCluster {
-                address: address.text.clone(),
+                address: address.to_owned(),
                 ours: self
                     .cluster
                     .map_or_else(|| "unknown".to_owned(), |ours| ours.to_string()),
@@ -297,39 +330,38 @@ impl<F: Frames> Runner<F> {
             };
         }
         ConnectProblem::Refused {
-            address: address.text.clone(),
+            address: address.to_owned(),
             refusal: Box::new(refusal),
         }
     }
 
-    fn start(&mut self, address: &Address, cluster: ClusterId) {
+    fn start(&mut self, address: &str, cluster: ClusterId) {
         let now = clock::now();
         self.opened_at = Some(now);
         self.logged.clear();
         tracing::info!(
             service = F::SERVICE,
-            address = %address.text,
+            %address,
             %cluster,
             after_ms = now.saturating_duration_since(self.since).as_millis() as u64,
             "connected to the coordinator"
         );
         self.shared.status.send_replace(SessionStatus::Connected {
-            address: address.text.clone(),
+            address: address.to_owned(),
             cluster,
         });
     }
 
     /// Hands out events until the connection ends.
-    async fn read(&mut self, address: &Address, events: Events<F>) -> (ConnectProblem, bool) {
+    async fn read(&mut self, address: &str, events: Events<F>) -> ConnectProblem {
         let mut events = events.ready_chunks(limits::READ_CHUNK);
         loop {
             let chunk = tokio::select! {
                 chunk = events.next() => chunk,
                 Ok(()) = self.reopen.changed() => {
-                    let problem = ConnectProblem::OpenedAnew {
-                        address: address.text.clone(),
+                    return ConnectProblem::OpenedAnew {
+                        address: address.to_owned(),
                     };
-                    return (problem, false);
                 }
             };
             let Some(chunk) = chunk else {
@@ -339,27 +371,24 @@ impl<F: Frames> Runner<F> {
                 let event = match event {
                     Ok(event) => event,
                     Err(status) => {
-                        let problem = ConnectProblem::Unreachable {
-                            address: address.text.clone(),
+                        return ConnectProblem::Unreachable {
+                            address: address.to_owned(),
                             reason: explain(&status),
                         };
-                        return (problem, false);
                     }
                 };
                 if let Next::Elsewhere(refusal) = self.hand_out(event) {
-                    let problem = ConnectProblem::Refused {
-                        address: address.text.clone(),
+                    return ConnectProblem::Refused {
+                        address: address.to_owned(),
                         refusal: Box::new(refusal),
                     };
-                    return (problem, true);
                 }
             }
         }
-        let problem = ConnectProblem::Unreachable {
-            address: address.text.clone(),
+        ConnectProblem::Unreachable {
+            address: address.to_owned(),
             reason: "the coordinator ended the stream".into(),
-        };
-        (problem, false)
+        }
     }
 
     fn hand_out(&self, event: F::Event) -> Next {
@@ -397,12 +426,12 @@ async fn first_event<F: Frames>(
 }
 
 /// The opening frame, then chunks of the queue for as long as the connection is live.
-fn outbound<F: Frames>(
+fn requests<F: Frames>(
     shared: &Arc<Shared<F>>,
     generation: u64,
     writable: &Arc<Notify>,
     opening: F::Request,
-) -> Outbound<F::Request> {
+) -> impl Stream<Item = F::Request> + Send + use<F> {
     let first = stream::once(std::future::ready(opening));
     let state = (Arc::clone(shared), Arc::clone(writable), false);
     let rest = stream::unfold(state, move |(shared, writable, mut live)| async move {
@@ -423,7 +452,17 @@ fn outbound<F: Frames>(
             }
         }
     });
-    Outbound::new(first.chain(rest.flatten()))
+    first.chain(rest.flatten())
+}
+
+fn not_opened(address: &str, status: &Status) -> ConnectProblem {
+    let (address, reason) = (address.to_owned(), explain(status));
+    match status.code() {
+        tonic::Code::Unauthenticated | tonic::Code::PermissionDenied => {
+            ConnectProblem::NotAccepted { address, reason }
+        }
+        _ => ConnectProblem::Unreachable { address, reason },
+    }
 }
 
 fn explain(status: &Status) -> String {

@@ -112,7 +112,8 @@ pub enum ConnectProblem {
         /// The address of the connection that ended for it.
         address: String,
     },
-    /// The client's own side did not accept the opening answer.
+    /// The client's own side did not accept the opening answer, or the coordinator did not accept
+    /// the client's credentials.
     #[error("the session with {address} was not accepted: {reason}")]
     NotAccepted {
         /// The address that was tried.

@@ -4,6 +4,7 @@ use std::{
     fmt,
     fmt::Debug,
     pin::Pin,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 
@@ -16,7 +17,11 @@ use futures_util::{
     future::BoxFuture,
     stream::{BoxStream, Stream, StreamExt as _},
 };
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{
+    Request, Response, Status, Streaming,
+    metadata::{AsciiMetadataValue, MetadataMap},
+    transport::Channel,
+};
 
 /// One bidirectional stream of the coordinator: its frames and how it is opened.
 ///
@@ -100,10 +105,11 @@ impl Frames for TransactionFrames {
         channel: Channel,
         outbound: Outbound<Self::Request>,
     ) -> BoxFuture<'static, Result<Streaming<Self::Event>, Status>> {
-        Box::pin(async move {
-            let answer = TransactionsClient::new(channel).session(outbound).await?;
-            Ok(answer.into_inner())
-        })
+        Box::pin(
+            outbound.send(|request| async move {
+                TransactionsClient::new(channel).session(request).await
+            }),
+        )
     }
 }
 
@@ -152,19 +158,55 @@ impl Frames for BranchFrames {
         channel: Channel,
         outbound: Outbound<Self::Request>,
     ) -> BoxFuture<'static, Result<Streaming<Self::Event>, Status>> {
-        Box::pin(async move {
-            let answer = BranchesClient::new(channel).session(outbound).await?;
-            Ok(answer.into_inner())
-        })
+        Box::pin(
+            outbound
+                .send(|request| async move { BranchesClient::new(channel).session(request).await }),
+        )
     }
 }
 
 /// The requests of one connection, in the order in which they go out.
-pub struct Outbound<R>(BoxStream<'static, R>);
+pub struct Outbound<R> {
+    requests: BoxStream<'static, R>,
+    headers: Arc<Headers>,
+}
+
+/// The headers of one stream.
+#[derive(Default)]
+pub(super) struct Headers {
+    pub(super) authorization: Option<AsciiMetadataValue>,
+    pub(super) answered: OnceLock<MetadataMap>,
+}
+
+impl Headers {
+    pub(super) fn answered(&self, name: &str) -> Option<&str> {
+        self.answered.get()?.get(name)?.to_str().ok()
+    }
+}
 
 impl<R> Outbound<R> {
-    pub(super) fn new(requests: impl Stream<Item = R> + Send + 'static) -> Self {
-        Self(requests.boxed())
+    pub(super) fn new(
+        requests: impl Stream<Item = R> + Send + 'static,
+        headers: Arc<Headers>,
+    ) -> Self {
+        Self {
+            requests: requests.boxed(),
+            headers,
+        }
+    }
+
+    async fn send<E, F>(self, call: impl FnOnce(Request<Self>) -> F) -> Result<E, Status>
+    where
+        F: Future<Output = Result<Response<E>, Status>>,
+    {
+        let headers = Arc::clone(&self.headers);
+        let mut request = Request::new(self);
+        if let Some(value) = headers.authorization.clone() {
+            request.metadata_mut().insert("authorization", value);
+        }
+        let (answered, events, _) = call(request).await?.into_parts();
+        headers.answered.get_or_init(|| answered);
+        Ok(events)
     }
 }
 
@@ -172,7 +214,7 @@ impl<R> Stream for Outbound<R> {
     type Item = R;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<R>> {
-        self.0.poll_next_unpin(cx)
+        self.requests.poll_next_unpin(cx)
     }
 }
 

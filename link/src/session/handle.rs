@@ -9,8 +9,8 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    ClusterId, ConnectProblem, Frames, Role, SessionError, SessionLimits, SessionStatus,
-    address::addresses, connect::Runner, shared::Shared,
+    ClusterId, ConnectProblem, Credentials, Frames, Role, SessionError, SessionLimits,
+    SessionStatus, address::Members, connect::Runner, shared::Shared,
 };
 use crate::clock;
 
@@ -95,13 +95,31 @@ impl<F: Frames> Session<F> {
     /// # Errors
     /// [`SessionError::NoAddress`] and [`SessionError::InvalidAddress`].
     pub fn start(options: &SessionOptions, role: Arc<dyn Role<F>>) -> Result<Self, SessionError> {
-        let addresses = addresses(&options.addresses, &options.limits)?;
+        Self::start_with(options, Credentials::from_env(), role)
+    }
+
+    /// The same with other credentials than those of the environment.
+    ///
+    /// # Errors
+    /// As [`Session::start`].
+    pub fn start_with(
+        options: &SessionOptions,
+        credentials: Credentials,
+        role: Arc<dyn Role<F>>,
+    ) -> Result<Self, SessionError> {
+        let members = Members::new(&options.addresses)?;
         let (sender, status) = watch::channel(SessionStatus::Connecting {
             problem: None,
             since: clock::now(),
         });
         let shared = Arc::new(Shared::new(options.limits, sender));
-        let runner = Runner::new(Arc::clone(&shared), role, addresses, options.cluster);
+        let runner = Runner::new(
+            Arc::clone(&shared),
+            role,
+            members,
+            credentials,
+            options.cluster,
+        );
         let ended = CancellationToken::new();
         let tell = ended.clone().drop_guard();
         tokio::spawn(async move {

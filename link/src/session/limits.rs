@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tonic::transport::Endpoint;
+
 /// Limits and time-outs of a [`Session`](super::Session). The defaults suit a coordinator in the
 /// same data centre.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +45,8 @@ impl Default for SessionLimits {
             frame_bytes: 4 * 1024 * 1024 - 1024,
             connect: Duration::from_secs(3),
             opening: Duration::from_secs(5),
-            keep_alive_interval: Duration::from_secs(3),
-            keep_alive_timeout: Duration::from_secs(6),
+            keep_alive_interval: Duration::from_secs(1),
+            keep_alive_timeout: Duration::from_secs(2),
             backoff_first: Duration::from_millis(50),
             backoff_longest: Duration::from_secs(2),
             stable_after: Duration::from_secs(2),
@@ -57,6 +59,8 @@ impl Default for SessionLimits {
 pub(super) const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// HTTP/2 flow-control window of the connection, in bytes.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+/// Maximum number of addresses of members that a session remembers beside those it was given.
+pub(super) const MEMBERS_LEARNED: usize = 5;
 /// Maximum number of frames that the writer takes from the queue at once. Typical requests then
 /// fill about one HTTP/2 frame.
 pub(super) const WRITE_CHUNK: usize = 256;
@@ -67,6 +71,17 @@ pub(super) const READ_CHUNK: usize = 256;
 const DELIVERY_RETRY: Duration = Duration::from_millis(100);
 /// Longest pause before a delivery is sent again, even if the coordinator asks for more.
 const DELIVERY_RETRY_LONGEST: Duration = Duration::from_secs(5);
+
+pub(super) fn applied(limits: &SessionLimits, endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .connect_timeout(limits.connect)
+        .tcp_nodelay(true)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .http2_keep_alive_interval(limits.keep_alive_interval)
+        .keep_alive_timeout(limits.keep_alive_timeout)
+        .keep_alive_while_idle(true)
+}
 
 /// The pause before a delivery is sent again after the coordinator's hint of
 /// `retry_after_ms`, 0 when it gave none.

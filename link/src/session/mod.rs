@@ -1,7 +1,7 @@
 //! One reconnecting, multiplexed stream to the coordinator.
 //!
 //! A [`Session`] belongs to one process and one role. It connects in the
-//! background, for ever, to one of several addresses; requests wait for the
+//! background, for ever, to the member that leads; requests wait for the
 //! connection as long as their caller wants. There are three ways to send:
 //!
 //! | way | answer | when the connection breaks |
@@ -18,6 +18,8 @@
 
 mod address;
 mod connect;
+mod credentials;
+mod dialer;
 mod error;
 mod frames;
 mod handle;
@@ -26,7 +28,9 @@ mod role;
 mod shared;
 mod status;
 
-pub use address::normalize_address;
+pub use address::{normalize_address, normalize_addresses};
+pub use credentials::Credentials;
+pub use dialer::Dialer;
 pub use error::{ClusterId, ConnectProblem, SessionError};
 pub use frames::{BranchFrames, Frames, Outbound, TransactionFrames};
 pub use handle::{Call, DeliverySlot, SendSlot, Session, SessionOptions};

@@ -68,8 +68,8 @@ struct Open<F: Frames> {
     kind: Kind<F>,
     /// Its tag is in the queue.
     queued: bool,
-    /// It may have reached the coordinator.
-    written: bool,
+    /// How often it may have reached a coordinator that leads.
+    written: u32,
     /// The coordinator said that it was certainly not carried out.
     untouched: bool,
 }
@@ -161,7 +161,7 @@ impl<F: Frames> Shared<F> {
             body,
             kind,
             queued: true,
-            written: false,
+            written: 0,
             untouched: false,
         };
         state.open.insert(tag, open);
@@ -186,7 +186,7 @@ impl<F: Frames> Shared<F> {
     /// Gives a call up; tells whether it may have reached the coordinator.
     pub(super) fn give_up(&self, tag: u64) -> bool {
         let mut state = self.state.lock();
-        let written = state.open.remove(&tag).is_some_and(|open| open.written);
+        let written = state.open.remove(&tag).is_some_and(|open| open.written > 0);
         self.tell_if_drained(&state);
         written
     }
@@ -260,7 +260,7 @@ impl<F: Frames> Shared<F> {
                     // Absent: the caller gave up before it was written.
                     if let Some(open) = state.open.get_mut(&tag) {
                         open.queued = false;
-                        open.written = true;
+                        open.written += 1;
                         open.untouched = false;
                         frames.push(F::request(tag, open.body.clone()));
                     }
@@ -338,7 +338,8 @@ impl<F: Frames> Shared<F> {
 
     fn keep_for_later(&self, tag: u64) {
         if let Some(open) = self.state.lock().open.get_mut(&tag) {
-            open.written = false;
+            // An earlier leader may have carried it out.
+            open.written = open.written.saturating_sub(1);
             open.untouched = true;
         }
     }
@@ -445,7 +446,7 @@ impl<F: Frames> Shared<F> {
         self.room.close();
         for open in open.into_values() {
             if let Kind::Call { waiter, .. } = open.kind {
-                let error = if open.written {
+                let error = if open.written > 0 {
                     SessionError::Unknown {
                         reason: "the session was closed before the answer came".into(),
                     }

@@ -215,3 +215,16 @@ async fn deliveries_survive_random_cuts() {
     soon(sender).await.expect("ran");
     soon(session.close(SOON)).await;
 }
+
+#[tokio::test]
+async fn what_one_leader_may_have_done_stays_unknown_when_the_next_one_has_not() {
+    let (mut coordinator, session, mut first, _) = opened(quick(), Recorder::default()).await;
+    let asked = call(&session, 1, Call::idempotent(Duration::from_secs(2)));
+    first.next().await;
+    first.fail("power cut").await;
+    let mut second = coordinator.session().await;
+    second.open().await;
+    second.refuse(Code::NotLeader, "deposed").await;
+    let error = soon(asked).await.expect("ran").expect_err("no answer");
+    assert!(matches!(error, SessionError::Unknown { .. }), "{error:?}");
+}

@@ -4,7 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use accede_link::session::{
-    BranchFrames, Call, ClusterId, Role, Session, SessionError, SessionOptions, SessionStatus,
+    BranchFrames, Call, ClusterId, Credentials, Role, Session, SessionError, SessionOptions,
+    SessionStatus,
 };
 use accede_proto::v1::{self, branch_request::Body as Ask, refusal::Code};
 use tokio::{
@@ -25,6 +26,7 @@ use crate::Error;
 /// Starts the session once there is something to show, and knows the cluster.
 pub(super) struct Hub {
     options: SessionOptions,
+    credentials: Credentials,
     pub(super) limits: AgentLimits,
     pub(super) session: watch::Sender<Option<Session<BranchFrames>>>,
     pub(super) clusters: Arc<Clusters>,
@@ -33,12 +35,14 @@ pub(super) struct Hub {
 impl Hub {
     pub(super) fn new(
         options: SessionOptions,
+        credentials: Credentials,
         limits: AgentLimits,
         session: watch::Sender<Option<Session<BranchFrames>>>,
     ) -> Self {
         Self {
             clusters: Arc::new(Clusters::new(options.cluster)),
             options,
+            credentials,
             limits,
             session,
         }
@@ -55,7 +59,7 @@ impl Hub {
                 cluster: self.clusters.ours(),
                 ..self.options.clone()
             };
-            match Session::start(&options, Arc::clone(role)) {
+            match Session::start_with(&options, self.credentials.clone(), Arc::clone(role)) {
                 Ok(started) => *session = Some(started),
                 // The builder has checked the addresses.
                 Err(error) => tracing::error!(%error, "cannot start the session"),

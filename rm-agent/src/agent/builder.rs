@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use accede_link::session::{SessionLimits, SessionOptions, normalize_address};
+use accede_link::session::{Credentials, SessionLimits, SessionOptions, normalize_addresses};
 
 use super::{
     AgentLimits, Pools, RmAgent,
@@ -88,6 +88,7 @@ impl std::fmt::Debug for Act {
 pub struct RmAgentBuilder {
     name: String,
     coordinators: Vec<String>,
+    credentials: Credentials,
     databases: Vec<(String, Box<dyn Described>)>,
     actions: Vec<Act>,
     broker: Option<Broker>,
@@ -101,6 +102,7 @@ impl RmAgentBuilder {
         Self {
             name: name.to_owned(),
             coordinators: Vec::new(),
+            credentials: Credentials::from_env(),
             databases: Vec::new(),
             actions: Vec::new(),
             broker: None,
@@ -110,10 +112,17 @@ impl RmAgentBuilder {
         }
     }
 
-    /// Adds a coordinator's address, like `http://127.0.0.1:7700`. With several,
-    /// the agent finds the one that leads.
+    /// Adds a coordinator's address, like `http://127.0.0.1:7700`. With several, also in one text
+    /// with commas between them, the agent finds the one that leads.
     pub fn coordinator(mut self, address: impl Into<String>) -> Self {
         self.coordinators.push(address.into());
+        self
+    }
+
+    /// How it checks a coordinator with TLS, and shows who it is. Without this, the environment says
+    /// that: see [`Credentials::from_env`].
+    pub fn credentials(mut self, credentials: Credentials) -> Self {
+        self.credentials = credentials;
         self
     }
 
@@ -355,7 +364,13 @@ impl RmAgentBuilder {
         };
         let shown_name = at_host(&self.name);
         let running = prepared
-            .start(shown_name.clone(), served, options, self.limits)
+            .start(
+                shown_name.clone(),
+                served,
+                options,
+                self.credentials,
+                self.limits,
+            )
             .await?;
         running.first_answer().await?;
         running.start_messaging(&shown_name, messaging);
@@ -433,12 +448,8 @@ impl RmAgentBuilder {
                     .to_owned(),
             );
         }
-        self.coordinators
-            .iter()
-            .map(|address| {
-                normalize_address(address).map_err(|error| Error::Configuration(error.to_string()))
-            })
-            .collect()
+        normalize_addresses(&self.coordinators.join(","))
+            .map_err(|error| Error::Configuration(error.to_string()))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use accede_link::session::{
-    BranchFrames, ConnectProblem, Role, Session, SessionOptions, SessionStatus,
+    BranchFrames, ConnectProblem, Credentials, Role, Session, SessionOptions, SessionStatus,
 };
 use accede_proto::v1::Mode;
 use futures_util::future::{join_all, try_join_all};
@@ -126,10 +126,11 @@ impl Prepared {
         name: String,
         all: Vec<Served>,
         options: SessionOptions,
+        credentials: Credentials,
         limits: AgentLimits,
     ) -> Result<Running, Error> {
         let session = self.session.subscribe();
-        let hub = Arc::new(Hub::new(options, limits, self.session));
+        let hub = Arc::new(Hub::new(options, credentials, limits, self.session));
         let firsts = first_look(&hub, &self.resources, &all).await?;
         let tracker = TaskTracker::new();
         let stop = CancellationToken::new();

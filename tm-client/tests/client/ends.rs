@@ -208,3 +208,17 @@ async fn shutdown_ends_the_lease_and_stops_begins() {
     assert!(matches!(error, Error::ShutDown), "{error}");
     client.shutdown().await;
 }
+
+#[tokio::test]
+async fn an_overloaded_coordinator_gets_commits_and_no_begins_for_a_while() {
+    let (_fake, client) = on_commit(OnCommit::OverloadedOnce).await;
+    let begin = async |name| client.begin(accede_tm_client::Options::new(name)).await;
+    let earlier = begin("earlier").await.expect("begun");
+    let _refused = begin("one too many").await.expect("announced");
+    earlier.commit().await.expect("committed");
+    let Err(accede_tm_client::Error::Overloaded { retry_after }) = begin("later").await else {
+        panic!("it was not refused");
+    };
+    tokio::time::sleep(retry_after).await;
+    assert!(begin("later").await.is_ok());
+}

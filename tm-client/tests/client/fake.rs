@@ -388,6 +388,13 @@ impl State {
     }
 
     fn begin(&mut self, xid: u64, name: &str) -> Option<Event> {
+        if name == "one too many" {
+            let refusal = Some(Refusal {
+                retry_after_ms: 1000,
+                ..refusal(Code::Overloaded, "busy")
+            });
+            return Some(Event::BeginRefused(BeginRefused { xid, refusal }));
+        }
         if !self.script.refuses.is_empty() && name == self.script.refuses {
             return Some(Event::BeginRefused(BeginRefused {
                 xid,

@@ -508,3 +508,18 @@ fn a_register_with_one_lock_is_small() {
     let with_it = encode_batch(Timestamp(0), WallTime(0), &[register]).len();
     assert!(with_it - alone <= 64, "{} bytes", with_it - alone);
 }
+
+/// When this fails, raise the level as well: members of the version before would stop at the new bytes.
+#[test]
+fn the_level_stands_for_these_formats() {
+    use super::{BATCH_VERSION, LEVEL, Reader, get_command};
+    let is_known = |tag: &u8| {
+        !matches!(
+            get_command(&mut Reader::new(&[*tag])),
+            Err(DecodeError::UnknownTag { .. })
+        )
+    };
+    let commands = (0..=u8::MAX).filter(is_known).count();
+    let snapshot = crate::State::new().to_snapshot()[0];
+    assert_eq!((LEVEL, BATCH_VERSION, snapshot, commands), (1, 1, 6, 26));
+}

@@ -37,8 +37,8 @@ pub(crate) struct Around {
 
 /// The state machine, and how far it has come.
 pub(crate) struct Machine<S> {
-    // The lock is never contended: it makes the state machine shareable in name only.
-    machine: Mutex<S>,
+    // The lock is never contended: another thread has the state machine only while this one waits.
+    machine: Arc<Mutex<S>>,
     around: Around,
     every: SnapshotEvery,
     applied: Option<LogId>,
@@ -49,7 +49,7 @@ pub(crate) struct Machine<S> {
 impl<S: StateMachine> Machine<S> {
     pub(crate) fn new(machine: S, around: Around, every: SnapshotEvery) -> Self {
         Self {
-            machine: Mutex::new(machine),
+            machine: Arc::new(Mutex::new(machine)),
             around,
             every,
             applied: None,
@@ -77,7 +77,7 @@ impl<S: StateMachine> Machine<S> {
             EntryPayload::Normal(Command(bytes)) => {
                 self.since.entries += 1;
                 self.since.bytes += bytes.len() as u64;
-                Some(self.machine.get_mut().apply(log_id.index, &bytes))
+                Some(self.state_machine().apply(log_id.index, &bytes))
             }
             EntryPayload::Membership(members) => {
                 self.members = StoredMembers::new(Some(log_id), members);
@@ -101,8 +101,12 @@ impl<S: StateMachine> Machine<S> {
 
     /// Replaces the state by that of a snapshot.
     pub(crate) fn restore(&mut self, covers: &Covers, content: &[u8]) -> Result<(), String> {
-        let members = members::decode(&covers.members).map_err(|e| e.to_string())?;
-        self.machine.get_mut().restore(content)?;
+        self.state_machine().restore(content)?;
+        self.restored(covers).map_err(|e| e.to_string())
+    }
+
+    fn restored(&mut self, covers: &Covers) -> io::Result<()> {
+        let members = members::decode(&covers.members)?;
         self.applied = covers.last.map(types::log_id);
         self.members = StoredMembers::new(covers.members_at.map(types::log_id), members);
         let index = covers.last.map_or(0, |mark| mark.index);
@@ -112,7 +116,8 @@ impl<S: StateMachine> Machine<S> {
 
     /// The user's state machine, between two entries.
     pub(crate) fn state_machine(&mut self) -> &mut S {
-        self.machine.get_mut()
+        let machine = Arc::get_mut(&mut self.machine);
+        machine.expect("whoever had it aside has let go").get_mut()
     }
 
     /// Writes a snapshot of everything applied, on the caller's thread.
@@ -130,9 +135,10 @@ impl<S: StateMachine> Machine<S> {
         }
     }
 
-    fn builder(&self) -> Builder {
+    async fn builder(&self) -> Builder {
+        let machine = Arc::clone(&self.machine);
         Builder {
-            content: Arc::new(self.machine.lock().snapshot()),
+            content: Arc::new(aside(move || machine.lock().snapshot()).await),
             covers: self.covers(),
             around: self.around.clone(),
         }
@@ -150,6 +156,42 @@ impl<S> Drop for Machine<S> {
     }
 }
 
+/// Where the bytes of a snapshot are.
+#[derive(Debug)]
+pub(crate) enum Content {
+    OnDisk(SnapshotFile),
+    /// They came from the leader, and are checked.
+    Received(Vec<u8>),
+}
+
+/// Does long work on another thread, so that heartbeats go on meanwhile.
+pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is ending, and will drop this task.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+impl Around {
+    /// Writes a snapshot. If that fails, the log ends.
+    async fn write(&self, covers: &Covers, content: &Arc<Vec<u8>>) -> io::Result<SnapshotFile> {
+        let snapshots = Arc::clone(&self.snapshots);
+        let (covers, content) = (covers.clone(), Arc::clone(content));
+        let written = aside(move || snapshots.write(&covers, &content)).await;
+        match &written {
+            Ok(_) => self.written.send_modify(|count| *count += 1),
+            Err(error) => {
+                let (fs, dir) = (self.snapshots.fs.as_ref(), self.snapshots.dir.clone());
+                self.failure
+                    .set(LogFailure::of_io(fs, dir, "writing a snapshot", error));
+            }
+        }
+        written
+    }
+}
+
 /// A state on its way to disk.
 pub(crate) struct Builder {
     covers: Covers,
@@ -157,7 +199,7 @@ pub(crate) struct Builder {
     around: Around,
 }
 
-fn meta(covers: &Covers) -> io::Result<SnapshotMeta> {
+pub(crate) fn meta(covers: &Covers) -> io::Result<SnapshotMeta> {
     let members = members::decode(&covers.members)?;
     Ok(SnapshotMeta {
         last_log_id: covers.last.map(types::log_id),
@@ -166,40 +208,19 @@ fn meta(covers: &Covers) -> io::Result<SnapshotMeta> {
 }
 
 impl<R: Send + Sync + 'static> RaftSnapshotBuilder<Types<R>> for Builder {
-    type SnapshotData = SnapshotFile;
+    type SnapshotData = Content;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<R>, SnapshotFile>> {
-        let (snapshots, covers) = (Arc::clone(&self.around.snapshots), self.covers.clone());
-        let content = Arc::clone(&self.content);
-        let written = tokio::task::spawn_blocking(move || snapshots.write(&covers, &content))
-            .await
-            .map_err(io::Error::other)
-            .flatten();
-        match written {
-            Ok(file) => {
-                self.around.written.send_modify(|count| *count += 1);
-                Ok(SnapshotOf::<Types<R>, _> {
-                    meta: meta(&self.covers)?,
-                    snapshot: file,
-                })
-            }
-            Err(error) => {
-                let snapshots = &self.around.snapshots;
-                let dir = snapshots.dir.clone();
-                self.around.failure.set(LogFailure::of_io(
-                    snapshots.fs.as_ref(),
-                    dir,
-                    "writing a snapshot",
-                    &error,
-                ));
-                Err(error)
-            }
-        }
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<R>, Content>> {
+        let file = self.around.write(&self.covers, &self.content).await?;
+        Ok(SnapshotOf::<Types<R>, _> {
+            meta: meta(&self.covers)?,
+            snapshot: Content::OnDisk(file),
+        })
     }
 }
 
 impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
-    type SnapshotData = SnapshotFile;
+    type SnapshotData = Content;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembers)> {
@@ -217,8 +238,10 @@ impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
                 "entries are applied in order and once"
             );
             let response = self.apply_entry(entry);
-            if let Some(responder) = responder {
-                responder.send(response);
+            match responder {
+                Some(responder) => responder.send(response),
+                // A follower that catches up has many entries, and must answer heartbeats, too.
+                None => tokio::task::coop::consume_budget().await,
             }
         }
         Ok(())
@@ -234,46 +257,45 @@ impl<S: StateMachine> RaftStateMachine<Types<S::Response>> for Machine<S> {
         if !force && newest == applied {
             return None;
         }
-        Some(self.builder())
+        Some(self.builder().await)
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        self.builder()
+        self.builder().await
     }
 
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: SnapshotFile,
-    ) -> io::Result<()> {
-        let read = move || snapshot.read();
-        let (_, content) = tokio::task::spawn_blocking(read)
-            .await
-            .map_err(io::Error::other)?
-            .map_err(Unusable::into_io)?;
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Content) -> io::Result<()> {
+        let content = Arc::new(match snapshot {
+            Content::Received(content) => content,
+            Content::OnDisk(file) => {
+                aside(move || file.read())
+                    .await
+                    .map_err(Unusable::into_io)?
+                    .1
+            }
+        });
         let covers = Covers {
             last: meta.last_log_id.as_ref().map(types::mark),
             members_at: meta.last_membership.log_id().as_ref().map(types::mark),
             members: members::encode(meta.last_membership.membership()),
         };
-        self.restore(&covers, &content).map_err(io::Error::other)?;
-        let snapshots = Arc::clone(&self.around.snapshots);
-        tokio::task::spawn_blocking(move || snapshots.write(&covers, &content))
-            .await
-            .map_err(io::Error::other)??;
-        self.around.written.send_modify(|count| *count += 1);
-        Ok(())
+        // The core gives up the log only when this has returned, so a crash in between loses nothing.
+        self.around.write(&covers, &content).await?;
+        let machine = Arc::clone(&self.machine);
+        let restored = aside(move || machine.lock().restore(&content)).await;
+        restored.map_err(io::Error::other)?;
+        self.restored(&covers)
     }
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> io::Result<Option<SnapshotOf<Types<S::Response>, SnapshotFile>>> {
+    ) -> io::Result<Option<SnapshotOf<Types<S::Response>, Content>>> {
         let Some((covers, file)) = self.around.snapshots.latest() else {
             return Ok(None);
         };
         Ok(Some(SnapshotOf::<Types<S::Response>, _> {
             meta: meta(&covers)?,
-            snapshot: file,
+            snapshot: Content::OnDisk(file),
         }))
     }
 }

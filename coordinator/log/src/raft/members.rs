@@ -10,6 +10,12 @@ use openraft::impls::BasicNode;
 
 use super::types::Members;
 
+/// The membership of a node that is alone.
+pub(crate) fn alone(node: u64) -> Members {
+    let nodes = BTreeMap::from([(node, BasicNode::new(""))]);
+    Members::new(vec![BTreeSet::from([node])], nodes).expect("its one voter is a node")
+}
+
 pub(crate) fn encode(members: &Members) -> Vec<u8> {
     let mut out = Vec::new();
     let sets = members.get_joint_config();

@@ -9,6 +9,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
 
 use super::types::{self, Entry, LogId, RaftVote, Types};
+use crate::cluster::limits::PIECE_BYTES;
 use crate::wal::queue::Wal;
 
 /// A cheap handle; all clones are the same log.
@@ -39,6 +40,11 @@ impl<R: Send + Sync + 'static> RaftLogReader<Types<R>> for LogStore {
             .into_iter()
             .map(types::from_log)
             .collect()
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let range = self.0.shared.memory.lock().limited(start..end, PIECE_BYTES);
+        RaftLogReader::<Types<R>>::try_get_log_entries(self, range).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {

@@ -48,7 +48,7 @@ impl StoreBuilder<Types<u64>, LogStore, Machine<Bytes>, tempfile::TempDir> for B
         let snapshots = Snapshots::new(
             Arc::clone(&config.fs),
             config.data_dir.clone(),
-            opened.cluster,
+            opened.identity.cluster,
             Arc::clone(&counters),
         );
         let around = Around {

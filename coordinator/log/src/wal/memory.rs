@@ -191,6 +191,22 @@ impl Memory {
         self.files.remove(&generation);
     }
 
+    /// The start of `range` with about so many bytes: at least one entry, and none after the limit.
+    pub(crate) fn limited(&self, range: Range<u64>, limit: usize) -> Range<u64> {
+        let first_cached = self.slots.len() - self.cache.len();
+        let mut bytes = 0;
+        let full = range.clone().find(|index| {
+            bytes += self
+                .position(*index)
+                .map_or(0, |at| match at.checked_sub(first_cached) {
+                    Some(cached) => self.cache[cached].payload.len(),
+                    None => self.slots[at].bytes as usize,
+                });
+            bytes >= limit
+        });
+        range.start..full.map_or(range.end, |index| index + 1)
+    }
+
     /// Prepares a read of the live entries in `range`.
     pub(crate) fn fetch(&self, range: Range<u64>) -> io::Result<Fetch> {
         let range = range.start.max(self.first)..range.end.min(self.end());

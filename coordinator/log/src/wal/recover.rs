@@ -15,10 +15,10 @@ use super::scan::{self, Scan};
 use super::supply::{Maker, Prepared, Supply, generation_of, remove_if_there, segment_name};
 use super::writer::{Current, Marks, Older, Writer};
 use super::{Failure, Shared};
-use crate::config::{ClusterId, LogConfig};
+use crate::config::LogConfig;
 use crate::error::OpenError;
 use crate::fs::{self, Fs, FsFile, Mode};
-use crate::identity;
+use crate::identity::{self, Identity};
 use crate::snapshot::mark_of;
 
 /// How the writer and the preparing of segments are driven.
@@ -32,7 +32,7 @@ pub(crate) enum Drive {
 
 /// A directory that has been read.
 pub(crate) struct Opened {
-    pub(crate) cluster: ClusterId,
+    pub(crate) identity: Identity,
     pub(crate) writer: Writer,
 }
 
@@ -62,14 +62,16 @@ pub(crate) fn open(config: &LogConfig, drive: Drive) -> Result<Opened, OpenError
 
     let on_disk = identity::read(fs, dir)?;
     if let (Some(found), Some(expected)) = (on_disk, config.cluster_id) {
-        identity::same(&dir.join(identity::NAME), expected, found)?;
+        identity::same(&dir.join(identity::NAME), expected, found.cluster)?;
     }
-    let cluster = match on_disk.or(config.cluster_id) {
-        Some(cluster) => cluster,
-        None => {
-            identity::new_cluster().map_err(OpenError::io("read", Path::new("/dev/urandom")))?
-        }
+    let identity = match on_disk {
+        Some(identity) => identity,
+        None => Identity {
+            cluster: config.cluster_id.map_or_else(identity::new_cluster, Ok)?,
+            seat: config.seat,
+        },
     };
+    let cluster = identity.cluster;
     let maker = Maker {
         fs: Arc::clone(&config.fs),
         dir: dir.clone(),
@@ -82,7 +84,7 @@ pub(crate) fn open(config: &LogConfig, drive: Drive) -> Result<Opened, OpenError
         if names.iter().any(|name| mark_of(name).is_some()) {
             return Err(no_identity(dir, "snapshots"));
         }
-        first_start(&maker, &generations)?;
+        first_start(&maker, identity, &generations)?;
         generations = vec![1];
     } else if generations.is_empty() {
         return Err(OpenError::Missing {
@@ -96,7 +98,8 @@ pub(crate) fn open(config: &LogConfig, drive: Drive) -> Result<Opened, OpenError
         memory,
         older: VecDeque::new(),
     };
-    reading.run(&generations)?.into_writer(drive, lock)
+    let writer = reading.run(&generations)?.into_writer(drive, lock)?;
+    Ok(Opened { identity, writer })
 }
 
 fn take_lock(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn Any + Send + Sync>, OpenError> {
@@ -112,7 +115,7 @@ fn take_lock(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn Any + Send + Sync>, Open
 
 /// Makes the first segment, then says whose directory this is. Without that last step the
 /// directory counts as never used, so what an earlier attempt left behind is removed.
-fn first_start(maker: &Maker, leftovers: &[u64]) -> Result<(), OpenError> {
+fn first_start(maker: &Maker, identity: Identity, leftovers: &[u64]) -> Result<(), OpenError> {
     let fs = maker.fs.as_ref();
     for &generation in leftovers {
         let path = maker.dir.join(segment_name(generation));
@@ -123,8 +126,7 @@ fn first_start(maker: &Maker, leftovers: &[u64]) -> Result<(), OpenError> {
         fs.remove(&path).map_err(OpenError::io("remove", &path))?;
     }
     make(maker, 1)?;
-    let path = maker.dir.join(identity::NAME);
-    identity::write(fs, &maker.dir, maker.cluster).map_err(OpenError::io("write", &path))
+    identity::write(fs, &maker.dir, identity)
 }
 
 fn no_identity(dir: &Path, although: &str) -> OpenError {
@@ -359,7 +361,7 @@ impl Done<'_> {
         self,
         drive: Drive,
         lock: Arc<dyn Any + Send + Sync>,
-    ) -> Result<Opened, OpenError> {
+    ) -> Result<Writer, OpenError> {
         let Self {
             maker,
             memory,
@@ -390,10 +392,6 @@ impl Done<'_> {
             counters,
             failure: Failure::new(),
         });
-        let writer = Writer::new(shared, supply, current, older, marks, lock);
-        Ok(Opened {
-            cluster: maker.cluster,
-            writer,
-        })
+        Ok(Writer::new(shared, supply, current, older, marks, lock))
     }
 }

@@ -5,13 +5,9 @@ use std::{error::Error as StdError, io, path::Path, sync::Arc};
 
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
-use rustls::{
-    CertificateError, ClientConfig, RootCertStore,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
+use rustls::{CertificateError, ClientConfig, RootCertStore, crypto::ring};
 
-use crate::limits::CALLBACK_CONNECT;
+use crate::{access::add_authorities, limits::CALLBACK_CONNECT};
 
 /// Connects to services, by TLS where the scheme is `https`.
 pub(super) type Connector = HttpsConnector<HttpConnector>;
@@ -37,7 +33,7 @@ impl Trust {
             );
         }
         if let Some(file) = file {
-            add(&mut roots, file)?;
+            add_authorities(&mut roots, file)?;
         }
         if uses_tls && roots.is_empty() {
             return Err(
@@ -81,24 +77,6 @@ fn tcp() -> HttpConnector {
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CALLBACK_CONNECT));
     tcp
-}
-
-fn add(roots: &mut RootCertStore, file: &Path) -> Result<(), String> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file)
-        .and_then(Iterator::collect)
-        .map_err(|error| format!("it cannot be read as PEM: {error}"));
-    let certificates = certificates?;
-    if certificates.is_empty() {
-        return Err("it has no certificate (BEGIN CERTIFICATE) in it".to_owned());
-    }
-    for (number, certificate) in certificates.into_iter().enumerate() {
-        let added = roots.add(certificate);
-        added.map_err(|error| {
-            let number = number + 1;
-            format!("its certificate number {number} cannot be used: {error}")
-        })?;
-    }
-    Ok(())
 }
 
 /// The innermost reason why a service was not reached, for people.

@@ -28,6 +28,7 @@ pub(super) fn in_place(setting: &Setting, place: &Place) -> String {
 pub(super) fn may_be_setting(name: &str, value: &str) -> bool {
     name.starts_with(VARIABLE_PREFIX)
         && !OF_COMMANDS.contains(&name)
+        && !name.starts_with("ACCEDE_CLIENT_")
         && !is_service_link(name, value)
 }
 

@@ -126,7 +126,7 @@ fn bare(text: &str) -> &str {
 }
 
 /// Everything that can be set.
-pub static SETTINGS: [Setting; 18] = [
+pub static SETTINGS: [Setting; 25] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -139,7 +139,7 @@ pub static SETTINGS: [Setting; 18] = [
         key: "insecure",
         flag: "insecure",
         allowed: "true or false",
-        about: "Allow an address other than loopback. The port has no TLS and no authentication.",
+        about: "Allow an address other than loopback without TLS or a file of clients.",
         kind: Kind::Switch,
     },
     Setting {
@@ -153,8 +153,57 @@ pub static SETTINGS: [Setting; 18] = [
         key: "name",
         flag: "name",
         allowed: "1 to 128 bytes of text",
-        about: "The coordinator's name in logs and tables.",
+        about: "The coordinator's name in logs and tables. In a cluster, one of members.",
         kind: Kind::Text,
+    },
+    Setting {
+        key: "members",
+        flag: "members",
+        allowed: "3 or 5 host names, each with a port unless that is 7701; empty: no cluster",
+        about: "The members of the cluster, this one included.",
+        kind: Kind::List,
+    },
+    Setting {
+        key: "peer_listen",
+        flag: "peer-listen",
+        allowed: "IP address and port; empty: the address of listen with the port of name",
+        about: "The address on which a member listens for the others.",
+        kind: Kind::Text,
+    },
+    Setting {
+        key: "advertise",
+        flag: "advertise",
+        allowed: "a host, perhaps with a port; empty: the host of name with the port of listen",
+        about: "Where clients are sent when this member leads.",
+        kind: Kind::Text,
+    },
+    Setting {
+        key: "tls_certificate",
+        flag: "tls-certificate",
+        allowed: "a PEM file with a certificate and its chain; empty: no TLS",
+        about: "The certificate of the coordinator, for clients and other members.",
+        kind: Kind::Path,
+    },
+    Setting {
+        key: "tls_key",
+        flag: "tls-key",
+        allowed: "a PEM file with a private key that is not encrypted",
+        about: "The key of that certificate.",
+        kind: Kind::Path,
+    },
+    Setting {
+        key: "tls_ca",
+        flag: "tls-ca",
+        allowed: "a PEM file with certificates; empty: none",
+        about: "The authorities that sign the certificates of members and clients.",
+        kind: Kind::Path,
+    },
+    Setting {
+        key: "clients_file",
+        flag: "clients-file",
+        allowed: "a file with a name and roles on each line; empty: anybody may do anything",
+        about: "The file that says who may do what.",
+        kind: Kind::Path,
     },
     Setting {
         key: "cluster_id",

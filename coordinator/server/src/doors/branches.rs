@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{branches_session, refused, transactions_session::shutting_down};
 use crate::{
+    access::Caller,
     convert,
     hub::Hub,
     output::{Output, OutputStream},
@@ -36,6 +37,12 @@ impl BranchesDoor {
     }
 }
 
+fn may_serve<T>(request: &Request<T>, resource: &str) -> Result<(), Status> {
+    Caller::of(request)
+        .serves(resource)
+        .map_err(|refusal| Status::permission_denied(refusal.message))
+}
+
 #[tonic::async_trait]
 impl Branches for BranchesDoor {
     type SessionStream = OutputStream<BranchEvent>;
@@ -50,7 +57,12 @@ impl Branches for BranchesDoor {
         let output = Output::new();
         let stream = OutputStream::new(Arc::clone(&output));
         let hub = Arc::clone(&self.hub);
-        tokio::spawn(branches_session::run(hub, request.into_inner(), output));
+        tokio::spawn(branches_session::run(
+            hub,
+            Caller::of(&request),
+            request.into_inner(),
+            output,
+        ));
         Ok(Response::new(stream))
     }
 
@@ -58,6 +70,7 @@ impl Branches for BranchesDoor {
         &self,
         request: Request<RegisterBranch>,
     ) -> Result<Response<Registered>, Status> {
+        may_serve(&request, &request.get_ref().resource)?;
         let wire = request.into_inner();
         let resource = convert::resource(&wire.resource).map_err(refused)?;
         let agent = convert::process(wire.agent).map_err(refused)?;
@@ -80,6 +93,7 @@ impl Branches for BranchesDoor {
         &self,
         request: Request<CheckRowLocks>,
     ) -> Result<Response<LocksFree>, Status> {
+        may_serve(&request, &request.get_ref().resource)?;
         let wire = request.into_inner();
         let resource = convert::resource(&wire.resource).map_err(refused)?;
         let check = convert::check_locks(&wire, resource).map_err(refused)?;
@@ -96,11 +110,15 @@ impl Branches for BranchesDoor {
     }
 
     async fn done(&self, request: Request<BranchDone>) -> Result<Response<Empty>, Status> {
+        let caller = Caller::of(&request);
         let done = convert::done(request.into_inner()).map_err(refused)?;
+        let served = caller.serves_branch(&self.hub.state, done.xid, done.branch);
+        served.map_err(|refusal| Status::permission_denied(refusal.message))?;
         self.note(done.xid, Command::BranchDone(done)).await
     }
 
     async fn withdraw(&self, request: Request<BranchWithdrawn>) -> Result<Response<Empty>, Status> {
+        may_serve(&request, &request.get_ref().resource)?;
         let withdraw = convert::withdrawn(&request.into_inner()).map_err(refused)?;
         self.note(withdraw.xid, Command::WithdrawBranch(withdraw))
             .await

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use accede_core::{Command, ProcessId, Resource, State, Xid};
 use accede_proto::v1::{
     Attached, Backlog, BranchEvent, BranchRequest, Empty, MessagesSeen, OpenBranchSession, Refusal,
-    branch_event, branch_request::Body,
+    branch_event, branch_request::Body, refusal::Code,
 };
 use tonic::Streaming;
 
-use super::{Found, first, read_chunk};
+use super::{Found, first, read_chunk, while_valid};
 use crate::{
+    access::Caller,
     convert,
     hub::Hub,
     intake::Job,
@@ -27,6 +28,7 @@ use crate::{
 /// Reads a session until it ends.
 pub(super) async fn run(
     hub: Arc<Hub>,
+    caller: Caller,
     mut requests: Streaming<BranchRequest>,
     output: Arc<Output<BranchEvent>>,
 ) {
@@ -35,12 +37,13 @@ pub(super) async fn run(
         Err(status) => return output.fail(status),
     };
     hub.metrics.branch_sessions.increment(1);
-    if let Some((session, resources)) = open(&hub, opening, &output).await {
+    if let Some((session, resources)) = open(&hub, &caller, opening, &output).await {
         let mut reader = Reader {
             session: Arc::clone(&session),
             resources,
+            caller: caller.clone(),
         };
-        reader.read(&hub, &mut requests).await;
+        while_valid(&hub, &caller, &output, reader.read(&hub, &mut requests)).await;
         hub.orders.detach(&session);
         tracing::info!(agent = session.agent.0, "an agent disconnected");
     }
@@ -50,6 +53,7 @@ pub(super) async fn run(
 
 async fn open(
     hub: &Hub,
+    caller: &Caller,
     opening: BranchRequest,
     output: &Arc<Output<BranchEvent>>,
 ) -> Option<(Arc<BranchSession>, Vec<Resource>)> {
@@ -67,17 +71,19 @@ async fn open(
         return None;
     };
     let _names = hub.names.lock().await;
-    let (agent, name, resources) = match attach(hub, open).await {
+    let (agent, name, resources) = match attach(hub, caller, open).await {
         Ok(attached) => attached,
         Err(refusal) => {
-            tracing::warn!(reason = %refusal.message, "refused an agent");
+            if refusal.code() != Code::NotLeader {
+                tracing::warn!(reason = %refusal.message, "refused an agent");
+            }
             session.refuse(tag, *refusal);
             return None;
         }
     };
     session.agent = agent;
     let Some(epoch) = hub.office() else {
-        session.refuse(tag, refusal::of_trouble(&Trouble::NotLeader(None)));
+        session.refuse(tag, refusal::of_trouble(&Trouble::NotLeader));
         return None;
     };
     let attached = Attached {
@@ -96,6 +102,7 @@ async fn open(
 /// Checks what the agent shows, ties databases to their names and makes the other names actions.
 async fn attach(
     hub: &Hub,
+    caller: &Caller,
     open: OpenBranchSession,
 ) -> Result<(ProcessId, String, Vec<Resource>), Box<Refusal>> {
     convert::cluster(&open.cluster_id, &hub.cluster)?;
@@ -112,6 +119,7 @@ async fn attach(
     let mut resources: Vec<Resource> = Vec::new();
     for shown in open.resources {
         let resource = convert::resource(&shown.name)?;
+        caller.serves(&resource)?;
         let database = convert::database_id(&shown.database_id, &resource)?;
         if resources.contains(&resource) {
             return Err(Box::new(refusal::invalid(format!(
@@ -139,6 +147,7 @@ struct Reader {
     session: Arc<BranchSession>,
     /// The agent's resources: requests share these names.
     resources: Vec<Resource>,
+    caller: Caller,
 }
 
 impl Reader {
@@ -176,7 +185,10 @@ impl Reader {
     fn resource(&self, name: &str) -> Result<Resource, Box<Refusal>> {
         match self.resources.iter().find(|known| &***known == name) {
             Some(known) => Ok(Arc::clone(known)),
-            None => convert::resource(name),
+            None => self
+                .caller
+                .serves(name)
+                .and_then(|()| convert::resource(name)),
         }
     }
 
@@ -206,11 +218,14 @@ impl Reader {
             }
             Some(Body::Done(wire)) => {
                 let done = convert::done(wire)?;
+                self.caller
+                    .serves_branch(&hub.state, done.xid, done.branch)?;
                 let ask = BranchAsk::Note(done.xid);
                 job(Command::BranchDone(done), ask)
             }
             Some(Body::Withdrawn(wire)) => {
                 let withdraw = convert::withdrawn(&wire)?;
+                self.caller.serves(&wire.resource)?;
                 let ask = BranchAsk::Note(withdraw.xid);
                 job(Command::WithdrawBranch(withdraw), ask)
             }
@@ -221,6 +236,8 @@ impl Reader {
             }
             Some(Body::Finished(wire)) => {
                 let (finish, in_progress) = convert::finished(wire)?;
+                self.caller
+                    .serves_branch(&hub.state, finish.xid, finish.branch)?;
                 if in_progress {
                     let agent = self.session.agent;
                     self.session
@@ -274,7 +291,7 @@ impl Reader {
                 Ok(None)
             }
             Some(Body::AskName(wire)) => {
-                let name = convert::resource(&wire.name)?;
+                let name = self.resource(&wire.name)?;
                 let database = convert::database_id(&wire.database_id, &name)?;
                 names::is_free(hub, self.session.agent, name, database)?;
                 self.session
@@ -300,7 +317,7 @@ impl Reader {
     }
 
     fn messages_seen(&self, hub: &Hub, tag: u64, seen: MessagesSeen) -> Result<(), Box<Refusal>> {
-        convert::resource(&seen.database)?;
+        self.resource(&seen.database)?;
         hub.outboxes.note(seen);
         if tag != 0 {
             let oldest_ms = hub

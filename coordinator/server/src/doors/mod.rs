@@ -3,6 +3,7 @@
 
 pub(crate) mod branches;
 mod branches_session;
+pub(crate) mod cluster;
 mod messages;
 pub(crate) mod operator;
 mod own_worker;
@@ -21,6 +22,7 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use crate::{
+    access::Caller,
     hub::Hub,
     limits::{OPENING, READ_CHUNK},
     output::Output,
@@ -34,6 +36,23 @@ use crate::{
 )]
 pub(crate) fn refused(refusal: Box<Refusal>) -> Status {
     refusal::status(&refusal)
+}
+
+/// Reads an open session until it ends, the office ends, or the client's entry in the file of clients
+/// changes. The client then connects anew, and is sent on or checked again.
+async fn while_valid<E>(
+    hub: &Hub,
+    caller: &Caller,
+    output: &Output<E>,
+    read: impl Future<Output = ()>,
+) {
+    let why = tokio::select! {
+        biased;
+        () = hub.office_ended() => "this coordinator does not lead any more",
+        () = caller.revoked() => "what this client may do has changed",
+        () = read => return,
+    };
+    output.fail(Status::unavailable(why));
 }
 
 /// What a session's reader finds.

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 use super::refused;
 use crate::{
     clock::{self, Moment, millis},
+    cluster::route,
     convert,
     hub::Hub,
     limits::{LIST_DEFAULT, LIST_MOST, SCAN_CHUNK},
@@ -350,10 +351,11 @@ impl Operator for OperatorDoor {
         &self,
         request: Request<GetTransactionRequest>,
     ) -> Result<Response<TransactionDetail>, Status> {
+        let is_local = route::is_local(&request);
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
         // Everything that was asked before is in the answer.
         self.hub
-            .read(|_| ())
+            .read_as_asked(is_local, |_| ())
             .await
             .map_err(|trouble| refusal::status(&refusal::of_trouble(&trouble)))?;
         let state = self.hub.state.read();

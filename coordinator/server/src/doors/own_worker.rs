@@ -1,27 +1,35 @@
 //! The daemon as a worker of its own: makes the XIDs of transactions that are begun by a unary
 //! call.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use accede_core::{
-    Command, Lease, LeaseWorker, ProcessId, Reply, WallTime, Xid, limits::LEASE_TTL_MS,
+    Command, Epoch, Lease, LeaseWorker, ProcessId, Reply, WallTime, Xid, limits::LEASE_TTL_MS,
 };
 use accede_proto::v1::{BeginRequest, Refusal};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-use crate::{clock, convert, hub::Hub, intake::Job, refusal, reply_to::ReplyTo, trouble::Trouble};
+use crate::{
+    clock, convert,
+    hub::{Hub, gone},
+    intake::Job,
+    refusal,
+    reply_to::ReplyTo,
+    trouble::Trouble,
+};
 
 /// A lease is renewed when this part of its life has passed.
 const RENEW_AFTER: Duration = Duration::from_millis(LEASE_TTL_MS as u64 / 3);
 /// A lease is not used in the last part of its life: its begins must arrive before it ends.
 const USABLE: Duration = Duration::from_millis(LEASE_TTL_MS as u64 * 2 / 3);
 
-/// The lease and the last id made under it. The process number is new with each start: the lease
-/// of a former start ends by itself.
+/// The same for every leader, so that the next one finds the lease, and the open transactions go on.
+const PROCESS: ProcessId = ProcessId(0xacce_deac_cede_acce);
+
+/// The lease and the last id made under it.
 pub(crate) struct OwnWorker {
     hub: Arc<Hub>,
-    process: ProcessId,
     held: Mutex<Held>,
     /// One renewal at a time.
     renewing: tokio::sync::Mutex<()>,
@@ -31,17 +39,26 @@ pub(crate) struct OwnWorker {
 struct Held {
     lease: Option<(Lease, Instant)>,
     maker: Maker,
-    kept_alive: bool,
+    /// In which the lease was last renewed.
+    office: Option<Epoch>,
+}
+
+impl Held {
+    /// Between two offices of this daemon, another leader may have made ids under the lease.
+    fn lease_in(&self, office: Option<Epoch>) -> Option<(Lease, Instant)> {
+        self.lease.clone().filter(|_| self.office == office)
+    }
 }
 
 impl OwnWorker {
     pub(crate) fn new(hub: Arc<Hub>) -> Arc<Self> {
-        Arc::new(Self {
+        let worker = Arc::new(Self {
             hub,
-            process: ProcessId(rand::random::<u64>() | 1),
             held: Mutex::default(),
             renewing: tokio::sync::Mutex::new(()),
-        })
+        });
+        tokio::spawn(Arc::clone(&worker).keep_alive());
+        worker
     }
 
     /// Begins a transaction and waits until that is logged.
@@ -54,9 +71,7 @@ impl OwnWorker {
                     .ok_or_else(|| Box::new(refusal::of_trouble(&Trouble::Overloaded)))?
             }
         };
-        let answer = answer
-            .await
-            .unwrap_or_else(|_| Err(Trouble::Unknown("the daemon ended".to_owned())));
+        let answer = answer.await.unwrap_or_else(|_| Err(gone()));
         match answer {
             Ok(Reply::Ok) => {
                 self.hub.metrics.begun.increment(1);
@@ -79,7 +94,7 @@ impl OwnWorker {
         let now = clock::now();
         let wall = clock::wall();
         let mut held = self.held.lock();
-        let Some((lease, since)) = held.lease.clone() else {
+        let Some((lease, since)) = held.lease_in(self.hub.office()) else {
             return Ok(None);
         };
         if now.duration_since(since) >= USABLE {
@@ -93,7 +108,7 @@ impl OwnWorker {
             wire.name.clone(),
             wire.timeout_ms,
             wire.parent,
-            self.process,
+            PROCESS,
         )?;
         let (once, answer) = oneshot::channel();
         let job = Job::Command(Command::Begin(begin), ReplyTo::Once(once));
@@ -106,59 +121,46 @@ impl OwnWorker {
     async fn renew(self: &Arc<Self>) -> Result<(), Box<Refusal>> {
         let _one = self.renewing.lock().await;
         let asked = clock::now();
-        let worker = {
-            let held = self.held.lock();
-            let live = |since: &Instant| asked.duration_since(*since) < Duration::from_millis(50);
-            if held.lease.as_ref().is_some_and(|(_, since)| live(since)) {
-                // Another call has just renewed it.
-                return Ok(());
-            }
-            held.lease.as_ref().map(|(lease, _)| lease.worker)
-        };
+        let office = self.hub.office();
+        let is_fresh = |since: Instant| asked.duration_since(since) < Duration::from_millis(50);
+        if self
+            .held
+            .lock()
+            .lease_in(office)
+            .is_some_and(|(_, since)| is_fresh(since))
+        {
+            // Another call has just renewed it.
+            return Ok(());
+        }
         let command = Command::LeaseWorker(LeaseWorker {
-            process: self.process,
+            process: PROCESS,
             name: format!("unary calls of {}", self.hub.config.name),
-            worker,
+            worker: None,
         });
         let take = |reply| match reply {
             Reply::Leased(lease) => Ok(lease),
             other => Err(other),
         };
-        let leased = self.hub.ask_for(command, (None, None), take).await;
+        let lease = self.hub.ask_for(command, (None, None), take).await?;
         let mut held = self.held.lock();
-        match leased {
-            Ok(lease) => {
-                held.lease = Some((lease, asked));
-                if !std::mem::replace(&mut held.kept_alive, true) {
-                    tokio::spawn(Arc::clone(self).keep_alive());
-                }
-                Ok(())
-            }
-            Err(refusal) => {
-                if refusal.code() == accede_proto::v1::refusal::Code::LeaseEnded {
-                    held.lease = None;
-                }
-                Err(refusal)
-            }
-        }
+        (held.lease, held.office) = (Some((lease, asked)), office.or(self.hub.office()));
+        Ok(())
     }
 
-    /// Renews from the first begin on: the end of the lease would roll back what is open.
-    fn keep_alive(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(async move {
-            loop {
-                tokio::select! {
-                    () = self.hub.end_sessions.cancelled() => return,
-                    () = tokio::time::sleep(RENEW_AFTER) => {}
-                }
-                if let Err(refusal) = self.renew().await {
-                    tracing::debug!(
-                        reason = %refusal.message,
-                        "could not renew the lease for unary calls"
-                    );
-                }
+    /// Renews the lease whenever this daemon leads: its end would roll back what is open.
+    async fn keep_alive(self: Arc<Self>) {
+        let mut office = self.hub.office_changes();
+        loop {
+            let is_ours = self.hub.office().is_some() && self.hub.state.read().has_lease(PROCESS);
+            if is_ours && let Err(refusal) = self.renew().await {
+                tracing::debug!(reason = %refusal.message, "could not renew the lease for unary calls");
             }
-        })
+            tokio::select! {
+                () = self.hub.end_sessions.cancelled() => return,
+                () = tokio::time::sleep(RENEW_AFTER) => {}
+                Ok(()) = office.changed() => {}
+            }
+        }
     }
 }
 

@@ -12,6 +12,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{own_worker::OwnWorker, refused, transactions_session};
 use crate::{
+    access::Caller,
+    cluster::route,
     convert,
     hub::Hub,
     output::{Output, OutputStream},
@@ -56,7 +58,12 @@ impl Transactions for TransactionsDoor {
         let output = Output::new();
         let stream = OutputStream::new(Arc::clone(&output));
         let hub = Arc::clone(&self.hub);
-        tokio::spawn(transactions_session::run(hub, request.into_inner(), output));
+        tokio::spawn(transactions_session::run(
+            hub,
+            Caller::of(&request),
+            request.into_inner(),
+            output,
+        ));
         Ok(Response::new(stream))
     }
 
@@ -98,10 +105,11 @@ impl Transactions for TransactionsDoor {
         &self,
         request: Request<GetOutcomeRequest>,
     ) -> Result<Response<Outcome>, Status> {
+        let is_local = route::is_local(&request);
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
         let outcome = self
             .hub
-            .read(move |state| convert::outcome(state, xid))
+            .read_as_asked(is_local, move |state| convert::outcome(state, xid))
             .await;
         outcome
             .unwrap_or_else(|trouble| Err(refusal::of_trouble(&trouble)))

@@ -9,8 +9,9 @@ use accede_proto::v1::{
 };
 use tonic::{Status, Streaming};
 
-use super::{Found, first, read_chunk};
+use super::{Found, first, read_chunk, while_valid};
 use crate::{
+    access::Caller,
     convert,
     hub::Hub,
     intake::Job,
@@ -23,6 +24,7 @@ use crate::{
 /// Reads a session until it ends.
 pub(super) async fn run(
     hub: Arc<Hub>,
+    caller: Caller,
     mut requests: Streaming<TransactionRequest>,
     output: Arc<Output<TransactionEvent>>,
 ) {
@@ -32,7 +34,8 @@ pub(super) async fn run(
     };
     hub.metrics.transaction_sessions.increment(1);
     if let Some((session, worker)) = open(&hub, opening, &output).await {
-        read(&hub, &mut requests, &session, worker).await;
+        let read = read(&hub, &mut requests, &session, worker);
+        while_valid(&hub, &caller, &output, read).await;
         tracing::debug!(
             process = session.process.0,
             worker = worker.0,

@@ -2,11 +2,12 @@
 //! each batch as one entry into the log, hands answers and effects out in log order.
 
 mod carry_out;
+mod office;
 mod waiters;
 
 use std::{collections::VecDeque, future::Future, pin::Pin, sync::Arc};
 
-use accede_core::{Command, Reply, TakeOffice, Timestamp, codec};
+use accede_core::{Command, Reply, Timestamp, codec};
 use accede_log::{Leadership, Proposal, ProposeError};
 use tokio::{
     sync::watch,
@@ -45,6 +46,8 @@ enum Pending {
 enum Kind {
     /// Commands of callers.
     Callers,
+    /// No entry: a new leader waits until it has applied those of the leaders before it.
+    CatchUp,
     /// The first entry of this leader.
     TakeOffice,
     /// Callers' commands after an `Expire` of ours.
@@ -66,6 +69,8 @@ pub(crate) struct Driver {
     in_flight: VecDeque<InFlight>,
     waiters: Waiters,
     in_office: bool,
+    /// When it last looked at the clock.
+    awake_at: Timestamp,
     /// When the state wants an `Expire`.
     deadline: Option<Timestamp>,
     /// When the timer rings; not after `deadline`.
@@ -85,6 +90,7 @@ impl Driver {
             in_flight: VecDeque::new(),
             waiters: Waiters::default(),
             in_office: false,
+            awake_at: Timestamp::default(),
             deadline: None,
             armed: None,
             timer: Box::pin(sleep_until(clock::now())),
@@ -104,7 +110,7 @@ impl Driver {
         let mut tick = interval(ORDER_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ticks = 0_u32;
-        self.leadership_changed().await;
+        self.leadership_changed();
         loop {
             let hub = Arc::clone(&self.hub);
             let room = self.in_flight.len() < ENTRIES_IN_FLIGHT;
@@ -113,9 +119,9 @@ impl Driver {
             tokio::select! {
                 biased;
                 done = next_done(&mut self.in_flight), if !self.in_flight.is_empty() => {
-                    self.done(done);
+                    self.done(done).await;
                 }
-                Ok(()) = self.leadership.changed() => self.leadership_changed().await,
+                Ok(()) = self.leadership.changed() => self.leadership_changed(),
                 () = &mut self.timer, if self.armed.is_some() => self.timer_rang(),
                 () = std::future::ready(()), if room && self.in_office && self.expire_due => {
                     self.propose_next().await;
@@ -142,52 +148,15 @@ impl Driver {
     }
 
     fn tick(&mut self, ticks: u32) {
+        self.now();
+        if !self.in_office && self.in_flight.is_empty() {
+            self.stand_for_office();
+        }
         self.hub.orders.tick();
         if ticks.is_multiple_of(SWEEP_TICKS) {
             self.hub.orders.repeat_silent();
             self.waiters.sweep();
         }
-    }
-
-    async fn leadership_changed(&mut self) {
-        let leadership = *self.leadership.borrow_and_update();
-        match leadership {
-            Leadership::Leader { term } => {
-                tracing::info!(
-                    term,
-                    "this daemon was elected as leader and prepares to serve"
-                );
-                self.leave_office(&Trouble::NotLeader(None));
-                let now = self.hub.state.read().now();
-                self.hub.clock.go_on_from(now);
-                let retention = self.hub.config.retention();
-                self.propose(
-                    vec![Command::TakeOffice(TakeOffice { retention })],
-                    Vec::new(),
-                    Vec::new(),
-                    Kind::TakeOffice,
-                )
-                .await;
-            }
-            Leadership::Follower { leader } => {
-                if self.in_office {
-                    tracing::warn!(?leader, "this daemon is no longer the leader");
-                }
-                self.leave_office(&Trouble::NotLeader(leader));
-            }
-        }
-    }
-
-    /// What was promised here can no longer be kept here.
-    fn leave_office(&mut self, why: &Trouble) {
-        self.in_office = false;
-        self.hub.set_office(None);
-        self.hub.orders.clear();
-        self.hub.callbacks.clear();
-        self.waiters.give_up(why);
-        self.deadline = None;
-        self.armed = None;
-        self.expire_due = false;
     }
 
     /// Takes a batch from the queue and proposes it.
@@ -198,11 +167,7 @@ impl Driver {
             reads,
         } = self.hub.intake.take();
         if !self.in_office {
-            let why = match *self.leadership.borrow() {
-                Leadership::Leader { .. } => Trouble::NotLeader(None),
-                Leadership::Follower { leader } => Trouble::NotLeader(leader),
-            };
-            refuse(callers, reads, &why);
+            refuse(callers, reads, &Trouble::NotLeader);
             return;
         }
         let mut kind = Kind::Callers;
@@ -224,11 +189,10 @@ impl Driver {
         kind: Kind,
     ) {
         let pending = if commands.is_empty() {
-            let log = self.hub.log.clone();
-            Pending::Barrier(Box::pin(async move { log.read_barrier().await }))
+            self.barrier()
         } else {
             self.hub.metrics.commands(&commands);
-            let entry = codec::encode_batch(self.hub.clock.at(), clock::wall(), &commands);
+            let entry = codec::encode_batch(self.now(), clock::wall(), &commands);
             match self.hub.log.propose(entry.into()).await {
                 Ok(proposal) => Pending::Entry(proposal),
                 Err(error) => Pending::Refused(Some(error)),
@@ -242,8 +206,13 @@ impl Driver {
         });
     }
 
+    fn barrier(&self) -> Pending {
+        let log = self.hub.log.clone();
+        Pending::Barrier(Box::pin(async move { log.read_barrier().await }))
+    }
+
     /// The oldest entry has come to an end.
-    fn done(&mut self, done: Done) {
+    async fn done(&mut self, done: Done) {
         let Some(entry) = self.in_flight.pop_front() else {
             return;
         };
@@ -254,7 +223,7 @@ impl Driver {
             callers,
             reads,
             kind,
-            ..
+            pending,
         } = entry;
         if kind == Kind::Expire {
             self.expire_in_flight = false;
@@ -264,15 +233,22 @@ impl Driver {
                 self.applied(applied, callers, kind);
                 self.answer_reads(reads);
             }
+            Done::Current if kind == Kind::CatchUp => self.propose_office().await,
             Done::Current => self.answer_reads(reads),
             Done::Failed(error) => {
                 tracing::warn!(%error, callers = callers.len(), "could not log an entry");
-                let trouble = Trouble::from(error);
-                refuse(callers, reads, &trouble);
-                // What this daemon itself wanted is tried again, unless it is about to end.
-                if kind == Kind::TakeOffice && self.hub.log.failure().is_none() {
-                    self.leadership.mark_changed();
+                let is_deposed = match &error {
+                    ProposeError::NotLeader { .. } => true,
+                    // It may be applied all the same, and its effects would be missing here.
+                    ProposeError::Unknown { .. } => {
+                        matches!(pending, Pending::Entry(_)) && self.hub.log.failure().is_none()
+                    }
+                    _ => false,
+                };
+                if is_deposed {
+                    return self.leave_office();
                 }
+                refuse(callers, reads, &Trouble::from(error));
                 self.arm();
             }
         }
@@ -289,7 +265,6 @@ impl Driver {
                 self.settle(reply, to);
             }
             for effect in effects.by_ref().take((end - start) as usize) {
-                // A former leader's effects are its successor's.
                 if self.in_office {
                     self.carry_out(effect);
                 }
@@ -313,25 +288,7 @@ impl Driver {
 
     fn own_reply(&mut self, reply: &Reply) {
         match reply {
-            Reply::InOffice(epoch) => {
-                self.in_office = true;
-                self.hub.set_office(Some(*epoch));
-                self.hub.orders.clear();
-                self.hub.callbacks.clear();
-                let owed = self.hub.state.read().resume();
-                tracing::info!(
-                    epoch = epoch.0,
-                    owed = owed.len(),
-                    "this daemon serves as leader"
-                );
-                self.hub.callbacks.inherit(&owed);
-                for effect in owed {
-                    self.carry_out(effect);
-                }
-                if let Some(archive) = &self.hub.archive {
-                    archive.catch_up();
-                }
-            }
+            Reply::InOffice(epoch) => self.enter_office(*epoch),
             Reply::MoreIsDue => self.expire_due = true,
             _ => {}
         }
@@ -349,9 +306,8 @@ impl Driver {
 
     fn timer_rang(&mut self) {
         self.armed = None;
-        let due = self
-            .deadline
-            .is_some_and(|deadline| self.hub.clock.at() >= deadline);
+        let now = self.now();
+        let due = self.deadline.is_some_and(|deadline| now >= deadline);
         if due && !self.expire_in_flight {
             self.expire_due = true;
         } else {

@@ -88,7 +88,7 @@ mod tests {
             answers.push(answer);
         }
         assert_eq!(waiters.len(), CALLERS_PER_WAITER);
-        waiters.give_up(&Trouble::NotLeader(None));
+        waiters.give_up(&Trouble::NotLeader);
         let told = answers
             .iter_mut()
             .filter_map(|answer| answer.try_recv().ok());

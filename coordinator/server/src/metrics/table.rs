@@ -296,6 +296,18 @@ pub(super) const LEADER: Metric = gauge(
     "0 or 1",
     "1 if this daemon leads the cluster, otherwise 0.",
 );
+pub(super) const MEMBERS: Metric = gauge(
+    "accede_members",
+    "",
+    "members",
+    "Members of the cluster that have a vote.",
+);
+pub(super) const MEMBERS_PRESENT: Metric = gauge(
+    "accede_members_present",
+    "",
+    "members",
+    "Members with a vote that answer this one, itself included.",
+);
 pub(super) const UPTIME: Metric = gauge(
     "accede_uptime_seconds",
     "",
@@ -347,5 +359,7 @@ pub const TABLE: &[Metric] = &[
     ARCHIVE_DROPPED,
     ARCHIVE_REMOVED,
     LEADER,
+    MEMBERS,
+    MEMBERS_PRESENT,
     UPTIME,
 ];

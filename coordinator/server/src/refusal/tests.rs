@@ -172,8 +172,7 @@ fn every_trouble_says_what_to_do() {
             Code::UnknownOutcome,
             "(cut); ask again",
         ),
-        (Trouble::NotLeader(Some(3)), Code::NotLeader, "node 3 does"),
-        (Trouble::NotLeader(None), Code::NotLeader, "it is starting"),
+        (Trouble::NotLeader, Code::NotLeader, "it is starting"),
         (Trouble::ShuttingDown, Code::ShuttingDown, "shutting down"),
     ];
     for (trouble, code, words) in cases {

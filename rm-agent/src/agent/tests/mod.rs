@@ -96,7 +96,13 @@ async fn start_with(
         limits: session,
     };
     let running = prepared
-        .start("stock@here".into(), served, options, limits)
+        .start(
+            "stock@here".into(),
+            served,
+            options,
+            crate::Credentials::default(),
+            limits,
+        )
         .await?;
     Ok(Agent {
         running,

@@ -1,0 +1,13 @@
+//! The one place of this crate that reads time.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the one clock reader of this crate"
+)]
+pub(crate) fn since_1970() -> Duration {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+}

@@ -1,0 +1,102 @@
+//! `accede cluster …`.
+
+use std::{io, time::Duration};
+
+use accede_proto::v1::{Empty, MemberName, ReplaceMemberRequest, refusal::Code};
+use accede_server::REFUSAL_KEY;
+use serde_json::json;
+use tonic::{Response, Status};
+
+use crate::{
+    args::Cluster,
+    backup,
+    client::{Coordinator, Target},
+    failure::Failure,
+    output::{Output, write_line},
+    view::MembersView,
+};
+
+/// Longer than the leader waits for a new member.
+const CHANGE: Duration = Duration::from_secs(660);
+/// Together, they give all members the time to hear of a new leader.
+const REPEATS: usize = 3;
+const REPEAT_AFTER: Duration = Duration::from_millis(200);
+
+pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Result<(), Failure> {
+    let update = "Change the setting members on all members.";
+    match what {
+        Cluster::Recover(given) => backup::recover(&given, output),
+        Cluster::Status => {
+            let mut at = Coordinator::connect(target).await?;
+            let answer = at.cluster.list_members(Empty {}).await;
+            let view =
+                MembersView::from(answer.map_err(|status| at.failure(&status))?.into_inner());
+            output.write(&view, &view.to_text(output))
+        }
+        Cluster::Transfer { name } => {
+            let to = MemberName {
+                name: name.map(|name| name.to_string()).unwrap_or_default(),
+            };
+            let leader = change(target, async |at| at.cluster.transfer(to.clone()).await)
+                .await?
+                .name;
+            output.write(&json!({ "leader": leader }), &format!("{leader} leads."))
+        }
+        Cluster::Remove { name } => {
+            let member = MemberName {
+                name: name.to_string(),
+            };
+            change(target, async |at| {
+                at.cluster.remove_member(member.clone()).await
+            })
+            .await?;
+            output.write(
+                &json!({ "removed": member.name }),
+                &format!("{name} is no longer a member. {update}"),
+            )
+        }
+        Cluster::Replace { name, successor } => {
+            let both = ReplaceMemberRequest {
+                name: name.to_string(),
+                successor: successor.to_string(),
+            };
+            write_line(
+                &mut io::stderr(),
+                &format!("Waiting until {successor} has caught up …"),
+            )?;
+            change(target, async |at| {
+                at.cluster.replace_member(both.clone()).await
+            })
+            .await?;
+            let text = format!("{successor} has replaced {name}. {update}");
+            output.write(
+                &json!({ "removed": both.name, "added": both.successor }),
+                &text,
+            )
+        }
+    }
+}
+
+/// Asks again if the leader has changed: one that is to go hands over first.
+async fn change<T>(
+    target: &Target,
+    call: impl AsyncFn(&mut Coordinator) -> Result<Response<T>, Status>,
+) -> Result<T, Failure> {
+    let mut at = Coordinator::connect_for(target, CHANGE).await?;
+    let has_moved = |status: &Status| {
+        status
+            .metadata()
+            .get(REFUSAL_KEY)
+            .is_some_and(|code| code == Code::NotLeader.as_str_name())
+    };
+    let mut answer = call(&mut at).await;
+    for _ in 0..REPEATS {
+        if answer.as_ref().is_err_and(has_moved) {
+            tokio::time::sleep(REPEAT_AFTER).await;
+            answer = call(&mut at).await;
+        }
+    }
+    answer
+        .map(Response::into_inner)
+        .map_err(|status| at.failure(&status))
+}

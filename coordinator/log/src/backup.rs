@@ -1,0 +1,168 @@
+//! Going on after data was lost: from a backup, or from one member whose majority is gone.
+//!
+//! Both make a node that is alone, of the same cluster and a new lineage. Other members join it with
+//! empty directories. Everything here blocks.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::FutureExt as _;
+
+use crate::identity::{self, Identity, Seat};
+use crate::raft::{members, types};
+use crate::snapshot::{self, Covers};
+use crate::start::{self, Recovered};
+use crate::wal::recover::Drive;
+use crate::wal::{Mark, Vote};
+use crate::{ClusterId, LogConfig, OpenError, StateMachine};
+
+/// The log goes on this many entries later, so that no index of a lost entry comes again.
+const LEAP: u64 = 1 << 40;
+
+/// The content of a backup, checked.
+#[derive(Debug)]
+pub struct Backup {
+    /// The cluster that it was taken of.
+    pub cluster: ClusterId,
+    last: Mark,
+    content: Vec<u8>,
+}
+
+impl Backup {
+    /// Checks what [`crate::Log::backup`] returned.
+    ///
+    /// # Errors
+    /// The bytes are damaged, or are not a backup.
+    pub fn read(bytes: Vec<u8>) -> io::Result<Self> {
+        let cluster = snapshot::cluster_of(&bytes);
+        let (covers, content) =
+            snapshot::decode(cluster, bytes).map_err(snapshot::Unusable::into_io)?;
+        let last = covers
+            .last
+            .ok_or_else(|| io::Error::other("it holds no entry"))?;
+        Ok(Self {
+            cluster,
+            last,
+            content,
+        })
+    }
+
+    /// The last entry in it.
+    #[must_use]
+    pub fn index(&self) -> u64 {
+        self.last.index
+    }
+}
+
+/// Fills an empty directory from a backup. `adjust` may change the state before it is written.
+///
+/// # Errors
+/// The directory is not empty or cannot be written, or the state cannot be read.
+pub fn restore<S: StateMachine>(
+    config: &LogConfig,
+    backup: &Backup,
+    mut machine: S,
+    adjust: impl FnOnce(&mut S),
+) -> Result<(), OpenError> {
+    let dir = &config.data_dir;
+    if identity::read(config.fs.as_ref(), dir)?.is_some() {
+        return Err(OpenError::unfit(
+            dir,
+            "it holds a log; name an empty directory",
+        ));
+    }
+    let unreadable = |why| OpenError::unfit(dir, format!("the backup cannot be read: {why}"));
+    machine.restore(&backup.content).map_err(unreadable)?;
+    let mut config = config.clone();
+    config.cluster_id = Some(backup.cluster);
+    // With a seat, a directory that a crash leaves half made cannot start as an empty cluster.
+    config.seat = Some(Seat {
+        node: identity::new_number()?,
+        lineage: identity::new_number()?,
+    });
+    go_on_alone(&config, open(&config, machine)?, backup.last, adjust)
+}
+
+/// Makes the directory of a stopped member go on alone, with every entry that it has: the others may
+/// have decided those that it does not know to be decided. Returns the last one.
+///
+/// # Errors
+/// The directory is in use, holds no log, or cannot be written.
+pub fn recover<S: StateMachine>(
+    config: &LogConfig,
+    machine: S,
+    adjust: impl FnOnce(&mut S),
+) -> Result<u64, OpenError> {
+    let dir = &config.data_dir;
+    let empty = || {
+        OpenError::unfit(
+            dir,
+            "it holds no log; name the directory of a member that has one",
+        )
+    };
+    identity::read(config.fs.as_ref(), dir)?.ok_or_else(empty)?;
+    let mut opened = open(config, machine)?;
+    let from = opened.machine.applied().map_or(0, |id| id.index + 1);
+    let unreadable = || OpenError::io("read the log in", dir);
+    for entry in opened.wal.read(from..u64::MAX).map_err(unreadable())? {
+        opened
+            .machine
+            .apply_entry(types::from_log(entry).map_err(unreadable())?);
+    }
+    let last = types::mark(&opened.machine.applied().ok_or_else(empty)?);
+    go_on_alone(config, opened, last, adjust).map(|()| last.index)
+}
+
+fn open<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Recovered<S>, OpenError> {
+    let opened = start::recover(config, machine, Drive::Inline)?;
+    opened.around.stopping.store(true, Relaxed);
+    Ok(opened)
+}
+
+/// The snapshot comes last: until it is there, the node leads nothing, and this can be repeated.
+fn go_on_alone<S: StateMachine>(
+    config: &LogConfig,
+    mut opened: Recovered<S>,
+    last: Mark,
+    adjust: impl FnOnce(&mut S),
+) -> Result<(), OpenError> {
+    let (dir, node) = (&config.data_dir, opened.identity.seat(config).node);
+    let seat = Some(Seat {
+        node,
+        lineage: identity::new_number()?,
+    });
+    identity::write(
+        config.fs.as_ref(),
+        dir,
+        Identity {
+            seat,
+            ..opened.identity
+        },
+    )?;
+    let voted = opened.wal.shared.memory.lock().vote;
+    let term = last.term.max(voted.map_or(0, |vote| vote.term)) + 1;
+    let saved = opened.wal.save_vote(Vote {
+        term,
+        node,
+        committed: false,
+    });
+    let saved = tokio::task::coop::unconstrained(saved).now_or_never();
+    saved
+        .expect("an inline writer answers at once")
+        .map_err(OpenError::io("write the log in", dir))?;
+    let mark = Some(Mark {
+        term,
+        index: last.index + LEAP,
+    });
+    let covers = Covers {
+        last: mark,
+        members_at: mark,
+        members: members::encode(&members::alone(node)),
+    };
+    let machine = opened.machine.state_machine();
+    adjust(machine);
+    let written = opened.around.snapshots.write(&covers, &machine.snapshot());
+    written
+        .map(drop)
+        .map_err(OpenError::io("write a snapshot to", dir))
+}

@@ -1,0 +1,136 @@
+//! Answers another member.
+
+use std::io;
+
+use futures_util::future::BoxFuture;
+use futures_util::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
+use tokio::task::coop::unconstrained;
+
+use super::limits::{ANSWER, IDLE, MESSAGE_BYTES, REQUESTS_AT_ONCE};
+use super::wire::{self, Answer, Ask, Frames, Hello, Request};
+use super::{Connection, Member};
+
+impl Member {
+    /// Serves one connection until it ends. `is_called` says whether the other side has proven that
+    /// it has a name.
+    pub async fn answer(
+        &self,
+        connection: Box<dyn Connection>,
+        is_called: impl FnOnce(&str) -> bool,
+    ) {
+        let served = self
+            .0
+            .stop
+            .run_until_cancelled(self.serve(connection, is_called));
+        if let Some(Err(error)) = served.await {
+            tracing::debug!(%error, "a connection from a member ended");
+        }
+    }
+
+    async fn serve(
+        &self,
+        connection: Box<dyn Connection>,
+        is_called: impl FnOnce(&str) -> bool,
+    ) -> io::Result<()> {
+        let mut frames = wire::frames(connection);
+        let first: Request = wire::read(&mut frames, ANSWER).await?;
+        let Some(Ask::Hello(caller)) = first.ask.clone() else {
+            return Err(io::Error::other("it did not begin with a hello"));
+        };
+        if !is_called(&caller.name) {
+            let why = format!(
+                "it needs a certificate for {} from this member",
+                caller.name
+            );
+            return frames.send(wire::frame(&refusal(&why))).await;
+        }
+        let admitted = self.admits(&caller);
+        if admitted.is_ok() {
+            frames.codec_mut().set_max_frame_length(MESSAGE_BYTES);
+        }
+        self.answer_all(first, frames, admitted).await
+    }
+
+    fn answer_all(
+        &self,
+        first: Request,
+        frames: Frames,
+        admitted: Result<(), &'static str>,
+    ) -> BoxFuture<'_, io::Result<()>> {
+        let (answers, requests) = frames.split();
+        let further = stream::try_unfold(requests, |mut requests| async move {
+            io::Result::Ok(Some((wire::read(&mut requests, IDLE).await?, requests)))
+        });
+        let mut pieces = Vec::new();
+        let handled = stream::iter([Ok(first)])
+            .chain(further)
+            .map_ok(move |request: Request| {
+                let snapshot = admitted.map(|()| collect(&mut pieces, &request));
+                // The first poll hands a request to the log. Unless none is put off, they change their order.
+                unconstrained(async move {
+                    let answer = self.handle(request, snapshot).await;
+                    Ok(wire::frame(&answer.unwrap_or_else(|why| refusal(&why))))
+                })
+            });
+        Box::pin(handled.try_buffered(REQUESTS_AT_ONCE).forward(answers))
+    }
+
+    /// Anybody may ask who this is. Only members may touch the log.
+    fn admits(&self, caller: &Hello) -> Result<(), &'static str> {
+        let is_another = |heard: &Hello| heard.name == caller.name && heard.life != caller.life;
+        if !caller.is_with(&self.hello()) {
+            Err("it belongs to another cluster")
+        } else if !self.names().contains(&caller.name) {
+            Err("this member is not in its setting members")
+        } else if caller.level > self.0.config.level {
+            Err("it has an older version, and could not read what this member writes")
+        } else if self.heard().iter().any(is_another) {
+            Err("it reaches another process under the name of this member")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// `admitted` holds the snapshot that the request installs, if it does.
+    async fn handle(
+        &self,
+        request: Request,
+        admitted: Result<Vec<u8>, &'static str>,
+    ) -> io::Result<Answer> {
+        if let Some(Ask::Hello(_)) = request.ask {
+            return Ok(Answer {
+                hello: Some(self.hello()),
+                ..Answer::default()
+            });
+        }
+        let snapshot = admitted.map_err(io::Error::other)?;
+        let decided = match &request.ask {
+            Some(Ask::Piece(_)) => return Ok(Answer::default()),
+            Some(Ask::Append(append)) => append.decided,
+            _ => None,
+        };
+        let answer = self.replica()?.answer(request, snapshot).await?;
+        if let Some(decided) = decided.filter(|_| answer.agrees) {
+            self.0.freshness.lock().leader_has_decided(decided.index);
+        }
+        Ok(answer)
+    }
+}
+
+/// Keeps the pieces of a snapshot, and returns them when they are to be installed.
+fn collect(pieces: &mut Vec<u8>, request: &Request) -> Vec<u8> {
+    match &request.ask {
+        Some(Ask::Piece(piece)) if piece.is_empty() => pieces.clear(),
+        Some(Ask::Piece(piece)) => pieces.extend_from_slice(piece),
+        Some(Ask::Install(())) => return std::mem::take(pieces),
+        _ => {}
+    }
+    Vec::new()
+}
+
+fn refusal(why: &dyn ToString) -> Answer {
+    Answer {
+        refusal: Some(why.to_string()),
+        ..Answer::default()
+    }
+}

@@ -1,0 +1,188 @@
+//! Which cluster a member belongs to, and when it no longer does.
+//!
+//! The member whose name sorts first founds a cluster, and only if all others answer that they are
+//! empty. So a founder that has lost its disk cannot found a second one. It founds a cluster of one,
+//! which then grows as any other does.
+
+use tokio::time::sleep;
+
+use super::Member;
+use super::limits::{LOOK, REMINDER};
+use super::wire::Hello;
+use crate::clock::Stopwatch;
+use crate::identity::{self, Seat};
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Bug};
+use crate::wal::Failure;
+use crate::{ClusterId, LogConfig, LogFailure, OpenError};
+
+/// What an empty member does next.
+enum Next {
+    Found,
+    Join { cluster: ClusterId, lineage: u64 },
+    Wait(String),
+}
+
+impl Member {
+    /// Waits until it is clear how the directory is to be opened.
+    pub(crate) async fn find_cluster(&self) -> Result<LogConfig, OpenError> {
+        let mut config = self.0.log.clone();
+        while self.0.roll.borrow().len() + 1 < self.0.config.members.len() {
+            sleep(LOOK).await;
+        }
+        let own = self.hello();
+        if !own.cluster.is_empty() {
+            return match self.heard().iter().find_map(|other| rivalry(&own, other)) {
+                Some(why) => Err(OpenError::unfit(&config.data_dir, why)),
+                None => Ok(config),
+            };
+        }
+        let mut told: Option<(String, Stopwatch)> = None;
+        loop {
+            match self.next(&own) {
+                Next::Found => {
+                    tracing::info!("all members are empty; this one founds the cluster");
+                    return Ok(config);
+                }
+                Next::Join { cluster, lineage } => {
+                    tracing::info!(%cluster, "this member is empty, and joins the cluster");
+                    config.cluster_id = Some(cluster);
+                    config.seat = Some(Seat {
+                        node: identity::new_number()?,
+                        lineage,
+                    });
+                    return Ok(config);
+                }
+                Next::Wait(reason) => {
+                    if told
+                        .as_ref()
+                        .is_none_or(|(last, at)| *last != reason || at.elapsed() >= REMINDER)
+                    {
+                        tracing::info!(reason, "this member is empty, and waits");
+                        told = Some((reason, Stopwatch::start()));
+                    }
+                }
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    /// What an empty member waits for, if it does.
+    #[must_use]
+    pub fn waits_for(&self) -> Option<String> {
+        let own = Some(self.hello()).filter(|own| own.cluster.is_empty())?;
+        match self.next(&own) {
+            Next::Wait(reason) => Some(reason),
+            Next::Found | Next::Join { .. } => None,
+        }
+    }
+
+    fn next(&self, own: &Hello) -> Next {
+        let heard = self.heard();
+        let mut with_data = heard.iter().filter(|hello| !hello.cluster.is_empty());
+        if let Some(one) = with_data.next() {
+            if let Some(other) = with_data.find(|other| !other.is_with(one)) {
+                return Next::Wait(two_clusters(one, other));
+            }
+            let is_wanted = |id: &ClusterId| self.0.log.cluster_id.is_none_or(|set| set == *id);
+            return match one.cluster.parse().ok().filter(is_wanted) {
+                Some(cluster) => Next::Join {
+                    cluster,
+                    lineage: one.lineage,
+                },
+                None => Next::Wait(format!(
+                    "{} belongs to cluster {}; correct the setting cluster_id",
+                    one.name, one.cluster
+                )),
+            };
+        }
+        let founder = own.listed.first().unwrap_or(&own.name);
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Bug::FoundsWithoutAsking) && *founder == own.name {
+            return Next::Found;
+        }
+        let answers = |name: &String| heard.iter().chain([own]).any(|hello| hello.name == *name);
+        if let Some(missing) = own.listed.iter().find(|name| !answers(name)) {
+            return Next::Wait(format!(
+                "a new cluster needs all of its members, and {missing} does not answer"
+            ));
+        }
+        if let Some(other) = heard.iter().find(|hello| hello.listed != own.listed) {
+            return Next::Wait(format!(
+                "{} has the members {}; the setting must be the same everywhere",
+                other.name,
+                other.listed.join(" ")
+            ));
+        }
+        match *founder == own.name {
+            true => Next::Found,
+            false => Next::Wait(format!("{founder} founds the cluster")),
+        }
+    }
+
+    /// Ends the log when this node has no place in the cluster any more.
+    pub(super) async fn watch_membership(self, failure: Failure) {
+        let mut roll = self.0.roll.subscribe();
+        roll.mark_changed();
+        let mut reminded = Stopwatch::start();
+        while roll.changed().await.is_ok() {
+            let own = self.hello();
+            let is_alone = !self.has_grown();
+            let why = roll.borrow().values().flatten().find_map(|heard| {
+                let other = &heard.hello;
+                if heard.has_removed_us {
+                    return Some(format!(
+                        "{} was removed from its cluster, says the leader {}. To add it again, \
+                         start it with an empty data directory",
+                        own.name, other.name
+                    ));
+                }
+                // It was once started without members. Clients must not find a second leader here.
+                let is_larger = other.leads.len() > 1 || other.applied > own.applied;
+                if is_alone && other.is_running && other.cluster != own.cluster && is_larger {
+                    return Some(two_clusters(&own, other));
+                }
+                // Of two that have not met at their start, the one that has come further stays.
+                rivalry(&own, other).filter(|_| other.is_running && other.applied >= own.applied)
+            });
+            if let Some(what) = why {
+                return failure.set(LogFailure::NotAMember { what });
+            }
+            if own.behind_ms.is_none() && reminded.elapsed() >= REMINDER {
+                reminded = Stopwatch::start();
+                tracing::warn!(
+                    "this member has not caught up with a leader yet; `accede cluster status` \
+                     shows what is in the way"
+                );
+            }
+        }
+    }
+}
+
+fn two_clusters(one: &Hello, other: &Hello) -> String {
+    format!(
+        "{} and {} belong to different clusters, with {} and {} log entries. Keep the one that \
+         services have used, and start the members of the other one with empty directories",
+        one.name, other.name, one.applied, other.applied
+    )
+}
+
+/// Why the two must not both run: each could decide transactions of the same databases.
+fn rivalry(own: &Hello, other: &Hello) -> Option<String> {
+    let (this, that) = (&own.name, &other.name);
+    if own.cluster != other.cluster {
+        None
+    } else if own.lineage != other.lineage {
+        Some(format!(
+            "the histories of {this} and {that} have parted, because one of them was restored or \
+             recovered. Keep the data directory of one member, and start all others with empty ones"
+        ))
+    } else if own.node == other.node {
+        Some(format!(
+            "{this} and {that} have copies of one data directory. Keep one of them, and start the \
+             other members with empty directories: they get their data from the leader"
+        ))
+    } else {
+        None
+    }
+}

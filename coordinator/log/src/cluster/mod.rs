@@ -1,0 +1,168 @@
+//! Several nodes with one log.
+//!
+//! Each [`Member`] keeps asking all others who they are: the roll call. Everything else follows from
+//! the answers. An empty member finds its cluster by them, or founds one. The leader finds new
+//! members by them, gives them the log, and makes them voters when they have caught up. The settings
+//! only say where to look: who is a member stands in the log.
+
+mod answer;
+mod founding;
+pub mod limits;
+pub(crate) mod line;
+mod operator;
+mod roll;
+mod status;
+mod steward;
+pub(crate) mod view;
+pub(crate) mod wire;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::{fmt, io};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use self::roll::Roll;
+use self::status::Freshness;
+use self::view::{Replica, View};
+use crate::identity::{self, Identity};
+use crate::wal::Failure;
+use crate::{LogConfig, OpenError};
+
+pub use self::status::{MemberStatus, Role};
+
+/// Bytes to and from another member.
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Connection for T {}
+
+/// How other members are reached.
+pub trait Network: Send + Sync + 'static {
+    /// Connects to the member of this name, which hands its end to [`Member::answer`].
+    fn connect<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>>;
+}
+
+/// Who a member is.
+#[derive(Clone, Debug, Default)]
+pub struct MemberConfig {
+    /// Its name, one of `members`.
+    pub name: String,
+    /// The names of all members, sorted.
+    pub members: Vec<String>,
+    /// Where its clients connect.
+    pub address: String,
+    /// The version of its program, for people.
+    pub version: String,
+    /// Grows whenever a version writes entries or snapshots that the one before cannot read. A member
+    /// neither elects nor follows one of a higher level. So nothing new is written until a majority
+    /// is upgraded, and nobody gets what it cannot read.
+    pub level: u32,
+    /// A digest of the settings that all members should share.
+    pub settings: u64,
+}
+
+/// This node among the others; clones are the same member. Open its log with [`crate::Log::open_as`].
+#[derive(Clone)]
+pub struct Member(Arc<Shared>);
+
+struct Shared {
+    config: MemberConfig,
+    log: LogConfig,
+    network: Box<dyn Network>,
+    life: u64,
+    requests: AtomicU64,
+    /// `None` while the directory is empty.
+    identity: Mutex<Option<Identity>>,
+    replica: Mutex<Option<Arc<dyn Replica>>>,
+    roll: watch::Sender<Roll>,
+    freshness: Mutex<Freshness>,
+    /// The voter that an operator replaces, and the name of its successor.
+    replacing: Mutex<Option<(u64, String)>>,
+    /// Held from the look at the members until their change is decided.
+    changing: tokio::sync::Mutex<()>,
+    stop: CancellationToken,
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Member").field(&self.name()).finish()
+    }
+}
+
+impl Member {
+    /// Begins to look for the others. Must be called inside a tokio runtime.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn start(
+        config: MemberConfig,
+        log: LogConfig,
+        network: impl Network,
+    ) -> Result<Self, OpenError> {
+        let member = Self(Arc::new(Shared {
+            identity: Mutex::new(identity::read(log.fs.as_ref(), &log.data_dir)?),
+            config,
+            log,
+            network: Box::new(network),
+            life: identity::new_number()?,
+            replica: Mutex::default(),
+            requests: AtomicU64::new(0),
+            roll: watch::Sender::default(),
+            freshness: Mutex::default(),
+            replacing: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            stop: CancellationToken::new(),
+        }));
+        member.spawn(member.clone().call_the_roll());
+        Ok(member)
+    }
+
+    /// Its name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.0.config.name
+    }
+
+    /// How many requests its log has sent to other members.
+    #[must_use]
+    pub fn requests_sent(&self) -> u64 {
+        self.0.requests.load(Relaxed)
+    }
+
+    /// Ends its tasks and connections. The shutdown of its log does that, too.
+    pub fn stop(&self) {
+        self.0.stop.cancel();
+        self.0.replica.lock().take();
+    }
+
+    /// Waits until it is stopped.
+    pub async fn stopped(&self) {
+        self.0.stop.cancelled().await;
+    }
+
+    pub(crate) fn opened(&self, identity: Identity, replica: Arc<dyn Replica>, failure: Failure) {
+        *self.0.identity.lock() = Some(identity);
+        *self.0.replica.lock() = Some(replica);
+        self.spawn(self.clone().keep_members());
+        self.spawn(self.clone().watch_membership(failure));
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    fn replica(&self) -> io::Result<Arc<dyn Replica>> {
+        let replica = self.0.replica.lock().clone();
+        replica.ok_or_else(|| io::Error::other("its log is not open"))
+    }
+
+    fn view(&self) -> View {
+        self.replica()
+            .map(|replica| replica.view())
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,191 @@
+//! The roll call: who answers under each name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Member;
+use super::limits::{CAUGHT_UP, CONNECT, GREETING, LOOK, ROLL_CALL};
+use super::wire::{self, Answer, Ask, Frames, Hello, Request};
+
+/// The last answer under each other name, or why there was none.
+pub(super) type Roll = BTreeMap<String, Result<Heard, String>>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Heard {
+    pub(super) hello: Hello,
+    /// It leads, and this node is no longer among its members.
+    pub(super) has_removed_us: bool,
+}
+
+/// The running nodes of this cluster that answer, this one included, by their ids.
+pub(super) type Present = BTreeMap<u64, Hello>;
+
+impl Hello {
+    /// Whether the logs of the two fit together.
+    pub(super) fn is_with(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.lineage == other.lineage
+    }
+
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.behind_ms
+            .is_some_and(|ms| u128::from(ms) <= CAUGHT_UP.as_millis())
+    }
+}
+
+impl Member {
+    /// The names under which members may be found, this one's included.
+    #[must_use]
+    pub fn names(&self) -> BTreeSet<String> {
+        let in_log = self.view().nodes.into_values().map(|node| node.name);
+        let successor = self.0.replacing.lock().clone().map(|(_, name)| name);
+        let names = in_log.chain(self.0.config.members.clone()).chain(successor);
+        names.filter(|name| !name.is_empty()).collect()
+    }
+
+    pub(super) fn hello(&self) -> Hello {
+        let (config, identity) = (&self.0.config, *self.0.identity.lock());
+        let seat = identity.map(|identity| identity.seat(&self.0.log));
+        let is_running = self.replica().is_ok();
+        let view = self.view();
+        let nodes = view.nodes.keys().chain(&view.decided).copied();
+        Hello {
+            name: config.name.clone(),
+            life: self.0.life,
+            cluster: identity
+                .map(|identity| identity.cluster.to_string())
+                .unwrap_or_default(),
+            lineage: seat.map_or(0, |seat| seat.lineage),
+            node: seat.map_or(0, |seat| seat.node),
+            listed: config.members.clone(),
+            address: config.address.clone(),
+            version: config.version.clone(),
+            level: config.level,
+            is_running,
+            has_log: view.has_log,
+            applied: view.applied,
+            behind_ms: self.behind().map(|behind| behind.as_millis() as u64),
+            term: view.term,
+            leads: nodes.filter(|_| view.leads()).collect(),
+            settings: config.settings,
+        }
+    }
+
+    /// What all others that answer have said.
+    pub(super) fn heard(&self) -> Vec<Hello> {
+        let roll = self.0.roll.borrow();
+        roll.values()
+            .flatten()
+            .map(|heard| heard.hello.clone())
+            .collect()
+    }
+
+    pub(super) fn present(&self) -> Present {
+        let own = self.hello();
+        let all = self.heard().into_iter().chain([own.clone()]);
+        let ours = all.filter(|hello| hello.is_running && hello.is_with(&own));
+        ours.map(|hello| (hello.node, hello)).collect()
+    }
+
+    /// Keeps one task for each other name.
+    pub(super) async fn call_the_roll(self) {
+        let mut callers = BTreeMap::new();
+        loop {
+            let mut names = self.names();
+            names.remove(self.name());
+            callers.retain(|name, _| names.contains(name));
+            self.0.roll.send_if_modified(|roll| {
+                roll.retain(|name, _| names.contains(name));
+                false
+            });
+            for name in names {
+                callers.entry(name).or_insert_with_key(|name| {
+                    AbortOnDropHandle::new(tokio::spawn(self.clone().keep_calling(name.clone())))
+                });
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    async fn keep_calling(self, name: String) {
+        loop {
+            let Err(error) = self.call(&name).await;
+            self.note(&name, Err(error.to_string()));
+            sleep(ROLL_CALL).await;
+        }
+    }
+
+    async fn call(&self, name: &str) -> io::Result<std::convert::Infallible> {
+        let mut frames = self.connect(name).await?;
+        loop {
+            let own = self.hello();
+            let hello = greet(&mut frames, &own, name).await?;
+            // Only decided members get entries, and a leader of this term or a later one has all
+            // that is decided. So it knows this node, unless the node was removed.
+            let knows = own.has_log && hello.is_with(&own) && hello.term >= own.term;
+            let has_removed_us =
+                knows && !hello.leads.is_empty() && !hello.leads.contains(&own.node);
+            self.note(
+                name,
+                Ok(Heard {
+                    hello,
+                    has_removed_us,
+                }),
+            );
+            // Nothing comes unasked, so the end of a process is noticed at once.
+            if timeout(ROLL_CALL, frames.next()).await.is_ok() {
+                return Err(io::Error::other("it closed the connection"));
+            }
+        }
+    }
+
+    pub(super) async fn connect(&self, name: &str) -> io::Result<Frames> {
+        wire::within(CONNECT, self.0.network.connect(name))
+            .await
+            .map(wire::frames)
+    }
+
+    fn note(&self, member: &str, now: Result<Heard, String>) {
+        self.0.roll.send_modify(|roll| {
+            let problem = now.as_ref().err();
+            if roll
+                .get(member)
+                .is_none_or(|before| before.as_ref().err() != problem)
+            {
+                match problem {
+                    Some(problem) => tracing::warn!(member, problem, "a member cannot be reached"),
+                    None => tracing::info!(member, "a member answers"),
+                }
+            }
+            roll.insert(member.to_owned(), now);
+        });
+    }
+}
+
+/// Says hello, and checks that the one who answers has the name that was called.
+pub(super) async fn greet(frames: &mut Frames, own: &Hello, name: &str) -> io::Result<Hello> {
+    let request = Request {
+        ask: Some(Ask::Hello(Box::new(own.clone()))),
+        ..Request::default()
+    };
+    wire::within(GREETING, frames.send(wire::frame(&request))).await?;
+    let hello = match wire::read::<Answer>(frames, GREETING).await {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            return Err(io::Error::other(format!(
+                "its answer cannot be read ({error}); check that the name has the port of its \
+                 peer_listen, and that both use TLS with the same authority, or neither does"
+            )));
+        }
+        answer => answer?.accepted()?.hello.unwrap_or_default(),
+    };
+    if hello.name != name {
+        return Err(io::Error::other(format!(
+            "{:?} answers there; check its setting name, and where the name points",
+            hello.name
+        )));
+    }
+    Ok(hello)
+}

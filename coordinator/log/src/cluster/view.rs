@@ -1,0 +1,105 @@
+//! What a member knows of its own log, without a name of the replication core.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::wire::{Answer, Request};
+
+/// The open log of a member.
+pub(crate) trait Replica: Send + Sync {
+    fn view(&self) -> View;
+    /// `snapshot` holds the pieces that came before a request to install them.
+    fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>>;
+    /// Returns when the change is decided.
+    fn change(&self, change: Change) -> BoxFuture<'_, io::Result<()>>;
+    fn transfer(&self, to: u64) -> BoxFuture<'_, io::Result<()>>;
+}
+
+/// A change of the members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Name(u64, String),
+    /// A learner gets the log, and has no vote.
+    AddLearner(u64, String),
+    RemoveLearner(u64),
+    /// In one step, during which both the old and the new voters must agree.
+    Voters(BTreeSet<u64>),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct View {
+    pub(crate) node: u64,
+    pub(crate) term: u64,
+    /// This node only as long as a majority answers it.
+    pub(crate) leader: Option<u64>,
+    /// Voters and learners by the newest membership in the log.
+    pub(crate) nodes: BTreeMap<u64, Node>,
+    /// One set; while the voters change, the old and the new one.
+    pub(crate) voters: Vec<BTreeSet<u64>>,
+    /// The nodes of the newest membership that is known to be decided.
+    pub(crate) decided: BTreeSet<u64>,
+    pub(crate) has_log: bool,
+    pub(crate) applied: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    /// Empty for a node that has always run alone.
+    pub(crate) name: String,
+    /// How long ago it last answered this leader; `None`: never.
+    pub(crate) silent: Option<Duration>,
+}
+
+impl View {
+    pub(crate) fn leads(&self) -> bool {
+        self.leader == Some(self.node)
+    }
+
+    pub(crate) fn votes(&self, node: u64) -> bool {
+        self.voters.iter().any(|set| set.contains(&node))
+    }
+
+    /// Whether this node is the only voter.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.votes(self.node) && self.voters.iter().flatten().all(|id| *id == self.node)
+    }
+
+    pub(crate) fn is_majority(&self, counts: impl Fn(u64) -> bool) -> bool {
+        !self.voters.is_empty() && self.voters.iter().all(|set| is_majority(set, &counts))
+    }
+
+    pub(crate) fn called(&self, name: &str) -> impl Iterator<Item = u64> {
+        let called = self.nodes.iter().filter(move |(_, node)| node.name == name);
+        called.map(|(id, _)| *id)
+    }
+
+    pub(crate) fn voter_called(&self, name: &str) -> Option<u64> {
+        self.called(name).find(|id| self.votes(*id))
+    }
+
+    /// Whether this log can run under that name, or alone without one.
+    pub(crate) fn fits(&self, name: Option<&str>) -> Result<(), String> {
+        match (name, self.nodes.get(&self.node)) {
+            _ if self.is_alone() => Ok(()),
+            (None, _) => Err(
+                "it belongs to a member of a cluster, and the setting members is empty. \
+                 Set name and members as before. If the other members are lost for good, see \
+                 `accede cluster recover --help`"
+                    .to_owned(),
+            ),
+            (Some(name), Some(own)) if own.name != name => Err(format!(
+                "it belongs to the member {}, and this one is called {name}. Correct the setting \
+                 name, or start with an empty directory: a new member gets its data from the leader",
+                own.name
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(super) fn is_majority(voters: &BTreeSet<u64>, counts: impl Fn(u64) -> bool) -> bool {
+    voters.iter().filter(|id| counts(**id)).count() > voters.len() / 2
+}

@@ -1,0 +1,200 @@
+//! What members say to each other: protobuf messages, each behind its length. A connection begins
+//! with a [`Hello`], and requests are answered in order. Members of different versions talk during
+//! an upgrade, so a tag is never given a second meaning.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{Stream, StreamExt as _};
+use prost::{Message, Oneof};
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
+
+use super::Connection;
+use super::limits::HELLO_BYTES;
+
+/// Who a member is, and how far it has come.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Hello {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    /// A new number with each start of its process.
+    #[prost(uint64, tag = "2")]
+    pub(crate) life: u64,
+    /// Empty while its directory is.
+    #[prost(string, tag = "3")]
+    pub(crate) cluster: String,
+    #[prost(uint64, tag = "4")]
+    pub(crate) lineage: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) node: u64,
+    /// The members in its settings, sorted.
+    #[prost(string, repeated, tag = "6")]
+    pub(crate) listed: Vec<String>,
+    /// Where its clients connect.
+    #[prost(string, tag = "7")]
+    pub(crate) address: String,
+    #[prost(string, tag = "8")]
+    pub(crate) version: String,
+    #[prost(uint32, tag = "9")]
+    pub(crate) level: u32,
+    /// Its log is open, so that the fields below count.
+    #[prost(bool, tag = "10")]
+    pub(crate) is_running: bool,
+    #[prost(bool, tag = "11")]
+    pub(crate) has_log: bool,
+    #[prost(uint64, tag = "12")]
+    pub(crate) applied: u64,
+    /// How long ago it had all that the leader had decided.
+    #[prost(uint64, optional, tag = "13")]
+    pub(crate) behind_ms: Option<u64>,
+    #[prost(uint64, tag = "14")]
+    pub(crate) term: u64,
+    /// The nodes that it leads, itself among them. Empty unless it leads.
+    #[prost(uint64, repeated, tag = "15")]
+    pub(crate) leads: Vec<u64>,
+    /// A digest of the settings that all members should share.
+    #[prost(uint64, tag = "16")]
+    pub(crate) settings: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Request {
+    #[prost(message, required, tag = "1")]
+    pub(crate) vote: Vote,
+    /// The last entry of the sender; with entries, the one before them.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) last: Option<Mark>,
+    #[prost(oneof = "Ask", tags = "3, 4, 5, 6, 7, 8")]
+    pub(crate) ask: Option<Ask>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(crate) enum Ask {
+    #[prost(message, boxed, tag = "3")]
+    Hello(Box<Hello>),
+    #[prost(message, tag = "4")]
+    Append(Append),
+    #[prost(message, tag = "5")]
+    Elect(Elect),
+    /// This node is to lead next.
+    #[prost(uint64, tag = "6")]
+    Transfer(u64),
+    /// The next bytes of a snapshot file; an empty piece begins one.
+    #[prost(bytes = "bytes", tag = "7")]
+    Piece(Bytes),
+    /// The snapshot is complete.
+    #[prost(message, tag = "8")]
+    Install(()),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Append {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) entries: Vec<Entry>,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) decided: Option<Mark>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Elect {
+    /// Only asks whether the vote would be given.
+    #[prost(bool, tag = "1")]
+    pub(crate) is_trial: bool,
+    /// The leader has asked for this election.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_handed_over: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Answer {
+    /// The entries fit, or the vote is given.
+    #[prost(bool, tag = "1")]
+    pub(crate) agrees: bool,
+    /// The receiver's own; in the answer to entries only if it is the higher one.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) vote: Option<Vote>,
+    #[prost(message, optional, tag = "3")]
+    pub(crate) last: Option<Mark>,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) hello: Option<Hello>,
+    /// Why the request was not looked at, and what to do.
+    #[prost(string, optional, tag = "5")]
+    pub(crate) refusal: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Entry {
+    #[prost(message, required, tag = "1")]
+    pub(crate) at: Mark,
+    /// As in a segment.
+    #[prost(uint32, tag = "2")]
+    pub(crate) kind: u32,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) payload: Vec<u8>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Mark {
+    #[prost(uint64, tag = "1")]
+    pub(crate) term: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) index: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Vote {
+    #[prost(uint64, tag = "1")]
+    pub(crate) term: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) node: u64,
+    #[prost(bool, tag = "3")]
+    pub(crate) won: bool,
+}
+
+impl Answer {
+    pub(crate) fn agreeing(agrees: bool) -> Self {
+        Self {
+            agrees,
+            ..Self::default()
+        }
+    }
+
+    /// Makes an error of a refusal.
+    pub(super) fn accepted(mut self) -> io::Result<Self> {
+        match self.refusal.take() {
+            Some(why) => Err(io::Error::other(why)),
+            None => Ok(self),
+        }
+    }
+}
+
+pub(super) type Frames = Framed<Box<dyn Connection>, LengthDelimitedCodec>;
+
+pub(super) fn frames(connection: Box<dyn Connection>) -> Frames {
+    LengthDelimitedCodec::builder()
+        .max_frame_length(HELLO_BYTES)
+        .new_framed(connection)
+}
+
+pub(super) fn frame(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+/// The next message, if it comes in time.
+pub(super) async fn read<M: Message + Default>(
+    frames: &mut (impl Stream<Item = io::Result<BytesMut>> + Unpin),
+    limit: Duration,
+) -> io::Result<M> {
+    let closed = || Err(io::Error::other("it closed the connection"));
+    let frame = within(limit, async { frames.next().await.unwrap_or_else(closed) }).await?;
+    M::decode(frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+pub(super) async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let late = |_| io::Error::other("it does not answer");
+    tokio::time::timeout(limit, work).await.map_err(late)?
+}

@@ -1,0 +1,247 @@
+//! The replication core as a member of a cluster sees it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use futures_util::future::BoxFuture;
+use openraft::alias::SnapshotOf;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::impls::BasicNode;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+};
+use openraft::{ChangeMembers, Instant as _, ServerState};
+
+use super::core::Core;
+use super::machine::{Content, aside, meta};
+use super::types::{self, Entry, LogId, RaftVote, Types};
+use crate::StateMachine;
+use crate::cluster::limits::ELECTION_MOST;
+use crate::cluster::view::{Change, Node, Replica, View};
+use crate::cluster::wire::{self, Answer, Ask, Request};
+use crate::config::ClusterId;
+use crate::snapshot::{self, Unusable};
+use crate::wal::format::Kind;
+use crate::wal::{LogEntry, Mark, Vote};
+
+pub(crate) struct Running<S: StateMachine> {
+    pub(crate) raft: Core<S>,
+    pub(crate) cluster: ClusterId,
+}
+
+pub(crate) fn view<S: StateMachine>(raft: &Core<S>) -> View {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let members = metrics.membership_config.membership();
+    let heard = |id| *metrics.heartbeat.as_ref()?.get(id)?;
+    let nodes = members.nodes().map(|(id, node)| {
+        let silent = heard(id).map(|at| at.elapsed());
+        (
+            *id,
+            Node {
+                name: node.addr.clone(),
+                silent,
+            },
+        )
+    });
+    let mut view = View {
+        node: metrics.id,
+        term: metrics.current_term,
+        leader: metrics.current_leader.filter(|id| *id != metrics.id),
+        nodes: nodes.collect(),
+        voters: members.get_joint_config().clone(),
+        decided: metrics
+            .committed_membership_config
+            .nodes()
+            .map(|(id, _)| *id)
+            .collect(),
+        has_log: metrics.last_log_index.is_some(),
+        applied: metrics.last_applied.map_or(0, |id| id.index),
+    };
+    // After this time, the others are free to elect another leader.
+    let has_majority = metrics
+        .last_quorum_acked
+        .is_some_and(|at| at.elapsed() < ELECTION_MOST);
+    if metrics.state == ServerState::Leader && (has_majority || view.is_alone()) {
+        view.leader = Some(view.node);
+    }
+    view
+}
+
+impl<S: StateMachine> Replica for Running<S> {
+    fn view(&self) -> View {
+        view(&self.raft)
+    }
+
+    fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>> {
+        Box::pin(async move {
+            let (vote, last) = (request.vote.into(), request.last.map(LogId::from));
+            match request.ask {
+                Some(Ask::Append(append)) => self.append(vote, last, append).await,
+                Some(Ask::Elect(elect)) => self.elect(vote, last, elect).await,
+                Some(Ask::Install(())) => self.install(vote, snapshot).await,
+                Some(Ask::Transfer(to)) => {
+                    let taken = self
+                        .raft
+                        .handle_transfer_leader(TransferLeaderRequest::new(vote, to, last));
+                    Ok(Answer::agreeing(
+                        taken.await.map_err(io::Error::other)?.is_ok(),
+                    ))
+                }
+                _ => Err(io::Error::other("this member does not know the request")),
+            }
+        })
+    }
+
+    fn change(&self, change: Change) -> BoxFuture<'_, io::Result<()>> {
+        let named = |node, name| BTreeMap::from([(node, BasicNode::new(name))]);
+        let change = match change {
+            Change::Name(node, name) => ChangeMembers::SetNodes(named(node, name)),
+            Change::AddLearner(node, name) => ChangeMembers::AddNodes(named(node, name)),
+            Change::RemoveLearner(node) => ChangeMembers::RemoveNodes(BTreeSet::from([node])),
+            Change::Voters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+        };
+        Box::pin(async move {
+            let changed = self.raft.change_membership(change, false).await;
+            changed
+                .map(drop)
+                .map_err(|e| io::Error::other(e.to_string()))
+        })
+    }
+
+    fn transfer(&self, to: u64) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            self.raft
+                .trigger()
+                .transfer_leader(to)
+                .await
+                .map_err(io::Error::other)
+        })
+    }
+}
+
+impl<S: StateMachine> Running<S> {
+    async fn append(
+        &self,
+        vote: RaftVote,
+        prev_log_id: Option<LogId>,
+        append: wire::Append,
+    ) -> io::Result<Answer> {
+        let request = AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries: append
+                .entries
+                .into_iter()
+                .map(entry)
+                .collect::<io::Result<_>>()?,
+            leader_commit: append.decided.map(LogId::from),
+        };
+        let response = self.raft.append_entries(request).await;
+        Ok(match response.map_err(io::Error::other)? {
+            AppendEntriesResponse::HigherVote(vote) => Answer {
+                vote: Some(vote.into()),
+                ..Answer::default()
+            },
+            other => Answer::agreeing(other.is_success()),
+        })
+    }
+
+    async fn elect(
+        &self,
+        vote: RaftVote,
+        last_log_id: Option<LogId>,
+        elect: wire::Elect,
+    ) -> io::Result<Answer> {
+        let request = VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer: elect.is_handed_over,
+        };
+        let response = match elect.is_trial {
+            true => self.raft.pre_vote(request).await,
+            false => self.raft.vote(request).await,
+        };
+        let response = response.map_err(io::Error::other)?;
+        Ok(Answer {
+            vote: Some(response.vote.into()),
+            last: response.last_log_id.map(Into::into),
+            ..Answer::agreeing(response.vote_granted)
+        })
+    }
+
+    async fn install(&self, vote: RaftVote, file: Vec<u8>) -> io::Result<Answer> {
+        let cluster = self.cluster;
+        let checked = aside(move || snapshot::decode(cluster, file)).await;
+        let (covers, content) = checked.map_err(Unusable::into_io)?;
+        let snapshot = SnapshotOf::<Types<S::Response>, _> {
+            meta: meta(&covers)?,
+            snapshot: Content::Received(content),
+        };
+        let response = self.raft.install_full_snapshot(vote, snapshot).await;
+        let vote = Some(response.map_err(io::Error::other)?.vote.into());
+        Ok(Answer {
+            vote,
+            ..Answer::default()
+        })
+    }
+}
+
+fn entry(entry: wire::Entry) -> io::Result<Entry> {
+    let kind = u8::try_from(entry.kind).ok().and_then(Kind::from_byte);
+    let kind = kind
+        .filter(|kind| kind.is_entry())
+        .ok_or(io::ErrorKind::InvalidData)?;
+    types::from_log(LogEntry {
+        term: entry.at.term,
+        index: entry.at.index,
+        kind,
+        payload: entry.payload.into(),
+    })
+}
+
+impl From<Entry> for wire::Entry {
+    fn from(entry: Entry) -> Self {
+        let at = entry.log_id.into();
+        let entry = types::to_log(entry);
+        Self {
+            at,
+            kind: entry.kind as u32,
+            payload: entry.payload.into(),
+        }
+    }
+}
+
+impl From<LogId> for wire::Mark {
+    fn from(id: LogId) -> Self {
+        let Mark { term, index } = types::mark(&id);
+        Self { term, index }
+    }
+}
+
+impl From<wire::Mark> for LogId {
+    fn from(wire::Mark { term, index }: wire::Mark) -> Self {
+        types::log_id(Mark { term, index })
+    }
+}
+
+impl From<RaftVote> for wire::Vote {
+    fn from(vote: RaftVote) -> Self {
+        let vote = types::vote(&vote);
+        Self {
+            term: vote.term,
+            node: vote.node,
+            won: vote.committed,
+        }
+    }
+}
+
+impl From<wire::Vote> for RaftVote {
+    fn from(vote: wire::Vote) -> Self {
+        types::raft_vote(Vote {
+            term: vote.term,
+            node: vote.node,
+            committed: vote.won,
+        })
+    }
+}

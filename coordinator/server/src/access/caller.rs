@@ -1,0 +1,159 @@
+//! Checks each request against the file of clients.
+
+use std::sync::Arc;
+
+use accede_core::{BranchId, Xid};
+use accede_log::cluster::Member;
+use accede_proto::v1::{Refusal, refusal::Code::ResourceMismatch};
+use axum::{
+    extract::{Request, State},
+    middleware::Next,
+    response::{IntoResponse as _, Response},
+};
+use http::{StatusCode, header::AUTHORIZATION};
+use tonic::{Code, Status};
+
+use super::{
+    Shown,
+    clients::{Client, Clients},
+};
+use crate::{convert::Checked, guard::is_grpc, hub::Hub, machine::SharedState, method, refusal};
+
+/// In a request that a member passes on: the name of its client. It counts only with the
+/// certificate of a member.
+pub(crate) const FORWARDED_FOR: &str = "accede-forwarded-for";
+
+/// Who has sent a request. `None`: nobody is asked for that.
+#[derive(Clone)]
+pub(crate) struct Caller(Option<Arc<Client>>);
+
+impl Caller {
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
+        let caller = request.extensions().get::<Self>();
+        caller.expect("`check` goes before all routes").clone()
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.0.as_ref().map_or("", |client| &client.name)
+    }
+
+    pub(crate) async fn revoked(&self) {
+        match &self.0 {
+            Some(client) => client.revoked.cancelled().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn serves(&self, resource: &str) -> Checked<()> {
+        if self.0.as_ref().is_none_or(|client| client.serves(resource)) {
+            return Ok(());
+        }
+        let text = format!(
+            "the client {} may not serve {resource:?}; add that name behind serve= in the \
+             coordinator's file of clients",
+            self.name()
+        );
+        Err(Box::new(Refusal {
+            resource: resource.to_owned(),
+            ..refusal::new(ResourceMismatch, text)
+        }))
+    }
+
+    /// A branch that is not known here is left to the state machine.
+    pub(crate) fn serves_branch(
+        &self,
+        state: &SharedState,
+        xid: Xid,
+        branch: BranchId,
+    ) -> Checked<()> {
+        if self.0.is_none() {
+            return Ok(());
+        }
+        let state = state.read();
+        let mut branches = state
+            .transaction(xid)
+            .into_iter()
+            .flat_map(|known| known.branches());
+        let found = branches.find(|known| known.id() == branch);
+        found.map_or(Ok(()), |known| self.serves(known.resource()))
+    }
+}
+
+/// Goes before all routes.
+pub(crate) async fn check(
+    State(hub): State<Arc<Hub>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let refused = match admit(&hub, &request) {
+        Ok(caller) => {
+            request.extensions_mut().insert(caller);
+            return next.run(request).await;
+        }
+        Err(refused) => refused,
+    };
+    tracing::debug!(
+        path = request.uri().path(),
+        reason = refused.message(),
+        "refused a request"
+    );
+    let status = match refused.code() {
+        _ if is_grpc(request.headers()) => return refused.into_http(),
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        _ => StatusCode::FORBIDDEN,
+    };
+    (status, format!("{}\n", refused.message())).into_response()
+}
+
+fn admit(hub: &Hub, request: &Request) -> Result<Caller, Status> {
+    let clients = hub.access.clients.read();
+    let (Some(clients), (_, Some(right))) = (&*clients, method::of(request.uri().path())) else {
+        return Ok(Caller(None));
+    };
+    let client =
+        identify(clients, hub.member.as_ref(), request).map_err(Status::unauthenticated)?;
+    if !client.may(right) {
+        return Err(Status::permission_denied(format!(
+            "the client {} needs the role {} for this; add it in the coordinator's file of clients",
+            client.name,
+            right.role()
+        )));
+    }
+    Ok(Caller(Some(Arc::clone(client))))
+}
+
+fn identify<'a>(
+    clients: &'a Clients,
+    member: Option<&Member>,
+    request: &Request,
+) -> Result<&'a Arc<Client>, &'static str> {
+    let header = |name: &str| request.headers().get(name)?.to_str().ok();
+    if let Some(value) = header(AUTHORIZATION.as_str()) {
+        let bearer = value
+            .split_once(' ')
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let (_, token) = bearer.ok_or("the header Authorization must be: Bearer TOKEN")?;
+        let unknown =
+            "the token is not known: its hash is not in the coordinator's file of clients";
+        return clients.with_token(token.trim()).ok_or(unknown);
+    }
+    let shown = request
+        .extensions()
+        .get::<Shown>()
+        .cloned()
+        .unwrap_or_default();
+    let is_member = || {
+        member
+            .into_iter()
+            .flat_map(Member::names)
+            .any(|name| shown.is_of(&name))
+    };
+    let client = match header(FORWARDED_FOR) {
+        Some(name) if is_member() => clients.named(name),
+        _ => clients.with_certificate(&shown),
+    };
+    client.ok_or(
+        "the coordinator needs a token, or a certificate for a name in its file of clients; set \
+         ACCEDE_CLIENT_TOKEN_FILE, or ACCEDE_CLIENT_CERTIFICATE and ACCEDE_CLIENT_KEY",
+    )
+}

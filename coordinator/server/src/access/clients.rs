@@ -1,0 +1,244 @@
+//! The file of clients. A line has a name, roles, and perhaps the hashes of tokens:
+//!
+//! ```text
+//! stock   decide serve=stock-db,stock.*
+//! grafana view sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08
+//! ```
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use sha2::{Digest as _, Sha256};
+use tokio_util::sync::CancellationToken;
+
+use super::Shown;
+use crate::{Error, MemberName, ServerConfig, config::read_text, settings::setting};
+
+/// What a role allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Right {
+    /// To begin, commit and roll back.
+    Decide,
+    /// To be an agent.
+    Serve,
+    /// To read lists and metrics.
+    View,
+    /// To repair, to change members, to take backups; also to decide and to view.
+    Operate,
+}
+
+impl Right {
+    const ALL: [Self; 4] = [Self::Decide, Self::Serve, Self::View, Self::Operate];
+
+    pub(super) fn role(self) -> &'static str {
+        match self {
+            Self::Decide => "decide",
+            Self::Serve => "serve",
+            Self::View => "view",
+            Self::Operate => "operate",
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Client {
+    pub(super) name: String,
+    rights: Vec<Right>,
+    /// Names, or their beginnings before a `*`.
+    resources: Vec<String>,
+    /// Without any, it is known by a certificate for its name.
+    hashes: Vec<String>,
+    /// Its line has changed or gone.
+    pub(super) revoked: CancellationToken,
+}
+
+impl Client {
+    /// An error quotes nothing: a token may stand where it should not.
+    fn read(line: &str) -> Result<Self, String> {
+        let mut words = line.split_whitespace();
+        let name = words.next().unwrap_or_default().to_owned();
+        if name.parse::<MemberName>().is_err() {
+            return Err("it must begin with a name of letters, digits, dashes and dots".to_owned());
+        }
+        let mut client = Self {
+            name,
+            ..Self::default()
+        };
+        for (number, word) in (2..).zip(words) {
+            let is_hash =
+                |hex: &&str| hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_hexdigit());
+            let resources = word
+                .strip_prefix("serve=")
+                .or((word == "serve").then_some("*"));
+            if let Some(hash) = word.strip_prefix("sha256:").filter(is_hash) {
+                client.hashes.push(hash.to_ascii_lowercase());
+            } else if let Some(names) = resources {
+                client.rights.push(Right::Serve);
+                client.resources.extend(names.split(',').map(str::to_owned));
+            } else if let Some(right) = Right::ALL.into_iter().find(|right| right.role() == word) {
+                client.rights.push(right);
+            } else {
+                return Err(format!(
+                    "word {number} is neither a role (decide, serve, serve=NAME,NAME, view, operate) \
+                     nor sha256: with 64 hexadecimal digits"
+                ));
+            }
+        }
+        match client.rights.is_empty() {
+            true => Err("a role must follow the name: decide, serve, view or operate".to_owned()),
+            false => Ok(client),
+        }
+    }
+
+    pub(super) fn may(&self, right: Right) -> bool {
+        self.rights.contains(&right)
+            || (right != Right::Serve && self.rights.contains(&Right::Operate))
+    }
+
+    pub(super) fn serves(&self, resource: &str) -> bool {
+        self.resources
+            .iter()
+            .any(|name| match name.strip_suffix('*') {
+                Some(beginning) => resource.starts_with(beginning),
+                None => resource == name,
+            })
+    }
+
+    fn is_like(&self, other: &Self) -> bool {
+        (&self.rights, &self.resources, &self.hashes)
+            == (&other.rights, &other.resources, &other.hashes)
+    }
+}
+
+pub(super) struct Clients(BTreeMap<String, Arc<Client>>);
+
+impl Clients {
+    pub(super) fn read(config: &ServerConfig) -> Result<Option<Self>, Error> {
+        let Some(file) = &config.clients_file else {
+            return Ok(None);
+        };
+        let clients = read_text(file).and_then(|text| Self::parse(&text));
+        clients
+            .map(Some)
+            .map_err(|why| setting("clients_file", &file.display(), why))
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let mut clients = BTreeMap::new();
+        for (number, line) in (1..).zip(text.lines()) {
+            let line = line.split('#').next().unwrap_or_default();
+            if line.trim().is_empty() {
+                continue;
+            }
+            let client = Client::read(line).map_err(|why| format!("line {number}: {why}"))?;
+            if clients
+                .insert(client.name.clone(), Arc::new(client))
+                .is_some()
+            {
+                return Err(format!(
+                    "line {number}: an earlier line has the same name; make one line of the two"
+                ));
+            }
+        }
+        // An editor that is writing the file must not shut everybody out.
+        match clients.is_empty() {
+            true => Err("it names no client; write a line such as: admin operate".to_owned()),
+            false => Ok(Self(clients)),
+        }
+    }
+
+    /// Sessions of clients whose lines are as before go on.
+    pub(super) fn replace_by(&mut self, new: Self) {
+        for (name, former) in std::mem::replace(&mut self.0, new.0) {
+            match self.0.get_mut(&name) {
+                Some(client) if client.is_like(&former) => *client = former,
+                _ => former.revoked.cancel(),
+            }
+        }
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<&Arc<Client>> {
+        self.0.get(name)
+    }
+
+    pub(super) fn with_token(&self, token: &str) -> Option<&Arc<Client>> {
+        let hash = hash(token);
+        self.0.values().find(|client| client.hashes.contains(&hash))
+    }
+
+    pub(super) fn with_certificate(&self, shown: &Shown) -> Option<&Arc<Client>> {
+        self.0
+            .values()
+            .find(|client| client.hashes.is_empty() && shown.is_of(&client.name))
+    }
+}
+
+fn hash(token: &str) -> String {
+    format!("{:x}", Sha256::digest(token))
+}
+
+/// The line in the file of clients for one that has this token.
+///
+/// # Errors
+/// What is wrong with the name or the roles.
+pub fn line_with_token(name: &str, roles: &[String], token: &str) -> Result<String, String> {
+    let line = format!("{name} {} sha256:{}", roles.join(" "), hash(token));
+    Client::read(&line).map(|_| line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn roles_allow_what_they_name() {
+        let clients =
+            Clients::parse("# shop\r\n\r\nstock\tdecide serve=db,stock.* # ours\r\nadmin operate")
+                .unwrap();
+        let (stock, admin) = (
+            clients.named("stock").unwrap(),
+            clients.named("admin").unwrap(),
+        );
+        assert_eq!(
+            Right::ALL.map(|right| stock.may(right)),
+            [true, true, false, false]
+        );
+        assert_eq!(
+            Right::ALL.map(|right| admin.may(right)),
+            [true, false, true, true]
+        );
+        assert_eq!(
+            ["db", "db2", "stock.take", "stock"].map(|name| stock.serves(name)),
+            [true, false, true, false]
+        );
+    }
+
+    #[test]
+    fn a_wrong_line_is_named_and_not_quoted() {
+        for (text, why) in [
+            ("a view\nb view secret", "line 2: word 3"),
+            ("a view sha256:secret", "word 3"),
+            ("secret", "a role must follow"),
+            ("secret= view", "a name"),
+            ("a view\na decide", "the same name"),
+            ("# nobody", "no client"),
+        ] {
+            let error = Clients::parse(text).err().unwrap();
+            assert!(error.contains(why) && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_clients_whose_lines_have_changed_lose_their_sessions() {
+        let mut clients = Clients::parse("a view\nb view\nc view").unwrap();
+        let before = ["a", "b", "c"].map(|name| Arc::clone(clients.named(name).unwrap()));
+        let revoked = || {
+            before
+                .each_ref()
+                .map(|client| client.revoked.is_cancelled())
+        };
+        clients.replace_by(Clients::parse("b decide\na  view").unwrap());
+        assert_eq!(revoked(), [false, true, true]);
+        clients.replace_by(Clients::parse("b decide").unwrap());
+        assert_eq!(revoked(), [true; 3]);
+    }
+}

@@ -1,0 +1,157 @@
+//! The daemon's certificate, and those that others show.
+
+use std::{io, path::Path, sync::Arc};
+
+use accede_log::cluster::Connection;
+use rustls::{
+    ClientConfig, RootCertStore,
+    client::verify_server_name,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    server::{NoClientAuth, ParsedCertificate, WebPkiClientVerifier},
+};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tower::BoxError;
+
+use crate::{Error, MemberName, ServerConfig, config::read_text, settings::setting};
+
+#[derive(Clone)]
+pub(super) struct Tls {
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
+}
+
+/// The certificate of the other side, if it has shown one. Our authority has signed it.
+#[derive(Clone, Default)]
+pub(crate) struct Shown(Option<Arc<CertificateDer<'static>>>);
+
+impl Shown {
+    /// Whether it is valid for a client's name, or for the host of a member's.
+    pub(crate) fn is_of(&self, name: &str) -> bool {
+        let parsed = self.0.as_deref().map(ParsedCertificate::try_from);
+        let (Some(Ok(parsed)), Ok(name)) = (parsed, name.parse::<MemberName>()) else {
+            return false;
+        };
+        verify_server_name(&parsed, &name.certified).is_ok()
+    }
+}
+
+impl Tls {
+    pub(super) fn read(config: &ServerConfig) -> Result<Option<Self>, Error> {
+        let missing = |name, reason: &str| Err(setting(name, &"empty", reason.to_owned()));
+        let (certificate, key) = match (&config.tls_certificate, &config.tls_key, &config.tls_ca) {
+            (None, None, None) => return Ok(None),
+            (None, ..) => return missing("tls_certificate", "tls_key and tls_ca need it"),
+            (_, None, _) => return missing("tls_key", "tls_certificate needs it"),
+            (.., None) if !config.members.is_empty() => {
+                return missing("tls_ca", "members check each other with it");
+            }
+            (Some(certificate), Some(key), _) => (certificate, key),
+        };
+        let bad_certificate = |why| setting("tls_certificate", &certificate.display(), why);
+        let bad_key = |why| setting("tls_key", &key.display(), why);
+        let chain = certificates(certificate).map_err(bad_certificate)?;
+        if let Some(name) = config.member_name()?
+            && !Shown(Some(Arc::new(chain[0].clone()))).is_of(&config.name)
+        {
+            return Err(bad_certificate(format!(
+                "it is not valid for {}; it needs that as a subject alternative name",
+                name.host()
+            )));
+        }
+        // What the parser says may quote the key.
+        let no_key = |_| bad_key("it holds no private key in PEM, or an encrypted one".to_owned());
+        let text = read_text(key).map_err(bad_key)?;
+        let secret = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(no_key)?;
+        let mut roots = RootCertStore::empty();
+        if let Some(file) = &config.tls_ca {
+            add_authorities(&mut roots, file)
+                .map_err(|why| setting("tls_ca", &file.display(), why))?;
+        }
+        let misfit = |error| bad_key(format!("it does not fit tls_certificate: {error}"));
+        Self::new(chain, secret, Arc::new(roots))
+            .map(Some)
+            .map_err(misfit)
+    }
+
+    fn new(
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+        roots: Arc<RootCertStore>,
+    ) -> Result<Self, BoxError> {
+        let provider = Arc::new(ring::default_provider());
+        // Clients with a token and probes have no certificate. Who needs one is refused later, in words.
+        let verifier = match roots.is_empty() {
+            true => Arc::new(NoClientAuth),
+            false => WebPkiClientVerifier::builder_with_provider(
+                Arc::clone(&roots),
+                Arc::clone(&provider),
+            )
+            .allow_unauthenticated()
+            .build()?,
+        };
+        let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain.clone(), key.clone_key())?;
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain, key)?;
+        Ok(Self {
+            acceptor: Arc::new(server).into(),
+            connector: Arc::new(client).into(),
+        })
+    }
+
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<(Box<dyn Connection>, Shown)> {
+        let stream = self.acceptor.accept(stream).await?;
+        let shown = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
+        let shown = Shown(shown.cloned().map(Arc::new));
+        Ok((Box::new(stream), shown))
+    }
+
+    pub(super) async fn connect(
+        &self,
+        to: &MemberName,
+        stream: TcpStream,
+    ) -> io::Result<Box<dyn Connection>> {
+        let connected = self.connector.connect(to.certified.clone(), stream).await;
+        let failed = |error| {
+            io::Error::other(format!(
+                "TLS failed ({error}); compare its tls_certificate with tls_ca here"
+            ))
+        };
+        Ok(Box::new(connected.map_err(failed)?))
+    }
+}
+
+/// At least one.
+fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let text = read_text(file).map_err(|why| format!("it cannot be read as PEM: {why}"))?;
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    // The file may hold a key, too, which the parser would quote.
+    let all = all.map_err(|_| "it cannot be read as PEM".to_owned())?;
+    match all.is_empty() {
+        true => Err("it has no certificate (BEGIN CERTIFICATE) in it".to_owned()),
+        false => Ok(all),
+    }
+}
+
+/// Trusts the authorities in a file.
+pub(crate) fn add_authorities(roots: &mut RootCertStore, file: &Path) -> Result<(), String> {
+    for (number, certificate) in (1..).zip(certificates(file)?) {
+        let unusable = |error| format!("its certificate number {number} cannot be used: {error}");
+        roots.add(certificate).map_err(unusable)?;
+    }
+    Ok(())
+}

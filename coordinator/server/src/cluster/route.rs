@@ -1,0 +1,151 @@
+//! Where a request is answered: here, or by the leader.
+
+use std::{sync::Arc, time::Duration};
+
+use accede_log::cluster::Member;
+use accede_proto::{header, v1::refusal::Code};
+use axum::{
+    extract::{Request, State},
+    middleware::Next,
+    response::Response,
+};
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::{forward::Forwarder, voters, votes};
+use crate::{
+    access::FORWARDED_FOR,
+    clock,
+    hub::Hub,
+    limits::{AWAIT_LEADER, LEADER_LOOK},
+    method::{self, Kind},
+    refusal,
+};
+
+#[derive(Clone)]
+pub(crate) struct Router {
+    hub: Arc<Hub>,
+    forwarder: Arc<Forwarder>,
+}
+
+impl Router {
+    pub(crate) fn new(hub: &Arc<Hub>) -> Self {
+        Self {
+            hub: Arc::clone(hub),
+            forwarder: Arc::new(Forwarder::new(Arc::clone(&hub.access))),
+        }
+    }
+}
+
+enum Leader {
+    Here,
+    At(String),
+    Nobody,
+}
+
+pub(crate) fn is_local<T>(request: &tonic::Request<T>) -> bool {
+    request
+        .metadata()
+        .get(header::READ)
+        .is_some_and(|how| how == header::LOCAL)
+}
+
+/// Goes before gRPC's routes.
+pub(crate) async fn route(
+    State(Router { hub, forwarder }): State<Router>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (kind, _) = method::of(request.uri().path());
+    match request
+        .headers()
+        .get(header::READ)
+        .filter(|_| kind == Kind::Read)
+    {
+        Some(how) if how == header::LOCAL => {
+            let age = hub
+                .member
+                .as_ref()
+                .map_or(Some(Duration::ZERO), Member::behind);
+            let age = age.map(|age| age.as_millis().to_string());
+            return with(next.run(request).await, header::AGE_MS, age);
+        }
+        Some(how) if how != header::LINEARIZABLE => {
+            let text = format!("the header accede-read is {how:?}; send local or linearizable");
+            return Status::invalid_argument(text).into_http();
+        }
+        _ => {}
+    }
+    let Some(member) = hub.member.as_ref().filter(|_| kind != Kind::Own) else {
+        return next.run(request).await;
+    };
+    let leader = await_leader(&hub, member).await;
+    match (kind, leader) {
+        // Without an office, the door refuses the opening frame.
+        (Kind::Session, Leader::At(address)) => {
+            with(next.run(request).await, header::LEADER, Some(address))
+        }
+        (Kind::Session, Leader::Here) => {
+            let present = member
+                .status()
+                .into_iter()
+                .filter(|one| one.is_present && votes(one));
+            let addresses: Vec<_> = present.map(|one| one.address).collect();
+            with(
+                next.run(request).await,
+                header::MEMBERS,
+                Some(addresses.join(",")),
+            )
+        }
+        (Kind::Read, Leader::Here) => match hub.read(|_| ()).await {
+            Ok(()) => next.run(request).await,
+            Err(_) => no_leader(member),
+        },
+        (_, Leader::Here) => next.run(request).await,
+        // Once: two members may take each other for the leader.
+        (_, Leader::At(address)) if !request.headers().contains_key(FORWARDED_FOR) => with(
+            forwarder.forward(request, &address).await,
+            header::LEADER,
+            Some(address),
+        ),
+        _ => no_leader(member),
+    }
+}
+
+/// Waits for the end of an election, so that clients need not ask again and again.
+async fn await_leader(hub: &Hub, member: &Member) -> Leader {
+    let until = clock::now() + AWAIT_LEADER;
+    loop {
+        if hub.office().is_some() {
+            return Leader::Here;
+        }
+        if let Some(address) = member.leader_address() {
+            return Leader::At(address);
+        }
+        if clock::now() >= until || !member.sees_majority() || hub.end_sessions.is_cancelled() {
+            return Leader::Nobody;
+        }
+        sleep(LEADER_LOOK).await;
+    }
+}
+
+fn no_leader(member: &Member) -> Response {
+    let (all, present) = voters(member);
+    let missing = member.status().into_iter().filter(|one| !one.is_present);
+    let missing: String = missing
+        .map(|one| format!(", {} does not", one.name))
+        .collect();
+    let text = format!(
+        "{} knows no leader: {present} of {all} members answer{missing}. Nothing was done; ask \
+         again or elsewhere, and see `accede cluster status`",
+        member.name()
+    );
+    refusal::status(&refusal::new(Code::NotLeader, text)).into_http()
+}
+
+fn with(mut response: Response, name: &'static str, value: Option<String>) -> Response {
+    if let Some(value) = value.and_then(|value| value.try_into().ok()) {
+        response.headers_mut().insert(name, value);
+    }
+    response
+}

@@ -1,0 +1,125 @@
+//! How a client checks the coordinator, and shows who it is.
+
+use std::{
+    env, fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rustls::{
+    ClientConfig, RootCertStore,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+};
+use tonic::metadata::AsciiMetadataValue;
+
+/// What a client needs for a coordinator with TLS and a file of clients. Files are read for each new
+/// connection, so they can be renewed while the program runs.
+///
+/// ```
+/// # use accede_link::session::Credentials;
+/// let credentials = Credentials::default()
+///     .ca("/etc/accede/tls/ca.pem")
+///     .certificate("/etc/accede/tls/stock.pem", "/etc/accede/tls/stock.key");
+/// ```
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Credentials {
+    ca: Option<PathBuf>,
+    certificate: Option<PathBuf>,
+    key: Option<PathBuf>,
+    token: Option<String>,
+    token_file: Option<PathBuf>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+impl Credentials {
+    /// From the variables `ACCEDE_CLIENT_CA`, `ACCEDE_CLIENT_CERTIFICATE`, `ACCEDE_CLIENT_KEY`,
+    /// `ACCEDE_CLIENT_TOKEN` and `ACCEDE_CLIENT_TOKEN_FILE`. Clients use these unless they get others.
+    pub fn from_env() -> Self {
+        let get = |name| env::var_os(name).filter(|value| !value.is_empty());
+        Self {
+            ca: get("ACCEDE_CLIENT_CA").map(Into::into),
+            certificate: get("ACCEDE_CLIENT_CERTIFICATE").map(Into::into),
+            key: get("ACCEDE_CLIENT_KEY").map(Into::into),
+            token: get("ACCEDE_CLIENT_TOKEN").map(|token| token.to_string_lossy().into_owned()),
+            token_file: get("ACCEDE_CLIENT_TOKEN_FILE").map(Into::into),
+        }
+    }
+
+    /// Trusts the authorities in this PEM file, in place of those of the system.
+    pub fn ca(mut self, file: impl Into<PathBuf>) -> Self {
+        self.ca = Some(file.into());
+        self
+    }
+
+    /// Shows a certificate; both are PEM files.
+    pub fn certificate(mut self, file: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        (self.certificate, self.key) = (Some(file.into()), Some(key.into()));
+        self
+    }
+
+    /// Shows a token.
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        (self.token, self.token_file) = (Some(token.into()), None);
+        self
+    }
+
+    /// Shows the token in this file.
+    pub fn token_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.token_file = Some(file.into());
+        self
+    }
+
+    pub(super) fn tls(&self) -> Result<ClientConfig, String> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &self.ca {
+            Some(file) => certificates("authority", file)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(roots);
+        let (file, key) = match (&self.certificate, &self.key) {
+            (Some(file), Some(key)) => (file, key),
+            (None, None) => return Ok(config.with_no_client_auth()),
+            _ => return Err("set both ACCEDE_CLIENT_CERTIFICATE and ACCEDE_CLIENT_KEY".to_owned()),
+        };
+        let key = PrivateKeyDer::from_pem_slice(read("key", key)?.as_bytes());
+        let key = key.map_err(|_| "the client's key is not in PEM, or is encrypted")?;
+        let config = config.with_client_auth_cert(certificates("certificate", file)?, key);
+        config.map_err(|error| format!("the client's key does not fit its certificate: {error}"))
+    }
+
+    pub(super) fn authorization(&self) -> Result<Option<AsciiMetadataValue>, String> {
+        let from_file = self.token_file.as_deref().map(|file| read("token", file));
+        let Some(token) = from_file.transpose()?.or_else(|| self.token.clone()) else {
+            return Ok(None);
+        };
+        let value = AsciiMetadataValue::try_from(format!("Bearer {}", token.trim()));
+        let mut value = value.map_err(|_| "the client's token must be one line of text")?;
+        value.set_sensitive(true);
+        Ok(Some(value))
+    }
+}
+
+/// An error does not name the file: people put the secret itself where its file belongs.
+fn read(what: &str, file: &Path) -> Result<String, String> {
+    let text = std::fs::read_to_string(file);
+    let text =
+        text.map_err(|error| format!("cannot read the file with the client's {what}: {error}"))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+fn certificates(what: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(read(what, file)?.as_bytes()).collect();
+    let all = all.ok().filter(|all| !all.is_empty());
+    all.ok_or_else(|| format!("{} holds no certificate in PEM", file.display()))
+}

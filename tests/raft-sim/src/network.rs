@@ -1,0 +1,96 @@
+//! Connections that behave as those of TCP: bytes that a partition holds up arrive when it ends.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use accede_log::cluster::{Connection, Member, Network};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, split},
+    sync::watch,
+    time::sleep,
+};
+
+const BUFFER_BYTES: usize = 16 * 1024;
+
+/// From one name to another.
+type Way = (String, String);
+
+#[derive(Default)]
+pub(crate) struct Net {
+    pub(crate) listening: Mutex<BTreeMap<String, Member>>,
+    cut: watch::Sender<BTreeSet<Way>>,
+}
+
+impl Net {
+    /// Nothing gets from one to the other any more.
+    pub(crate) fn cut(&self, from: &str, to: &str) {
+        self.cut
+            .send_if_modified(|cut| cut.insert((from.to_owned(), to.to_owned())));
+    }
+
+    pub(crate) fn part(&self, one: &str, other: &str) {
+        self.cut(one, other);
+        self.cut(other, one);
+    }
+
+    pub(crate) fn heal(&self) {
+        self.cut.send_modify(BTreeSet::clear);
+    }
+
+    async fn pass(&self, way: &Way) {
+        sleep(Duration::from_millis(rand::random_range(1..8))).await;
+        self.cut
+            .subscribe()
+            .wait_for(|cut| !cut.contains(way))
+            .await
+            .unwrap();
+    }
+
+    async fn carry(
+        self: Arc<Self>,
+        way: Way,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        loop {
+            let bytes = from.read(&mut buffer).await?;
+            self.pass(&way).await;
+            if bytes == 0 {
+                return to.shutdown().await;
+            }
+            to.write_all(&buffer[..bytes]).await?;
+        }
+    }
+}
+
+/// The network as the member of this name sees it.
+pub(crate) struct Plug(pub(crate) Arc<Net>, pub(crate) String);
+
+impl Network for Plug {
+    fn connect<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
+        Box::pin(async move {
+            let Self(net, own) = self;
+            let (there, back) = (
+                (own.clone(), name.to_owned()),
+                (name.to_owned(), own.clone()),
+            );
+            net.pass(&there).await;
+            net.pass(&back).await;
+            let member = net.listening.lock().get(name).cloned();
+            let member = member.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let ((ours, near), (theirs, far)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
+            let (near, far) = (split(near), split(far));
+            tokio::spawn(Arc::clone(net).carry(there, near.0, far.1));
+            tokio::spawn(Arc::clone(net).carry(back, far.0, near.1));
+            tokio::spawn(async move { member.answer(Box::new(theirs), |_| true).await });
+            Ok(Box::new(ours) as _)
+        })
+    }
+}

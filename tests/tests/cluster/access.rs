@@ -1,0 +1,178 @@
+//! Certificates, tokens and roles.
+
+use std::fs;
+
+use accede_link::session::Dialer;
+use accede_proto::v1::{
+    GetStatusRequest, RegisterBranch, branches_client::BranchesClient,
+    operator_client::OperatorClient,
+};
+use accede_rm_agent::{RmAgent, schema};
+use accede_tests::eventually;
+use accede_tm_client::{Credentials, TransactionClient};
+use anyhow::{Result, ensure};
+use tonic::{Code, Request};
+
+use crate::{
+    lists::Lists,
+    world::{SOON, World},
+};
+
+/// A cluster with TLS, and one of its followers.
+async fn protected() -> Result<(World, u8)> {
+    let mut world = World::new()?;
+    world.protect().await?;
+    let leader = world.mend().await?;
+    Ok((world, (leader + 1) % 3))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_may_do_what_their_roles_say() -> Result<()> {
+    let (world, follower) = protected().await?;
+    let url = world.url(follower);
+    Lists::start(&world, follower).await?.check(&world).await?;
+    world.accede("tls create tls --clients stranger").await?;
+    world.accede("tls create other --clients admin").await?;
+    for (who, words) in [
+        ("", "leads"),
+        ("CERTIFICATE= KEY=", "needs a token, or a certificate"),
+        (
+            "CERTIFICATE=tls/stranger.pem KEY=tls/stranger.key",
+            "needs a token, or a certificate",
+        ),
+        (
+            "CERTIFICATE=tls/shop.pem KEY=tls/shop.key",
+            "needs the role view",
+        ),
+        (
+            "CERTIFICATE=other/admin.pem KEY=other/admin.key",
+            "has signed",
+        ),
+        ("CA=other/ca.pem", "cannot trust"),
+        ("TOKEN=guess", "the token is not known"),
+    ] {
+        world
+            .until_says(&format!("{who} status --coordinator {url}"), words)
+            .await?;
+    }
+
+    let dialer = Dialer::new(&url, &world.credentials("shop")).unwrap();
+    let channel = dialer.connect(|endpoint| endpoint).await?;
+    let mut as_admin = Request::new(GetStatusRequest {});
+    as_admin
+        .metadata_mut()
+        .insert("accede-forwarded-for", "admin".parse()?);
+    let refused = OperatorClient::new(channel.clone())
+        .get_status(as_admin)
+        .await
+        .unwrap_err();
+    ensure!(refused.code() == Code::PermissionDenied, "{refused}");
+    let foreign = RegisterBranch {
+        resource: "foreign".to_owned(),
+        ..RegisterBranch::default()
+    };
+    let refused = BranchesClient::new(channel)
+        .register(foreign)
+        .await
+        .unwrap_err();
+    ensure!(refused.code() == Code::PermissionDenied, "{refused}");
+
+    let database = format!("sqlite://{}?mode=rwc", world.path("foreign").display());
+    schema::create(&database).await?;
+    let agent = RmAgent::builder("shop")
+        .coordinator(url)
+        .credentials(world.credentials("shop"));
+    let refused = agent
+        .sqlite("foreign", &database)
+        .start()
+        .await
+        .unwrap_err();
+    ensure!(
+        refused.to_string().contains("may not serve \"foreign\""),
+        "{refused}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_files_count_without_a_restart() -> Result<()> {
+    let (world, follower) = protected().await?;
+    let (file, url) = (world.path("clients"), world.url(follower));
+    let before = fs::read_to_string(&file)?;
+    let line = world
+        .accede("token create front decide view --to front.token")
+        .await?;
+    fs::write(&file, format!("{before}{line}"))?;
+    let as_front = format!("CERTIFICATE= KEY= TOKEN_FILE=front.token --coordinator {url}");
+    world
+        .until_says(&format!("{as_front} status"), "leads")
+        .await?;
+    world
+        .until_says(&format!("{as_front} backup mine"), "needs the role operate")
+        .await?;
+    let credentials = Credentials::default()
+        .ca(world.path("tls/ca.pem"))
+        .token_file(world.path("front.token"));
+    let client = TransactionClient::builder(&url)
+        .credentials(credentials)
+        .build()?;
+    client.ready().await?;
+
+    let token = fs::read_to_string(world.path("front.token"))?;
+    fs::write(&file, format!("front decide {token}"))?;
+    world.until_logged(follower, "line 1: word 3").await?;
+    world.accede("status").await?;
+    fs::write(&file, before)?;
+    let is_out = || format!("{:?}", *client.status().borrow()).contains("the token is not known");
+    eventually("its session ends", SOON, async || is_out().then_some(())).await?;
+    ensure!((0..3).all(|member| !world.log(member).contains(&token)));
+
+    world
+        .accede(&format!(
+            "tls create next --members {}",
+            world.name(follower)
+        ))
+        .await?;
+    for ending in ["key", "pem"] {
+        let name = format!("{}.{ending}", world.ip(follower));
+        fs::rename(
+            world.path("next").join(&name),
+            world.path("tls").join(&name),
+        )?;
+    }
+    world
+        .until_says(
+            &format!("CA=next/ca.pem cluster status --coordinator {url}"),
+            "voters",
+        )
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_needs_a_certificate_of_the_authority_for_its_name() -> Result<()> {
+    let (mut world, follower) = protected().await?;
+    world.kill(follower);
+    let ip = world.ip(follower);
+    world
+        .accede(&format!("tls create other --members {ip}"))
+        .await?;
+    for (from, words) in [
+        ("tls/shop", "it is not valid for"),
+        (&format!("other/{ip}"), "serving"),
+    ] {
+        for ending in ["key", "pem"] {
+            fs::copy(
+                world.path(format!("{from}.{ending}")),
+                world.path(format!("tls/{ip}.{ending}")),
+            )?;
+        }
+        world.start(follower)?;
+        world.until_logged(follower, words).await?;
+    }
+    world.until_says("cluster status", "TLS failed").await?;
+    let its_view = format!(
+        "CA=other/ca.pem cluster status --coordinator {}",
+        world.url(follower)
+    );
+    world.until_says(&its_view, "1 of 3 voters").await
+}

@@ -1,0 +1,146 @@
+//! What callers see when the leader changes, or there is none.
+
+use std::{process::Command, time::Duration};
+
+use accede_proto::v1::{
+    BeginRequest, CommitRequest, Decision, transactions_client::TransactionsClient,
+};
+use accede_tests::{
+    bulk::{Bulk, Until},
+    daemon::{Daemon, binary_for, free_port},
+    eventually, setting,
+};
+use anyhow::{Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use tonic::{Code, transport::Channel};
+
+use crate::{
+    lists::Lists,
+    world::{SOON, World},
+};
+
+async fn begin(at: &mut TransactionsClient<Channel>, timeout_ms: u32) -> Result<CommitRequest> {
+    let request = BeginRequest {
+        name: "by hand".to_owned(),
+        timeout_ms,
+        ..BeginRequest::default()
+    };
+    Ok(CommitRequest {
+        xid: at.begin(request).await?.into_inner().xid,
+    })
+}
+
+async fn until_page(world: &World, member: u8, path: &str, status: u16) -> Result<()> {
+    let url = world.url(member) + path;
+    eventually(&url, SOON, async || {
+        (reqwest::get(&url).await.ok()?.status() == status).then_some(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_follow_the_leader_and_followers_pass_calls_on() -> Result<()> {
+    let mut world = World::new()?;
+    world.start(0)?;
+    world
+        .until_says("cluster status", "needs all of its members")
+        .await?;
+    until_page(&world, 0, "/healthz", 200).await?;
+    until_page(&world, 0, "/readyz", 503).await?;
+    let leader = world.mend().await?;
+    let follower = (leader + 1) % 3;
+    until_page(&world, follower, "/readyz", 200).await?;
+    until_page(&world, follower, "/leaderz", 503).await?;
+    until_page(&world, leader, "/leaderz", 200).await?;
+    let lists = Lists::start(&world, leader).await?;
+    let mut unary = TransactionsClient::connect(world.url(follower)).await?;
+    let before = begin(&mut unary, 60_000).await?;
+    world.kill(leader);
+    lists.go_on().await?;
+    let after = begin(&mut unary, 60_000).await?;
+    let worker = |of: CommitRequest| accede_core::Xid::new(of.xid).unwrap().worker();
+    ensure!(
+        worker(before) == worker(after),
+        "the next leader has not taken the lease over"
+    );
+    for transaction in [before, after] {
+        ensure!(unary.commit(transaction).await?.get_ref().decision() == Decision::Commit);
+    }
+    lists.check(&world).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_majority_only_local_reads_are_answered() -> Result<()> {
+    let mut world = World::new()?;
+    let leader = world.mend().await?;
+    let mut unary = TransactionsClient::connect(world.url(leader)).await?;
+    let transaction = begin(&mut unary, 60_000).await?;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    for other in others {
+        world.signal(other, Signal::STOP)?;
+    }
+    // It is in the leader's log, so "nothing was done" would be a lie.
+    let refused = unary.commit(transaction).await.unwrap_err();
+    ensure!(refused.code() == Code::Unknown, "{refused}");
+    let at = format!("--coordinator {}", world.url(leader));
+    let local = format!("tx show {:016x} --read local", transaction.xid);
+    for (command, words) in [
+        ("tx list", "1 of 3 members answer"),
+        ("cluster status", "no majority"),
+        (&local, "by hand"),
+        (&local, "was current"),
+    ] {
+        world.until_says(&format!("{command} {at}"), words).await?;
+    }
+    until_page(&world, leader, "/readyz", 503).await?;
+    world.signal(others[0], Signal::CONT)?;
+    let again = eventually("a decision", SOON, async || {
+        unary.clone().commit(transaction).await.ok()
+    });
+    ensure!(again.await?.get_ref().decision() == Decision::Commit);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_expires_while_the_daemon_stands_still() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
+    let mut unary = TransactionsClient::connect(daemon.url()).await?;
+    let transaction = begin(&mut unary, 4_000).await?;
+    let pid = Pid::from_raw(daemon.pid().try_into()?).unwrap();
+    kill_process(pid, Signal::STOP)?;
+    // The fault: longer than the time-out, and than the grace after the start.
+    tokio::time::sleep(Duration::from_millis(accede_core::limits::GRACE_MS + 500)).await;
+    kill_process(pid, Signal::CONT)?;
+    ensure!(unary.commit(transaction).await?.get_ref().decision() == Decision::Commit);
+    Ok(())
+}
+
+/// `ACCEDE_TEST_OPEN=1000000` makes the snapshot as large as it gets.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_snapshot_is_taken_and_sent_without_an_election() -> Result<()> {
+    let count = setting("ACCEDE_TEST_OPEN", 12_000);
+    let start = |world: &mut World, member| world.start_as(member, Command::new(binary_for(count)));
+    let mut world = World::new()?;
+    world.snapshot_entries = 1_000_000;
+    (0..3).try_for_each(|member| start(&mut world, member))?;
+    let leader = world.until_whole().await?;
+    let mut bulk = Bulk::connect(&world.url(leader)).await?;
+    // With two snapshots, the log before the first is gone.
+    for count in [count, 1] {
+        bulk.run(count, Until::Open).await?;
+        println!("{}", world.accede("backup large").await?);
+    }
+    let follower = (leader + 1) % 3;
+    world.wipe(follower)?;
+    start(&mut world, follower)?;
+    ensure!(world.until_whole().await? == leader);
+    ensure!(!world.log(leader).contains("no longer the leader"));
+    let status = format!(
+        "status --json --read local --coordinator {}",
+        world.url(follower)
+    );
+    world
+        .until_says(&status, &format!(r#""row_locks":{}"#, count + 1))
+        .await
+}

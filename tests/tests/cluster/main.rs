@@ -1,0 +1,10 @@
+//! Clusters of real daemons, with real clients and agents, worked by the command line.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod access;
+mod hosts;
+mod leaders;
+mod lists;
+mod members;
+mod world;

@@ -1,0 +1,105 @@
+//! What operators do to a cluster while it has load.
+
+use std::process::Command;
+
+use accede_tests::daemon::binary;
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+
+use crate::{lists::Lists, world::World};
+
+/// `ACCEDE_TEST_OLD_DAEMON` names the program of an earlier version to begin with.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_node_is_upgraded_grows_to_three_and_restarts_in_turn() -> Result<()> {
+    let mut world = World::new()?;
+    let three = std::mem::take(&mut world.listed);
+    let old = std::env::var_os("ACCEDE_TEST_OLD_DAEMON").unwrap_or_else(|| binary().into());
+    world.start_as(1, Command::new(old))?;
+    let lists = Lists::start(&world, 1).await?;
+    // Until it has taken snapshots.
+    for _ in 0..4 {
+        lists.go_on().await?;
+    }
+    world.listed = three;
+    let mut leader = 1;
+    for _ in 0..3 {
+        world.signal(leader, Signal::TERM)?;
+        ensure!(world.ended(leader).await?);
+        leader = world.mend().await?;
+        lists.go_on().await?;
+    }
+    world.until_logged(1, "handed over").await?;
+    lists.check(&world).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_is_replaced_and_a_follower_removed() -> Result<()> {
+    let mut world = World::new()?;
+    world.mend().await?;
+    let lists = Lists::start(&world, 1).await?;
+    world
+        .accede(&format!("cluster transfer {}", world.name(2)))
+        .await?;
+    world.listed = vec![0, 1, 3];
+    world.start(3)?;
+    world
+        .accede(&format!(
+            "cluster replace {} {}",
+            world.name(2),
+            world.name(3)
+        ))
+        .await?;
+    ensure!(!world.ended(2).await?);
+    world
+        .until_logged(2, "was removed from its cluster")
+        .await?;
+    world.until_whole().await?;
+    world
+        .accede(&format!("cluster transfer {}", world.name(3)))
+        .await?;
+    world
+        .accede(&format!("cluster remove {}", world.name(1)))
+        .await?;
+    ensure!(!world.ended(1).await?);
+    world.until_says("cluster status", "2 of 2 voters").await?;
+    lists.go_on().await?;
+    lists.check(&world).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_goes_on_from_its_last_member_and_from_a_backup() -> Result<()> {
+    let mut world = World::new()?;
+    let leader = world.mend().await?;
+    let lists = Lists::start(&world, 0).await?;
+    world.accede("backup under-load").await?;
+    let recover = format!("cluster recover --data-dir disk-{leader}/data --by me --reason fire");
+    world
+        .until_says(&recover, "in use by another daemon")
+        .await?;
+    world.wipe((leader + 1) % 3)?;
+    world.wipe((leader + 2) % 3)?;
+    world.kill(leader);
+    world.accede(&recover).await?;
+    world.mend().await?;
+    lists.go_on().await?;
+    lists.check(&world).await?;
+
+    world.accede("backup at-rest").await?;
+    world
+        .until_says("restore at-rest --data-dir disk-2/data", "it holds a log")
+        .await?;
+    for member in 0..3 {
+        world.wipe(member)?;
+    }
+    world
+        .until_says("restore 0.toml --data-dir disk-2/data", "not a snapshot")
+        .await?;
+    world
+        .accede("restore at-rest --data-dir disk-2/data")
+        .await?;
+    world.mend().await?;
+    world
+        .until_says("tx list --status committed", "append")
+        .await?;
+    Lists::start(&world, 0).await?.check(&world).await.map(drop)
+}

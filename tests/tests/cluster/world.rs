@@ -1,0 +1,276 @@
+//! Members, numbered from 0, with one file of settings.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use accede_tests::{
+    daemon::{Daemon, binary, without_settings},
+    eventually,
+};
+use accede_tm_client::Credentials;
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+pub(crate) const SOON: Duration = Duration::from_secs(40);
+/// Not the default ports, on which the developer's own coordinator may listen.
+const PORT: u16 = 17_700;
+
+pub(crate) struct World {
+    daemons: BTreeMap<u8, Daemon>,
+    folder: TempDir,
+    /// The first three bytes of the members' addresses.
+    pub(crate) network: [u8; 3],
+    /// The members in the settings, from the next start on.
+    pub(crate) listed: Vec<u8>,
+    pub(crate) snapshot_entries: u64,
+    has_tls: bool,
+}
+
+/// In memory if there is room: a disk that stalls behind a build would cause elections that no test
+/// has asked for.
+fn folder() -> std::io::Result<TempDir> {
+    match rustix::fs::statvfs("/dev/shm") {
+        Ok(memory) if memory.f_bavail * memory.f_frsize > 4 << 30 => {
+            tempfile::tempdir_in("/dev/shm")
+        }
+        _ => tempfile::tempdir(),
+    }
+}
+
+impl World {
+    /// On addresses of loopback that no other test has.
+    pub(crate) fn new() -> Result<Self> {
+        Ok(Self {
+            daemons: BTreeMap::new(),
+            folder: folder()?,
+            network: [127, rand::random_range(1..255), rand::random()],
+            listed: vec![0, 1, 2],
+            snapshot_entries: 100,
+            has_tls: false,
+        })
+    }
+
+    pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub(crate) fn ip(&self, member: u8) -> Ipv4Addr {
+        let [a, b, c] = self.network;
+        Ipv4Addr::new(a, b, c, member + 1)
+    }
+
+    pub(crate) fn name(&self, member: u8) -> String {
+        format!("{}:{}", self.ip(member), PORT + 1)
+    }
+
+    pub(crate) fn url(&self, member: u8) -> String {
+        let scheme = if self.has_tls { "https" } else { "http" };
+        format!("{scheme}://{}:{PORT}", self.ip(member))
+    }
+
+    /// Members that start from now on use TLS, and know the clients `admin` and `shop`.
+    pub(crate) async fn protect(&mut self) -> Result<()> {
+        let members = [0, 1, 2].map(|member| self.name(member)).join(",");
+        self.accede(&format!(
+            "tls create tls --members {members} --clients admin,shop"
+        ))
+        .await?;
+        fs::write(
+            self.path("clients"),
+            "admin operate\nshop decide serve=left,right\n",
+        )?;
+        self.has_tls = true;
+        Ok(())
+    }
+
+    pub(crate) fn credentials(&self, client: &str) -> Credentials {
+        let file = |ending| self.path(format!("tls/{client}.{ending}"));
+        Credentials::default()
+            .ca(self.path("tls/ca.pem"))
+            .certificate(file("pem"), file("key"))
+    }
+
+    pub(crate) fn start(&mut self, member: u8) -> Result<()> {
+        self.start_as(member, Command::new(binary()))
+    }
+
+    pub(crate) fn start_as(&mut self, member: u8, mut command: Command) -> Result<()> {
+        let (ip, name) = (self.ip(member), self.name(member));
+        let listen = SocketAddr::from((ip, PORT));
+        let mut settings = format!(
+            "name = '{name}'\nlisten = '{listen}'\ndata_dir = 'disk-{member}/data'\n\
+             snapshot_entries = {}\nsegment_bytes = '8MiB'\n",
+            self.snapshot_entries
+        );
+        if !self.listed.is_empty() {
+            let members: Vec<_> = self.listed.iter().map(|one| self.name(*one)).collect();
+            settings += &format!("members = {members:?}\n");
+        }
+        if self.has_tls {
+            settings += &format!(
+                "tls_certificate = 'tls/{ip}.pem'\ntls_key = 'tls/{ip}.key'\n\
+                 tls_ca = 'tls/ca.pem'\nclients_file = 'clients'\n"
+            );
+        }
+        let file = self.path(format!("{member}.toml"));
+        fs::write(&file, settings)?;
+        command
+            .current_dir(&self.folder)
+            .args(["serve", "--config"])
+            .arg(&file);
+        self.daemons.insert(
+            member,
+            Daemon::run(command, listen, file.with_extension("log"))?,
+        );
+        Ok(())
+    }
+
+    /// Starts those that do not run, and waits until all vote. Returns the leader.
+    pub(crate) async fn mend(&mut self) -> Result<u8> {
+        for member in self.missing() {
+            self.start(member)?;
+        }
+        self.until_whole().await
+    }
+
+    pub(crate) fn missing(&self) -> Vec<u8> {
+        self.listed
+            .iter()
+            .copied()
+            .filter(|member| !self.daemons.contains_key(member))
+            .collect()
+    }
+
+    pub(crate) async fn until_whole(&self) -> Result<u8> {
+        let leader = eventually("the cluster is whole", SOON, async || {
+            let status: Value = self
+                .accede("cluster status --json")
+                .await
+                .ok()?
+                .parse()
+                .ok()?;
+            let members = status["members"].as_array()?.iter();
+            let current =
+                members.filter(|one| one["behind_ms"].as_u64().is_some_and(|ms| ms < 600));
+            let count = self.listed.len();
+            let is_whole = status["voters"] == count
+                && status["voters_present"] == count
+                && current.count() == count;
+            let leader = self
+                .listed
+                .iter()
+                .find(|one| status["leader"] == self.name(**one));
+            leader.copied().filter(|_| is_whole)
+        });
+        leader.await
+    }
+
+    pub(crate) fn kill(&mut self, member: u8) {
+        self.daemons.remove(&member);
+    }
+
+    pub(crate) fn wipe(&mut self, member: u8) -> Result<()> {
+        self.kill(member);
+        Ok(fs::remove_dir_all(
+            self.path(format!("disk-{member}/data")),
+        )?)
+    }
+
+    pub(crate) fn signal(&self, member: u8, signal: Signal) -> Result<()> {
+        let pid = Pid::from_raw(self.daemons[&member].pid().try_into()?);
+        Ok(kill_process(pid.context("a process id")?, signal)?)
+    }
+
+    /// Waits until it ends by itself; true if it ended in order.
+    pub(crate) async fn ended(&mut self, member: u8) -> Result<bool> {
+        self.daemons
+            .remove(&member)
+            .context("it runs")?
+            .ended(SOON)
+            .await
+    }
+
+    pub(crate) fn log(&self, member: u8) -> String {
+        fs::read_to_string(self.path(format!("{member}.log"))).unwrap_or_default()
+    }
+
+    pub(crate) async fn until_logged(&self, member: u8, words: &str) -> Result<()> {
+        eventually(words, SOON, async || {
+            self.log(member).contains(words).then_some(())
+        })
+        .await
+    }
+
+    /// Runs a command as `admin`, at the members that run. Words such as `CA=file` before it change
+    /// the variables `ACCEDE_CLIENT_…`. Returns what it has printed, also in an error.
+    pub(crate) async fn accede(&self, words: &str) -> Result<String> {
+        let mut command = Command::new(binary());
+        without_settings(&mut command);
+        let urls: Vec<_> = self
+            .daemons
+            .keys()
+            .map(|member| self.url(*member))
+            .collect();
+        command
+            .current_dir(&self.folder)
+            .env("ACCEDE_COORDINATOR", urls.join(","));
+        let words = format!("CA=tls/ca.pem CERTIFICATE=tls/admin.pem KEY=tls/admin.key {words}");
+        for word in words.split_whitespace() {
+            match word
+                .split_once('=')
+                .filter(|_| command.get_args().len() == 0)
+            {
+                Some((name, value)) => command.env(format!("ACCEDE_CLIENT_{name}"), value),
+                None => command.arg(word),
+            };
+        }
+        let output = tokio::process::Command::from(command)
+            .kill_on_drop(true)
+            .output()
+            .await?;
+        let printed = String::from_utf8([output.stderr, output.stdout].concat())?;
+        ensure!(output.status.success(), "{printed}");
+        Ok(printed)
+    }
+
+    /// Waits until a command prints these words, with or without success.
+    pub(crate) async fn until_says(&self, command: &str, words: &str) -> Result<()> {
+        let said = async || {
+            self.accede(command)
+                .await
+                .unwrap_or_else(|error| error.to_string())
+        };
+        let waited = eventually(words, SOON, async || {
+            said().await.contains(words).then_some(())
+        });
+        ensure!(
+            waited.await.is_ok(),
+            "{command}: no {words:?} in: {}",
+            said().await
+        );
+        Ok(())
+    }
+}
+
+impl Drop for World {
+    /// Shown if the test fails.
+    #[expect(clippy::print_stdout, reason = "the test's own output")]
+    fn drop(&mut self) {
+        for member in 0..4 {
+            let log = self.log(member);
+            let lines: Vec<_> = log.lines().collect();
+            println!(
+                "--- member {member}\n{}",
+                lines[lines.len().saturating_sub(30)..].join("\n")
+            );
+        }
+    }
+}
