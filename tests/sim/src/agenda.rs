@@ -21,6 +21,7 @@ pub(crate) enum Event {
     Coordinator(u32, CoordinatorEvent),
     Agent(usize, u32, AgentEvent),
     Client(usize, u32, ClientEvent),
+    DeposedLeaders,
     Operator,
     Sender,
     Fault(Fault),

@@ -15,6 +15,8 @@ pub(crate) enum Fault {
     SyncError,
     /// The coordinator loses its leadership and wins it back.
     Reelection,
+    /// Another member takes over, and the leader notices that so many milliseconds later.
+    Deposed(u64),
     /// The coordinator's wall clock jumps by so many milliseconds.
     ClockJump(i64),
     /// Nothing gets through between the coordinator and this process.
@@ -175,7 +177,7 @@ impl Plan {
         } else {
             Address::Client(client)
         };
-        match random.below(24) {
+        match random.below(27) {
             0 | 1 => Fault::Kill,
             2 | 3 => Fault::PowerLoss,
             4..=7 => Fault::PowerLossAtOperation(random.below(24)),
@@ -186,6 +188,7 @@ impl Plan {
             15..=17 => Fault::Reset(either),
             18..=20 => Fault::KillAgent(agent),
             21 => Fault::KillClient(client),
+            22..=24 => Fault::Deposed(random.between(100, 20_000)),
             _ => Fault::DatabaseDown(database),
         }
     }

@@ -1,9 +1,24 @@
 //! Bugs planted on purpose: each must be found.
 
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+
 use crate::Violation;
 
+/// A bug in the model of the driver.
+#[derive(Clone, Copy)]
+pub(crate) enum Bug {
+    SessionsOutliveTheOffice = 1,
+    AnswersWithoutMajority,
+}
+
+static IN_MODEL: AtomicU8 = AtomicU8::new(0);
+
+pub(crate) fn is(bug: Bug) -> bool {
+    IN_MODEL.load(Relaxed) == bug as u8
+}
+
 /// Seeds after which a bug counts as not found.
-pub const SEEDS: u64 = 500;
+pub const SEEDS: u64 = 2000;
 
 /// What came of looking for one planted bug.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,5 +74,15 @@ fn bugs() -> Vec<Planted> {
             Box::new(move |on| log::plant(on.then_some(bug))),
         )
     });
-    in_core.chain(in_log).collect()
+    let in_model = [
+        ("sessions-outlive-the-office", Bug::SessionsOutliveTheOffice),
+        ("answers-without-majority", Bug::AnswersWithoutMajority),
+    ];
+    let in_model = in_model.map(|(name, bug)| -> Planted {
+        (
+            name,
+            Box::new(move |on| IN_MODEL.store(if on { bug as u8 } else { 0 }, Relaxed)),
+        )
+    });
+    in_core.chain(in_log).chain(in_model).collect()
 }

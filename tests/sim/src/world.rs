@@ -142,6 +142,11 @@ impl World {
             Event::Coordinator(life, event) => self.coordinator.handle(out, life, event),
             Event::Agent(number, life, event) => self.agents[number].handle(out, life, event),
             Event::Client(number, life, event) => self.clients[number].handle(out, life, event),
+            Event::DeposedLeaders => {
+                for peer in self.coordinator.wake_deposed(out) {
+                    self.lose_connection(1, peer);
+                }
+            }
             Event::Operator => self.operator.look(out),
             Event::Sender => self.sender.look(out),
             Event::Fault(fault) => self.strike(fault),
@@ -173,9 +178,12 @@ impl World {
         }
     }
 
+    /// Those that are not with a deposed leader.
     fn peers(&self) -> Vec<Peer> {
         let agents = self.agents.iter().map(Agent::me);
-        agents.chain(self.clients.iter().map(Client::me)).collect()
+        let all = agents.chain(self.clients.iter().map(Client::me));
+        all.filter(|peer| !self.coordinator.is_with_deposed(*peer))
+            .collect()
     }
 
     fn peer(&self, address: Address) -> Option<Peer> {
@@ -235,6 +243,11 @@ impl World {
             }
             Fault::SyncError => self.coordinator.fail_next_sync(),
             Fault::Reelection => self.coordinator.reelect(out),
+            Fault::Deposed(ms) => {
+                let mut sessions = self.peers();
+                sessions.retain(|_| self.out.random.chance(500));
+                self.coordinator.depose(&mut self.out, sessions, ms);
+            }
             Fault::ClockJump(ms) => self.coordinator.wall_offset += ms,
             Fault::Cut(address) => drop(out.network.cut.insert(address)),
             Fault::Reset(_) => {}

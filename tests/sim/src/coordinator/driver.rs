@@ -216,7 +216,7 @@ impl Coordinator {
         let Some(process) = &mut self.process else {
             return;
         };
-        send_orders(process, out);
+        send_orders(&mut process.orders, out);
         self.watch_memory(out);
         self.arm(out);
         if self
@@ -401,7 +401,7 @@ impl Coordinator {
         );
         if let Some(process) = self.process.as_mut().filter(|process| process.in_office) {
             process.orders.repeat_silent(out.now);
-            send_orders(process, out);
+            send_orders(&mut process.orders, out);
         }
     }
 }

@@ -5,6 +5,7 @@
 //! entry is durable and applied. What is in memory only (the queue, those who wait, which agents
 //! are attached, which orders are out) is lost with the process.
 
+mod deposed;
 mod driver;
 mod machine;
 mod orders;
@@ -84,6 +85,8 @@ pub(crate) enum Death {
     Killed,
     /// What was not forced is lost or torn.
     PowerLost,
+    /// Another member goes on from the decided log.
+    Deposed,
 }
 
 /// The coordinator's machine, and the process on it while it runs.
@@ -95,6 +98,7 @@ pub(crate) struct Coordinator {
     /// Milliseconds by which the wall clock is wrong.
     pub(crate) wall_offset: i64,
     process: Option<Process>,
+    deposed: Vec<deposed::Deposed>,
 }
 
 /// One life.
@@ -125,6 +129,7 @@ impl Coordinator {
             disk_fails: Cell::new(false),
             wall_offset: 0,
             process: None,
+            deposed: Vec::new(),
         }
     }
 
@@ -235,7 +240,7 @@ impl Coordinator {
         out.note(ME, None, || format!("dies: {death:?}"));
         self.process = None;
         self.disk = match death {
-            Death::Killed => self.disk.kill(),
+            Death::Killed | Death::Deposed => self.disk.kill(),
             Death::PowerLost => self.disk.crash(),
         };
         self.disk_fails.set(false);
@@ -282,6 +287,9 @@ impl Coordinator {
 
     /// A message has arrived.
     pub(crate) fn receive(&mut self, out: &mut Outside, from: Peer, tag: u64, ask: Ask) {
+        if self.is_with_deposed(from) {
+            return self.receive_deposed(out, from, tag, ask);
+        }
         let Some(process) = self.process.as_mut().filter(|process| process.in_office) else {
             return;
         };
@@ -369,7 +377,7 @@ impl Coordinator {
     pub(crate) fn detach(&mut self, out: &mut Outside, peer: Peer) {
         if let Some(process) = &mut self.process {
             process.orders.detach(peer);
-            send_orders(process, out);
+            send_orders(&mut process.orders, out);
         }
     }
 
@@ -377,7 +385,7 @@ impl Coordinator {
     pub(crate) fn not_delivered(&mut self, out: &mut Outside, address: Address, life: u32) {
         if let Some(process) = &mut self.process {
             process.orders.detach_life(address, life);
-            send_orders(process, out);
+            send_orders(&mut process.orders, out);
         }
     }
 
@@ -417,12 +425,12 @@ impl Coordinator {
         if process.orders.attach(peer, names) {
             out.note(ME, None, || format!("{} is attached", peer.address));
         }
-        send_orders(process, out);
+        send_orders(&mut process.orders, out);
     }
 }
 
-fn send_orders(process: &mut Process, out: &mut Outside) {
-    for (peer, order) in process.orders.send(out.now) {
+fn send_orders(orders: &mut Orders, out: &mut Outside) {
+    for (peer, order) in orders.send(out.now) {
         out.note(ME, Some(order.xid), || {
             format!(
                 "orders {} to {:?} branch {}, attempt {}, epoch {}",

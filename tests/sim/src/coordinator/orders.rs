@@ -9,7 +9,7 @@ use crate::message::{Address, Peer};
 type Key = (Xid, BranchId);
 
 /// Milliseconds after which an order is repeated about which its agent is silent.
-const SILENCE_MS: u64 = 8_000;
+pub(super) const SILENCE_MS: u64 = 8_000;
 
 struct Agent {
     peer: Peer,
