@@ -2,8 +2,15 @@
 
 use std::{path::Path, time::Duration};
 
-use accede_proto::v1::{CoordinatorStatus, GetStatusRequest, operator_client::OperatorClient};
+use accede_proto::{
+    header,
+    v1::{
+        CoordinatorStatus, Empty, GetStatusRequest, cluster_client::ClusterClient,
+        operator_client::OperatorClient,
+    },
+};
 use anyhow::{Context as _, bail};
+use futures_util::future::try_join_all;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -22,7 +29,14 @@ pub(crate) struct Coordinator {
     running: Running,
     /// Where it listens, like `http://127.0.0.1:7700`.
     pub(crate) address: String,
-    operator: OperatorClient<Channel>,
+    channel: Channel,
+}
+
+#[derive(Default)]
+pub(crate) struct Work {
+    pub(crate) forced_writes: u64,
+    pub(crate) log_entries: u64,
+    pub(crate) member_messages: u64,
 }
 
 impl Coordinator {
@@ -31,6 +45,28 @@ impl Coordinator {
     /// # Errors
     /// When it does not come up; the message shows what it wrote.
     pub(crate) async fn start(program: &Path) -> anyhow::Result<Self> {
+        Self::spawn(program, "TERM", &[])?.serving().await
+    }
+
+    /// Starts a cluster; the leader comes first. `signal` is what [`Self::stop`] sends.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub(crate) async fn start_three(program: &Path, signal: &str) -> anyhow::Result<Vec<Self>> {
+        let mut names =
+            [free_port()?, free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
+        // The first by name founds the cluster, and leads it.
+        names.sort();
+        let members = names.join(",");
+        let spawn = async |name| {
+            Self::spawn(program, signal, &["--name", name, "--members", &members])?
+                .serving()
+                .await
+        };
+        try_join_all(names.iter().map(String::as_str).map(spawn)).await
+    }
+
+    fn spawn(program: &Path, signal: &str, flags: &[&str]) -> anyhow::Result<Self> {
         if !program.is_file() {
             bail!(
                 "there is no {}: build it with `cargo build --release -p accede-cli`, or say \
@@ -49,18 +85,22 @@ impl Coordinator {
             "--listen".as_ref(),
             listen.as_ref(),
         ];
-        let running = Running::start("the coordinator", "TERM", folder, words)?;
+        let words = words.into_iter().chain(flags.iter().map(AsRef::as_ref));
+        let running = Running::start("the coordinator", signal, folder, words)?;
         let address = format!("http://{listen}");
         let channel = Endpoint::from_shared(address.clone())?.connect_lazy();
-        let mut coordinator = Self {
+        Ok(Self {
             running,
             address,
-            operator: OperatorClient::new(channel),
-        };
+            channel,
+        })
+    }
+
+    async fn serving(mut self) -> anyhow::Result<Self> {
         let until = clock::now() + START;
         loop {
-            match coordinator.status().await {
-                Ok(status) if status.leader => return Ok(coordinator),
+            match self.status().await {
+                Ok(status) if status.leader => return Ok(self),
                 other if clock::now() >= until => {
                     let problem = other.map_or_else(
                         |error| format!("{error:#}"),
@@ -68,7 +108,7 @@ impl Coordinator {
                     );
                     bail!(
                         "the coordinator does not come up: {problem}; {}",
-                        coordinator.running.tail()
+                        self.tail()
                     );
                 }
                 _ => tokio::time::sleep(LOOK).await,
@@ -76,15 +116,45 @@ impl Coordinator {
         }
     }
 
-    /// What it says of itself.
+    /// What the leader says of itself.
     ///
     /// # Errors
     /// When it does not answer.
     pub(crate) async fn status(&mut self) -> anyhow::Result<CoordinatorStatus> {
-        let status = self.operator.get_status(GetStatusRequest {}).await;
+        let status = OperatorClient::new(self.channel.clone())
+            .get_status(GetStatusRequest {})
+            .await;
         Ok(status
             .context("the coordinator does not tell its status")?
             .into_inner())
+    }
+
+    /// What these members have done together since their start.
+    ///
+    /// # Errors
+    /// When one does not answer.
+    pub(crate) async fn work_of(members: &[Self]) -> anyhow::Result<Work> {
+        let mut work = Work::default();
+        for Self { channel, .. } in members {
+            let mut request = tonic::Request::new(GetStatusRequest {});
+            request
+                .metadata_mut()
+                .insert(header::READ, header::LOCAL.parse()?);
+            let status = OperatorClient::new(channel.clone())
+                .get_status(request)
+                .await?
+                .into_inner();
+            work.forced_writes += status.forced_writes;
+            work.log_entries = work.log_entries.max(status.log_index);
+            if members.len() > 1 {
+                let seen = ClusterClient::new(channel.clone())
+                    .list_members(Empty {})
+                    .await?;
+                // Each request has an answer.
+                work.member_messages += 2 * seen.get_ref().requests_sent;
+            }
+        }
+        Ok(work)
     }
 
     /// The last lines that it wrote.

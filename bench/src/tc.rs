@@ -1,6 +1,7 @@
 //! `tc`: durable two-branch transactions through the wire, and the two limits beside them.
 
 mod appends;
+pub(crate) mod cluster;
 mod echo;
 mod ids;
 mod load;
@@ -148,6 +149,7 @@ struct Measured {
     p99_us: f64,
     forced_writes_each: f64,
     log_entries_each: f64,
+    member_messages_each: f64,
 }
 
 /// Runs `tc` and prints its table or JSON.
@@ -162,14 +164,20 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     let mut rows = Vec::new();
     for &in_flight in &options.in_flight {
         let places = usize::try_from(in_flight).context("too many transactions in flight")?;
-        let mut coordinator = Coordinator::start(accede).await?;
+        let coordinator = Coordinator::start(accede).await?;
         let mut rounds = Vec::new();
         for round in 1..=options.rounds {
             let mut noisy = gate.wait().await?;
             let time = Duration::from_secs(options.seconds);
-            let measured = with_coordinator(&mut coordinator, places, time).await;
+            let measured = with_load(
+                &coordinator.address,
+                places,
+                time,
+                std::slice::from_ref(&coordinator),
+            )
+            .await;
             let measured = measured.with_context(|| coordinator.tail())?;
-            let echoed = with_load(&echo_address, places, time / 2, None).await?;
+            let echoed = with_load(&echo_address, places, time / 2, &[]).await?;
             noisy |= gate.wait().await?;
             let appended = appends::measure(places, time / 2).await?;
             progress(format!(
@@ -210,38 +218,21 @@ async fn start_echo() -> anyhow::Result<(String, Running)> {
     Ok((format!("http://{address}"), running))
 }
 
-async fn with_coordinator(
-    coordinator: &mut Coordinator,
-    in_flight: usize,
-    time: Duration,
-) -> anyhow::Result<Measured> {
-    let address = coordinator.address.clone();
-    with_load(&address, in_flight, time, Some(coordinator)).await
-}
-
-/// Runs the load against an address; `coordinator` tells what it wrote meanwhile.
+/// Runs the load against an address; `members` tell what they did meanwhile.
 async fn with_load(
     address: &str,
     in_flight: usize,
     time: Duration,
-    mut coordinator: Option<&mut Coordinator>,
+    members: &[Coordinator],
 ) -> anyhow::Result<Measured> {
     let load = Load::start(address, in_flight).await?;
     load.run_for(WARM_UP).await?;
     load.reset_latency();
-    let (mut writes, mut entries) = (0, 0);
-    if let Some(coordinator) = &mut coordinator {
-        let before = coordinator.status().await?;
-        (writes, entries) = (before.forced_writes, before.log_index);
-    }
+    let worked = Coordinator::work_of(members).await?;
     let before = load.counts();
     load.run_for(time).await?;
     let after = load.counts();
-    if let Some(coordinator) = coordinator {
-        let status = coordinator.status().await?;
-        writes = status.forced_writes.saturating_sub(writes);
-        entries = status.log_index.saturating_sub(entries);
-    }
+    let work = Coordinator::work_of(members).await?;
     let latency = load.latency();
     load.stop().await?;
     let seconds = (after.at - before.at).as_secs_f64();
@@ -256,8 +247,9 @@ async fn with_load(
         messages_each: messages / transactions,
         p50_us: latency.value_at_quantile(0.50) as f64,
         p99_us: latency.value_at_quantile(0.99) as f64,
-        forced_writes_each: writes as f64 / transactions,
-        log_entries_each: entries as f64 / transactions,
+        forced_writes_each: (work.forced_writes - worked.forced_writes) as f64 / transactions,
+        log_entries_each: (work.log_entries - worked.log_entries) as f64 / transactions,
+        member_messages_each: (work.member_messages - worked.member_messages) as f64 / transactions,
     })
 }
 

@@ -5,6 +5,8 @@
 //! answered with "finished". It is over when all that was sent is acknowledged; then the next
 //! one starts in its place.
 
+mod arrivals;
+
 use std::{
     collections::HashMap,
     sync::{
@@ -82,6 +84,8 @@ struct Shared {
     latency: Mutex<Histogram<u64>>,
     failure: Mutex<Option<String>>,
     changed: Notify,
+    /// `None`: a transaction starts when another one is over.
+    arrivals: Mutex<Option<arrivals::Arrivals>>,
 }
 
 /// A running load.
@@ -178,6 +182,7 @@ impl Load {
             latency: Mutex::new(Histogram::new_with_bounds(1, MAX_LATENCY_US, 3)?),
             failure: Mutex::new(None),
             changed: Notify::new(),
+            arrivals: Mutex::default(),
         });
         let mut readers = JoinSet::new();
         let ttl = Duration::from_millis(lease.ttl_ms.into());
@@ -329,6 +334,7 @@ impl Shared {
             }
             Some(Body::Lease(lease)) => self.ids.lock().extend(&lease),
             Some(Body::BegunThrough(_)) => {}
+            Some(Body::BeginRefused(refused)) => self.begin_refused(&refused),
             other => self.fail(format!("the transaction session said {other:?}")),
         }
     }
@@ -339,6 +345,7 @@ impl Shared {
         match event.body {
             Some(Body::Registered(registered)) => self.registered(place, registered.branch),
             Some(Body::Accepted(_)) => self.acknowledged(place),
+            Some(Body::Refusal(_)) if self.has_arrivals() => self.branch_refused(place),
             Some(Body::Order(order)) => self.carry_out(order),
             other => self.fail(format!("the branch session said {other:?}")),
         }
@@ -406,7 +413,9 @@ impl Shared {
             if self.active.fetch_sub(1, SeqCst) == 1 {
                 self.changed.notify_waiters();
             }
-            self.begin(place);
+            if !self.has_arrivals() {
+                self.begin(place);
+            }
         }
         Some(result)
     }

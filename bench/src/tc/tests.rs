@@ -15,7 +15,7 @@ async fn echoed(in_flight: usize) -> Measured {
     let server = tokio::spawn(echo::serve(listener, async {
         let _ = stopped.await;
     }));
-    let measured = with_load(&address, in_flight, WINDOW, None).await;
+    let measured = with_load(&address, in_flight, WINDOW, &[]).await;
     stop.send(()).unwrap();
     server.await.unwrap().unwrap();
     measured.unwrap()
@@ -68,6 +68,7 @@ fn the_share_is_of_the_tighter_limit() {
         p50_us: 100.0,
         p99_us: 200.0,
         forced_writes_each: 0.1,
+        member_messages_each: 0.0,
         log_entries_each: 0.2,
     };
     let round = |echo_messages_per_s, log_entries_per_s| Round {
@@ -98,6 +99,7 @@ fn json_has_the_agreed_names() {
         p50_us: 1.0,
         p99_us: 1.0,
         forced_writes_each: 1.0,
+        member_messages_each: 0.0,
         log_entries_each: 1.0,
     };
     let round = Round {

@@ -28,6 +28,9 @@ pub(crate) struct Args {
     /// How the services take part in transactions.
     #[arg(long, value_name = "MODE", default_value = "at", value_parser = mode_names())]
     mode: ShopMode,
+    /// Run three coordinators, and let their leader fail while customers order.
+    #[arg(long, conflicts_with_all = ["keep", "stop"])]
+    cluster: bool,
     /// Print the result as JSON, as the last line of stdout.
     #[arg(long)]
     pub(crate) json: bool,
@@ -68,6 +71,7 @@ pub(crate) struct DatabaseUrls {
 pub(crate) struct Chosen {
     pub(crate) kind: DatabaseKind,
     pub(crate) mode: ShopMode,
+    pub(crate) cluster: bool,
     /// The user's own databases, if they were given.
     pub(crate) own: Option<DatabaseUrls>,
 }
@@ -87,7 +91,11 @@ fn mode_names() -> impl TypedValueParser<Value = ShopMode> {
 }
 
 fn scenario_names() -> PossibleValuesParser {
-    let all = ShopMode::ALL.into_iter().flat_map(scenarios::of);
+    let all = ShopMode::ALL.into_iter().flat_map(|mode| {
+        scenarios::of(mode, false)
+            .iter()
+            .chain(scenarios::of(mode, true))
+    });
     let names: std::collections::BTreeSet<_> = all.map(|scenario| scenario.name).collect();
     names.into()
 }
@@ -126,7 +134,7 @@ fn place(
 
 impl Args {
     fn check_scenarios(&self) -> Result<(), clap::Error> {
-        let known: Vec<&str> = scenarios::of(self.mode)
+        let known: Vec<&str> = scenarios::of(self.mode, self.cluster)
             .iter()
             .map(|one| one.name)
             .collect();
@@ -180,6 +188,7 @@ impl Args {
             return Ok(Chosen {
                 kind,
                 mode: self.mode,
+                cluster: self.cluster,
                 own: None,
             });
         };
@@ -215,6 +224,7 @@ impl Args {
         Ok(Chosen {
             kind,
             mode: self.mode,
+            cluster: self.cluster,
             own,
         })
     }

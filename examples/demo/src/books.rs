@@ -17,7 +17,7 @@ pub(crate) struct Product {
 }
 
 pub(crate) const TEAPOT: Product = product(1, "teapot", 2_450, 100);
-pub(crate) const CUP: Product = product(2, "cup", 690, 500);
+pub(crate) const CUP: Product = product(2, "cup", 690, 5_000);
 /// Fewer than the customers who want it at once.
 pub(crate) const LAST_TICKETS: Product = product(3, "ticket", 5_000, 48);
 pub(crate) const SEAT: Product = Product {

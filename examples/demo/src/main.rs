@@ -4,10 +4,12 @@ mod args;
 mod books;
 mod broker;
 mod clock;
+mod cluster;
 mod databases;
 mod keep;
 mod observer;
 mod operator;
+mod plan;
 mod pool;
 mod process;
 mod report;
@@ -57,7 +59,7 @@ async fn main() -> ExitCode {
 async fn run(args: &Args, on: Chosen) -> Result<bool> {
     let interrupted = interrupted()?;
     tokio::pin!(interrupted);
-    let chosen: Vec<&Scenario> = scenarios::of(on.mode)
+    let chosen: Vec<&Scenario> = scenarios::of(on.mode, on.cluster)
         .iter()
         .filter(|one| args.scenario.is_empty() || args.scenario.iter().any(|name| name == one.name))
         .collect();

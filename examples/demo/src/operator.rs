@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use accede_proto::v1::{
-    BranchDetail, CoordinatorStatus, Decision, GetStatusRequest, GetTransactionRequest,
-    ListTransactionsRequest, Status as Stand, TransactionDetail, operator_client::OperatorClient,
+    BranchDetail, ClusterMember, CoordinatorStatus, Decision, Empty, GetStatusRequest,
+    GetTransactionRequest, ListTransactionsRequest, Status as Stand, TransactionDetail,
+    cluster_client::ClusterClient, operator_client::OperatorClient,
 };
 use anyhow::{Context as _, Result, bail, ensure};
 use tonic::transport::{Channel, Endpoint};
@@ -25,6 +26,7 @@ fn is_callback(branch: &BranchDetail) -> bool {
 #[derive(Clone)]
 pub(crate) struct Operator {
     client: OperatorClient<Channel>,
+    cluster: ClusterClient<Channel>,
 }
 
 impl Operator {
@@ -32,12 +34,18 @@ impl Operator {
         let endpoint = Endpoint::from_shared(url)?.timeout(ANSWER_LIMIT);
         Ok(Self {
             client: OperatorClient::new(endpoint.connect_lazy()),
+            cluster: ClusterClient::new(endpoint.connect_lazy()),
         })
     }
 
     pub(crate) async fn status(&self) -> Result<CoordinatorStatus> {
         let answer = self.client.clone().get_status(GetStatusRequest {}).await;
         Ok(answer.context("the coordinator's status")?.into_inner())
+    }
+
+    pub(crate) async fn members(&self) -> Result<Vec<ClusterMember>> {
+        let answer = self.cluster.clone().list_members(Empty {}).await;
+        Ok(answer.context("the members")?.into_inner().members)
     }
 
     pub(crate) async fn transaction(&self, xid: &str) -> Result<TransactionDetail> {

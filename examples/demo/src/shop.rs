@@ -5,7 +5,6 @@ use std::{
     net::TcpListener,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
@@ -19,11 +18,13 @@ use tonic_health::pb::{
 };
 
 use crate::{
-    args::{Chosen, DatabaseUrls},
+    args::Chosen,
+    cluster::Cluster,
     databases::Databases,
     observer::Observers,
     operator::Operator,
-    process::{Process, Start},
+    plan::{Plan, programs},
+    process::Process,
     report::Progress,
     server,
     wait::until,
@@ -41,6 +42,9 @@ const ABANDON_LIMIT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     Coordinator,
+    /// The other two coordinators of a cluster.
+    Second,
+    Third,
     Stock,
     Account,
     Order,
@@ -48,8 +52,10 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Coordinator,
+        Self::Second,
+        Self::Third,
         Self::Stock,
         Self::Account,
         Self::Order,
@@ -58,29 +64,23 @@ impl Part {
     /// The services with a database.
     pub(crate) const SERVICES: [Self; 3] = [Self::Stock, Self::Account, Self::Order];
 
+    pub(crate) const MEMBERS: [Self; 3] = [Self::Coordinator, Self::Second, Self::Third];
+
+    pub(crate) fn is_coordinator(self) -> bool {
+        Self::MEMBERS.contains(&self)
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Coordinator => "coordinator",
+            Self::Second => "coordinator-2",
+            Self::Third => "coordinator-3",
             Self::Stock => "stock",
             Self::Account => "account",
             Self::Order => "order",
             Self::Front => "front",
         }
     }
-}
-
-/// What there is to know about a shop before it starts.
-struct Plan {
-    home: PathBuf,
-    programs: PathBuf,
-    databases: DatabaseUrls,
-    mode: ShopMode,
-    ports: [u16; 5],
-    /// Where steps of orders are told, see [`Observers`].
-    observers: String,
-    /// What carries the messages, unless the coordinator does.
-    broker: Option<String>,
-    keep: bool,
 }
 
 /// The running shop. Dropping it ends its processes and removes its files.
@@ -134,13 +134,11 @@ impl Shop {
             programs,
             databases,
             mode: chosen.mode,
-            ports: [
-                free_port()?,
-                free_port()?,
-                free_port()?,
-                free_port()?,
-                free_port()?,
-            ],
+            ports: free_ports()?,
+            cluster: match chosen.cluster {
+                true => Some(Cluster::start().await?),
+                false => None,
+            },
             observers: observers.callback(),
             broker: None,
             keep: choices.keep,
@@ -180,10 +178,10 @@ impl Shop {
         }
         // The services need not wait for the coordinator, so all start at once.
         progress.doing("starting the coordinator and the services");
-        for part in Part::ALL {
+        for part in self.plan.parts() {
             self.processes[part as usize] = Some(self.plan.start(part)?);
         }
-        for part in Part::ALL {
+        for part in self.plan.parts() {
             self.ready(part).await?;
         }
         self.databases.fill().await
@@ -205,7 +203,7 @@ impl Shop {
             READY_LIMIT,
             async || {
                 process.check_alive()?;
-                if part == Part::Coordinator {
+                if part.is_coordinator() {
                     ensure!(operator.status().await?.leader, "it does not lead yet");
                     return Ok(());
                 }
@@ -242,9 +240,21 @@ impl Shop {
     pub(crate) async fn use_broker(&mut self, url: Option<String>) -> Result<()> {
         self.plan.broker = url;
         for part in Part::SERVICES {
-            self.process(part)?.stop().await?;
+            self.stop_part(part).await?;
         }
         self.mend().await
+    }
+
+    pub(crate) fn cluster(&self) -> Result<&Cluster> {
+        self.plan
+            .cluster
+            .as_ref()
+            .context("the shop has one coordinator")
+    }
+
+    /// SIGTERM.
+    pub(crate) async fn stop_part(&mut self, part: Part) -> Result<()> {
+        self.process(part)?.stop().await
     }
 
     /// SIGSTOP: it neither answers nor dies.
@@ -259,7 +269,10 @@ impl Shop {
 
     /// After a scenario that failed half-way: everything runs and nothing is frozen.
     pub(crate) async fn mend(&mut self) -> Result<()> {
-        for part in Part::ALL {
+        if let Some(cluster) = &self.plan.cluster {
+            cluster.cut_off(None);
+        }
+        for part in self.plan.parts() {
             let runs = match &mut self.processes[part as usize] {
                 Some(process) => process.exited()?.is_none(),
                 None => false,
@@ -270,7 +283,7 @@ impl Shop {
                 self.restart(part)?;
             }
         }
-        for part in Part::ALL {
+        for part in self.plan.parts() {
             self.ready(part).await?;
         }
         Ok(())
@@ -337,7 +350,9 @@ impl Shop {
 
     /// Address and database of each part, for people.
     pub(crate) fn addresses(&self) -> Vec<(&'static str, String)> {
-        let mut all: Vec<_> = Part::ALL
+        let mut all: Vec<_> = self
+            .plan
+            .parts()
             .into_iter()
             .map(|part| (part.name(), self.plan.url(part)))
             .collect();
@@ -351,114 +366,12 @@ impl Shop {
     }
 }
 
-impl Plan {
-    fn listen(&self, part: Part) -> String {
-        format!("127.0.0.1:{}", self.ports[part as usize])
+pub(crate) fn free_ports<const N: usize>() -> Result<[u16; N]> {
+    let mut ports = [0; N];
+    for port in &mut ports {
+        *port = free_port()?;
     }
-
-    fn url(&self, part: Part) -> String {
-        format!("http://{}", self.listen(part))
-    }
-
-    async fn create_schema(&self, url: &str) -> Result<()> {
-        let output = tokio::process::Command::new(self.programs.join("accede"))
-            .args(["schema", "create", url])
-            .kill_on_drop(true)
-            .output()
-            .await?;
-        if !output.status.success() {
-            bail!(
-                "accede schema create: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
-        }
-        Ok(())
-    }
-
-    fn start(&self, part: Part) -> Result<Process> {
-        let program = match part {
-            Part::Coordinator => "accede",
-            Part::Stock => "shop-stock",
-            Part::Account => "shop-account",
-            Part::Order => "shop-order",
-            Part::Front => "shop-front",
-        };
-        let mut command = Command::new(self.programs.join(program));
-        command.current_dir(&self.home);
-        // The shop's daemon has its defaults, whatever is set for one of the user's own.
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"ACCEDE_") {
-                command.env_remove(name);
-            }
-        }
-        if part == Part::Coordinator {
-            command
-                .args(["serve", "--listen", &self.listen(part)])
-                // Orders in the mode saga have steps that tell how far they are.
-                .args(["--saga-callbacks", &self.observers, "--data-dir"])
-                .arg(self.home.join("coordinator"));
-        } else {
-            command
-                .args(["--listen", &self.listen(part)])
-                .args(["--coordinator", &self.url(Part::Coordinator)])
-                .env("SHOP_MODE", self.mode.name())
-                .env_remove("SHOP_BROKER")
-                .envs(self.broker.iter().map(|url| ("SHOP_BROKER", url)));
-        }
-        match part {
-            Part::Coordinator => {}
-            // A URL may hold a password: not where others can list it.
-            Part::Stock => {
-                command.env("STOCK_DATABASE_URL", &self.databases.stock);
-            }
-            Part::Account => {
-                command.env("ACCOUNT_DATABASE_URL", &self.databases.account);
-            }
-            Part::Order => {
-                command.env("ORDER_DATABASE_URL", &self.databases.order);
-            }
-            Part::Front => {
-                command
-                    .args(["--stock", &self.url(Part::Stock)])
-                    .args(["--account", &self.url(Part::Account)])
-                    .args(["--orders", &self.url(Part::Order)])
-                    .arg("--allow-observers");
-            }
-        }
-        Process::start(Start {
-            name: part.name(),
-            command,
-            user: None,
-            log: log_of(&self.home, part.name()),
-            stop: Signal::TERM,
-            end: Signal::KILL,
-            keep: self.keep,
-        })
-    }
-}
-
-fn log_of(home: &Path, name: &str) -> PathBuf {
-    home.join(format!("{name}.log"))
-}
-
-/// The folder of this program; the others were built into the same one.
-fn programs() -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let folder = own.parent().context("this program is in no folder")?;
-    for program in [
-        "accede",
-        "shop-stock",
-        "shop-account",
-        "shop-order",
-        "shop-front",
-    ] {
-        ensure!(
-            folder.join(program).exists(),
-            "{program} is not in {}; run ./dev demo, which builds it",
-            folder.display()
-        );
-    }
-    Ok(folder.to_owned())
+    Ok(ports)
 }
 
 /// A port that is free now. Below those that the kernel gives to outgoing

@@ -1,5 +1,6 @@
 //! What the demo shows: one file per story.
 
+mod cluster;
 mod crossing;
 mod hot_product;
 mod killed;
@@ -38,8 +39,9 @@ pub(crate) struct Scenario {
 }
 
 /// Those of a mode, in the order in which they run.
-pub(crate) fn of(mode: ShopMode) -> &'static [Scenario] {
+pub(crate) fn of(mode: ShopMode, on_cluster: bool) -> &'static [Scenario] {
     match mode {
+        _ if on_cluster => &cluster::ALL,
         ShopMode::Message => &message::ALL,
         _ => &ALL,
     }

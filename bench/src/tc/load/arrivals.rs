@@ -1,0 +1,80 @@
+//! Transactions that arrive at a rate, however many are in flight.
+
+use std::time::{Duration, Instant};
+
+use accede_proto::v1::{BeginRefused, refusal::Code};
+
+use super::{Load, Shared};
+use crate::clock;
+
+/// Places are used in turn. One comes again long after its transaction is over.
+const PLACES: usize = 1 << 20;
+const STEP: Duration = Duration::from_millis(1);
+
+pub(super) struct Arrivals {
+    started: usize,
+    /// When the coordinator takes begins again.
+    come_back: Instant,
+}
+
+impl Load {
+    /// Opens both sessions, and starts nothing yet.
+    pub(in crate::tc) async fn without_bound(address: &str) -> anyhow::Result<Self> {
+        let load = Self::open(address, PLACES).await?;
+        *load.shared.arrivals.lock() = Some(Arrivals {
+            started: 0,
+            come_back: clock::now(),
+        });
+        Ok(load)
+    }
+
+    /// Returns how many transactions per second were finished meanwhile.
+    pub(in crate::tc) async fn offer(
+        &self,
+        per_second: f64,
+        time: Duration,
+    ) -> anyhow::Result<f64> {
+        let (before, mut arrived) = (self.counts(), 0);
+        loop {
+            self.run_for(STEP).await?;
+            let now = self.counts();
+            let seconds = (now.at - before.at).as_secs_f64();
+            if now.at - before.at >= time {
+                return Ok((now.completed - before.completed) as f64 / seconds);
+            }
+            let due = (per_second * seconds) as usize;
+            if let Some(arrivals) = self.shared.arrivals.lock().as_mut()
+                && now.at >= arrivals.come_back
+            {
+                for _ in arrived..due {
+                    arrivals.started += 1;
+                    self.shared.begin(arrivals.started % PLACES);
+                }
+            }
+            arrived = due;
+        }
+    }
+}
+
+impl Shared {
+    pub(super) fn has_arrivals(&self) -> bool {
+        self.arrivals.lock().is_some()
+    }
+
+    pub(super) fn begin_refused(&self, refused: &BeginRefused) {
+        match (self.arrivals.lock().as_mut(), &refused.refusal) {
+            (Some(arrivals), Some(refusal)) if refusal.code() == Code::Overloaded => {
+                arrivals.come_back =
+                    clock::now() + Duration::from_millis(refusal.retry_after_ms.into());
+            }
+            _ => self.fail(format!("a begin was refused: {refused:?}")),
+        }
+    }
+
+    /// Its transaction is never finished, and does not count.
+    pub(super) fn branch_refused(&self, place: usize) {
+        if let Some(xid) = self.step(place, |transaction| transaction.xid) {
+            self.by_xid.lock().remove(&xid);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The network between three coordinators. Their names point to proxies in the demo, so that it can
+//! cut one off without being root.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
+
+use crate::shop::{Part, free_ports};
+
+/// Everything is in the order of [`Part::MEMBERS`].
+#[derive(Clone)]
+pub(crate) struct Cluster {
+    names: Arc<[String]>,
+    /// Where the members really listen.
+    ports: [u16; 3],
+    cut_off: watch::Sender<Option<Part>>,
+}
+
+impl Cluster {
+    pub(crate) async fn start() -> Result<Self> {
+        let (mut proxies, mut names) = (Vec::new(), Vec::new());
+        for part in Part::MEMBERS {
+            let proxy = TcpListener::bind("127.0.0.1:0").await?;
+            names.push(proxy.local_addr()?.to_string());
+            proxies.push((part, proxy));
+        }
+        let cluster = Self {
+            names: names.into(),
+            ports: free_ports()?,
+            cut_off: watch::Sender::default(),
+        };
+        for (part, proxy) in proxies {
+            let cluster = cluster.clone();
+            tokio::spawn(async move {
+                while let Ok((caller, _)) = proxy.accept().await {
+                    tokio::spawn(cluster.clone().carry(caller, part));
+                }
+            });
+        }
+        Ok(cluster)
+    }
+
+    pub(crate) fn flags(&self, part: Part) -> [String; 3] {
+        [
+            format!("--name={}", self.names[part as usize]),
+            format!("--members={}", self.names.join(",")),
+            format!("--peer-listen=127.0.0.1:{}", self.ports[part as usize]),
+        ]
+    }
+
+    /// The member that a text names first.
+    pub(crate) fn named_in(&self, text: &str) -> Option<Part> {
+        let named = Part::MEMBERS
+            .into_iter()
+            .filter_map(|part| Some((text.find(&self.names[part as usize])?, part)));
+        named.min_by_key(|(place, _)| *place).map(|(_, part)| part)
+    }
+
+    /// Nothing passes between this member and the others, and nobody is told.
+    pub(crate) fn cut_off(&self, member: Option<Part>) {
+        self.cut_off.send_replace(member);
+    }
+
+    async fn carry(self, mut caller: TcpStream, to: Part) -> Result<()> {
+        // A member begins with its own name.
+        let mut hello = Vec::with_capacity(1024);
+        caller.read_buf(&mut hello).await?;
+        let from = self.named_in(&String::from_utf8_lossy(&hello));
+        let mut callee = TcpStream::connect(("127.0.0.1", self.ports[to as usize])).await?;
+        caller.set_nodelay(true)?;
+        callee.set_nodelay(true)?;
+        let pass = async {
+            callee.write_all(&hello).await?;
+            copy_bidirectional(&mut caller, &mut callee).await
+        };
+        let mut cut_off = self.cut_off.subscribe();
+        tokio::select! {
+            biased;
+            _ = cut_off.wait_for(|cut| cut.is_some() && [from, Some(to)].contains(cut)) => {}
+            _ = pass => return Ok(()),
+        }
+        cut_off.wait_for(Option::is_none).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,178 @@
+//! The leader of three coordinators fails while customers order.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::{Duration, Instant},
+};
+
+use accede_proto::v1::cluster_member::Role;
+use anyhow::{Context as _, Result, ensure};
+use futures_util::future::join_all;
+use shop_api::v1::{PlaceOrderRequest, front_client::FrontClient};
+use tokio::time::sleep;
+use tonic::{Code, transport::Channel};
+
+use super::{SETTLE_LIMIT, Scenario, item, settled};
+use crate::{
+    books::CUP,
+    clock,
+    shop::{Part, Shop},
+    wait::until,
+};
+
+const CUSTOMERS: i64 = 3;
+/// Between two orders of a customer.
+const PAUSE: Duration = Duration::from_millis(100);
+const SUSPENSION: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Killed,
+    Stopped,
+    CutOff,
+    Suspended,
+    Wiped,
+}
+
+pub(super) const ALL: [Scenario; 5] = [
+    Scenario {
+        name: "leader-killed",
+        about: "the leader is killed while customers order",
+        run: |shop| Box::pin(run(shop, Fault::Killed)),
+    },
+    Scenario {
+        name: "leader-stopped",
+        about: "the leader is stopped in order, and hands over",
+        run: |shop| Box::pin(run(shop, Fault::Stopped)),
+    },
+    Scenario {
+        name: "leader-cut-off",
+        about: "the leader is cut off from the other coordinators",
+        run: |shop| Box::pin(run(shop, Fault::CutOff)),
+    },
+    Scenario {
+        name: "leader-suspended",
+        about: "the leader stands still for 5 s",
+        run: |shop| Box::pin(run(shop, Fault::Suspended)),
+    },
+    Scenario {
+        name: "disk-wiped",
+        about: "the leader comes back with an empty disk",
+        run: |shop| Box::pin(run(shop, Fault::Wiped)),
+    },
+];
+
+#[derive(Default)]
+struct Customers {
+    /// The reference of each order that was confirmed, and when.
+    confirmed: RefCell<Vec<(String, Instant)>>,
+    failed: RefCell<Vec<(String, Code)>>,
+    leave: Cell<bool>,
+}
+
+async fn run(shop: &mut Shop, fault: Fault) -> Result<String> {
+    let (customers, front) = (Customers::default(), shop.front.clone());
+    let orders = (1..=CUSTOMERS).map(|user| customers.keep_ordering(front.clone(), user, fault));
+    let (struck, _) = tokio::join!(
+        async {
+            let struck = strike(shop, fault, &customers).await;
+            customers.leave.set(true);
+            struck
+        },
+        join_all(orders)
+    );
+    struck?;
+    let books = settled(shop).await?;
+    let (confirmed, failed) = (customers.confirmed.take(), customers.failed.take());
+    for (order, _) in &confirmed {
+        ensure!(
+            books.orders.contains_key(order),
+            "{order} was confirmed, and is lost"
+        );
+    }
+    for (order, _) in failed.iter().filter(|(_, code)| *code == Code::Aborted) {
+        ensure!(
+            !books.orders.contains_key(order),
+            "{order} was refused, and is there"
+        );
+    }
+    let gap = confirmed.windows(2).map(|pair| pair[1].1 - pair[0].1).max();
+    Ok(format!(
+        "nobody could order for {:.1} s; {} orders, {} failed",
+        gap.unwrap_or_default().as_secs_f64(),
+        confirmed.len(),
+        failed.len()
+    ))
+}
+
+async fn strike(shop: &mut Shop, fault: Fault, customers: &Customers) -> Result<()> {
+    customers.are_served().await?;
+    let leader = leader_of_three(shop).await?;
+    match fault {
+        Fault::Killed => shop.kill(leader)?,
+        Fault::Stopped => shop.stop_part(leader).await?,
+        Fault::CutOff => shop.cluster()?.cut_off(Some(leader)),
+        Fault::Suspended => {
+            shop.freeze(leader)?;
+            sleep(SUSPENSION).await;
+            shop.thaw(leader)?;
+        }
+        Fault::Wiped => {
+            shop.kill(leader)?;
+            std::fs::remove_dir_all(shop.home().join(leader.name()))?;
+        }
+    }
+    customers.are_served().await?;
+    shop.mend().await?;
+    leader_of_three(shop).await?;
+    customers.are_served().await
+}
+
+/// Waits until all three vote.
+async fn leader_of_three(shop: &Shop) -> Result<Part> {
+    until("the cluster is whole", SETTLE_LIMIT, async || {
+        let members = shop.operator.members().await?;
+        let is_whole = members
+            .iter()
+            .all(|one| one.present && matches!(one.role(), Role::Leader | Role::Follower));
+        ensure!(is_whole, "{members:?}");
+        let leader = members.iter().find(|one| one.role() == Role::Leader);
+        shop.cluster()?
+            .named_in(&leader.context("nobody leads")?.name)
+            .context("a stranger leads")
+    })
+    .await
+}
+
+impl Customers {
+    async fn keep_ordering(&self, mut front: FrontClient<Channel>, user: i64, fault: Fault) {
+        for number in (1..).take_while(|_| !self.leave.get()) {
+            let reference = format!("{fault:?}-{user}-{number}");
+            let order = PlaceOrderRequest {
+                reference: reference.clone(),
+                user,
+                items: vec![item(CUP, 1)],
+                ..PlaceOrderRequest::default()
+            };
+            match front.place_order(order).await {
+                Ok(_) => self.confirmed.borrow_mut().push((reference, clock::now())),
+                Err(status) => self.failed.borrow_mut().push((reference, status.code())),
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Waits for more confirmations than orders are under way.
+    async fn are_served(&self) -> Result<()> {
+        let enough = self.confirmed.borrow().len() + 2 * CUSTOMERS as usize;
+        until("customers are served", SETTLE_LIMIT, async || {
+            ensure!(
+                self.confirmed.borrow().len() >= enough,
+                "{:?}",
+                self.failed.borrow().last()
+            );
+            Ok(())
+        })
+        .await
+    }
+}
