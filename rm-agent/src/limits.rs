@@ -277,6 +277,10 @@ const _: () = {
     assert!(LOCAL_ATTEMPTS >= 2 && PHASE_TWO_CONNECTIONS >= 1 && STEP_CONNECTIONS >= 1);
 };
 
+/// Bytes of messages that may wait in a local transaction, to be written with its COMMIT. More are
+/// written at once.
+pub(crate) const DEFERRED_MESSAGE_BYTES: usize = 8 * 1024;
+
 /// Maximum size of a message's topic, in bytes. As the coordinator has it.
 pub(crate) const MAX_TOPIC_BYTES: usize = 128;
 

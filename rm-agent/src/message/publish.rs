@@ -28,7 +28,8 @@ pub trait Publish {
     ///
     /// # Errors
     /// [`Error::TooLarge`](crate::Error::TooLarge), or what the database says: run
-    /// `accede schema create` if it has no table `accede_outbox`.
+    /// `accede schema create` if it has no table `accede_outbox`. On PostgreSQL, the database may say it
+    /// to the next statement or to the commit instead; nothing is committed then.
     fn publish(
         &mut self,
         message: Message,

@@ -17,7 +17,7 @@ use super::{
     outcome::NotCommitted,
     pool::AtPool,
 };
-use crate::{at::analysis::HOW_TO_PUBLISH, error::Error};
+use crate::{at::analysis::HOW_TO_PUBLISH, error::Error, message::Message};
 
 /// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
 /// and `accede_answer`: what a branch notes there is taken back when it is undone.
@@ -137,6 +137,16 @@ pub(super) trait OwnTables: Dialect {
         row: NewRow<'_>,
     ) -> BoxFuture<'c, Result<Self::QueryResult, sqlx::Error>> {
         Self::send(connection, outbox::insert::<Self>(row))
+    }
+
+    /// A statement that writes a message, to be sent in one text with the COMMIT of a transaction that
+    /// is not a branch. `None`: the message must be written at once.
+    fn defer_message<'c>(
+        _: &'c AtPool<Self>,
+        _: &'c mut Held<Self>,
+        _: &'c Message,
+    ) -> BoxFuture<'c, Result<Option<String>, sqlx::Error>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Whether the error says that there is no such table.

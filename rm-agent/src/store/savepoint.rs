@@ -88,6 +88,7 @@ impl<DB: Dialect> AtConnection<DB> {
     /// When the transaction cannot go on, or the connection broke.
     pub async fn begin(&mut self) -> Result<AtSavepoint<'_, DB>, sqlx::Error> {
         self.roll_back_dropped().await?;
+        self.write_deferred().await?;
         let depth = self.savepoints.depth();
         // Users' names cannot begin like this.
         let name = format!("accede_savepoint_{depth}");

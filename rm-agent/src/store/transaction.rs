@@ -1,6 +1,7 @@
 //! A local transaction: plain, or a branch of a global one.
 
 mod commit;
+mod messages;
 
 use std::{fmt, sync::Arc};
 
@@ -15,8 +16,6 @@ use super::{
     branch::Branch,
     connection::Held,
     dialect::{Dialect, Failed, Step, Steps},
-    messages::outbox,
-    own_tables::OwnTables,
     pool::AtPool,
     retry::Repeatable,
     savepoint::{AtSavepoint, Savepoints},
@@ -106,6 +105,8 @@ pub struct AtConnection<DB: Dialect> {
     pub(super) retryable: bool,
     /// The relay is to be woken after its commit.
     pub(super) has_published: bool,
+    /// Statements that write messages, and are not sent yet.
+    deferred: String,
     /// Outside of any global transaction, in a pool that requires one for writes.
     only_reads: bool,
 }
@@ -138,6 +139,7 @@ impl<DB: Dialect> AtConnection<DB> {
             savepoints: Savepoints::new(DB::SAVEPOINTS_REPLACE),
             retryable: false,
             has_published: false,
+            deferred: String::new(),
             only_reads: matches!(kind, Kind::ReadOnly),
         }
     }
@@ -209,45 +211,12 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
-    /// Writes a message beside the application's own rows. It is no change that an undo takes back: the
-    /// branch's undo record tells what becomes of it.
-    pub(crate) async fn write_message(&mut self, row: outbox::NewRow<'_>) -> Result<(), sqlx::Error>
-    where
-        DB: OwnTables,
-    {
-        self.roll_back_dropped().await?;
-        if self.branch.is_none() {
-            self.begin_plainly().await?;
-            let written = DB::write_message(&self.pool, self.held.get(), row).await;
-            return written.map(drop).map_err(outbox::explain::<DB>);
-        }
-        if self.usable()? == State::Idle {
-            self.begin_branch().await?;
-        }
-        let written = self
-            .watch()
-            .over(DB::write_message(&self.pool, self.held.get(), row))
-            .await;
-        match written {
-            Ok(_) => {
-                self.state = State::Open;
-                self.own_branch().publishes = true;
-                DB::after_message(self);
-                Ok(())
-            }
-            Err(error) if DB::fails_alone(&error) => {
-                self.state = State::Open;
-                Err(outbox::explain::<DB>(error))
-            }
-            Err(error) => Err(self.break_by(outbox::explain::<DB>(error))),
-        }
-    }
-
     /// Runs a statement that is not looked at.
     async fn start_plainly(
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        self.write_deferred().await?;
         self.begin_plainly().await?;
         let Self {
             pool,
@@ -365,7 +334,9 @@ impl<DB: Dialect> AtConnection<DB> {
             State::Idle => {}
             State::Busy | State::Broken(_) => {
                 self.held.note_interruption(&self.state);
-                return Err(self.stay_broken("its BEGIN was cancelled or failed"));
+                return Err(
+                    self.stay_broken("its BEGIN or one of its messages was cancelled or failed")
+                );
             }
         }
         self.state = State::Busy;

@@ -71,8 +71,12 @@ pub(super) async fn begin_plainly(
     pool: &AtPool,
     only_reads: bool,
 ) -> Result<(), sqlx::Error> {
-    // What the application does to its session is not looked at.
-    *held.session() = Session::default();
+    // What the application does to its session is not looked at. If it takes the statement for
+    // messages away, one commit fails, as sqlx's own statements would.
+    *held.session() = Session {
+        message_prepared: held.session().message_prepared,
+        ..Session::default()
+    };
     let begin = begins(pool, only_reads);
     first_message(held, pool, |_| begin.clone()).await?;
     Ok(())

@@ -17,6 +17,8 @@ pub(in crate::store) struct Session {
     pub(super) backend: Option<i64>,
     /// The statement that writes undo records is prepared there.
     pub(super) undo_prepared: bool,
+    /// So is the one that writes messages.
+    pub(super) message_prepared: bool,
     /// What XA knows of it.
     pub(super) xa: XaSession,
 }

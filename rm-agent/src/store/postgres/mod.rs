@@ -9,6 +9,7 @@ mod connection;
 mod dialect;
 mod images;
 mod locking;
+mod messages;
 mod missed;
 mod own_tables;
 pub(crate) mod phase_two;

@@ -11,6 +11,7 @@ use super::{
     branch::{in_time, not_committed},
     codes,
     connection::{Held, Session},
+    messages,
     phase_two::{self, give_back, is_of_branches},
     pooler::TO_FINISH,
 };
@@ -18,10 +19,10 @@ use crate::{
     clock,
     error::{Error, sql_state},
     limits,
+    message::Message,
     store::{
-        dialect::Driver as _,
         finish::{BranchKey, PhaseTwoError},
-        messages::outbox::{self, NewRow},
+        messages::outbox::NewRow,
         outcome::NotCommitted,
         own_tables::{Begun, Opened, OwnTables, hex},
     },
@@ -116,27 +117,20 @@ impl OwnTables for Postgres {
         })
     }
 
-    /// Prepared where sessions stay: to plan the statement costs the server more than to run it.
     fn write_message<'c>(
         pool: &AtPool,
         connection: &'c mut Self::Connection,
         row: NewRow<'_>,
     ) -> BoxFuture<'c, Result<Self::QueryResult, sqlx::Error>> {
-        if pool.is_behind_pooler() {
-            return Self::send(connection, outbox::insert::<Self>(row));
-        }
-        let NewRow { message, sender } = row;
-        let insert = format!("{} ($1::uuid, $2, $3, $4, $5, $6, $7, $8)", outbox::INSERT);
-        let insert = sqlx::query(AssertSqlSafe(insert))
-            .bind(message.id.to_string())
-            .bind(sender.map(|(xid, _)| xid.as_u64().cast_signed()))
-            .bind(sender.and_then(|(_, branch)| branch).map(u32::cast_signed))
-            .bind(&message.topic)
-            .bind(&message.key)
-            .bind(message.headers_json())
-            .bind(&message.body)
-            .bind(message.may_go_unheard);
-        Box::pin(insert.execute(connection))
+        messages::write(pool, connection, row)
+    }
+
+    fn defer_message<'c>(
+        pool: &'c AtPool,
+        held: &'c mut Held,
+        message: &'c Message,
+    ) -> BoxFuture<'c, Result<Option<String>, sqlx::Error>> {
+        Box::pin(messages::defer(pool, held, message))
     }
 
     fn is_no_table(error: &sqlx::Error) -> bool {

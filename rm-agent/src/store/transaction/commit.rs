@@ -62,8 +62,8 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     async fn end_locally(&mut self, is_branch: bool) -> Result<(), sqlx::Error> {
-        let commit = DB::commit_text(&mut self.held, is_branch).to_owned();
-        DB::send(self.held.get(), commit).await?;
+        let commit = DB::commit_text(&mut self.held, is_branch);
+        self.send_after_deferred(commit).await?;
         self.held.clean();
         Ok(())
     }

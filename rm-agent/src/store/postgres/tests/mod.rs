@@ -10,6 +10,7 @@ mod images;
 mod lending;
 mod locking;
 mod merging;
+mod messages;
 mod narrow;
 mod order;
 mod outages;

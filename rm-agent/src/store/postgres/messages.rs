@@ -1,0 +1,82 @@
+//! How messages are written in PostgreSQL. The statement is prepared where sessions stay: to plan it
+//! costs the server more than to run it.
+
+use futures_util::future::BoxFuture;
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, postgres::PgQueryResult};
+
+use super::{AtPool, connection::Held};
+use crate::{
+    message::Message,
+    store::{
+        dialect::Driver as _,
+        messages::outbox::{self, INSERT, NewRow},
+        own_tables::hex,
+    },
+};
+
+pub(super) fn write<'c>(
+    pool: &AtPool,
+    connection: &'c mut PgConnection,
+    row: NewRow<'_>,
+) -> BoxFuture<'c, Result<PgQueryResult, sqlx::Error>> {
+    if pool.is_behind_pooler() {
+        return Postgres::send(connection, outbox::insert::<Postgres>(row));
+    }
+    let NewRow { message, sender } = row;
+    let insert = format!("{INSERT} ($1::uuid, $2, $3, $4, $5, $6, $7, $8)");
+    let insert = sqlx::query(AssertSqlSafe(insert))
+        .bind(message.id.to_string())
+        .bind(sender.map(|(xid, _)| xid.as_u64().cast_signed()))
+        .bind(sender.and_then(|(_, branch)| branch).map(u32::cast_signed))
+        .bind(&message.topic)
+        .bind(&message.key)
+        .bind(message.headers_json())
+        .bind(&message.body)
+        .bind(message.may_go_unheard);
+    Box::pin(insert.execute(connection))
+}
+
+pub(super) async fn defer(
+    pool: &AtPool,
+    held: &mut Held,
+    message: &Message,
+) -> Result<Option<String>, sqlx::Error> {
+    let texts = [Some(&message.topic), message.key.as_ref()];
+    // A NUL would end the statement. The database refuses it by name if it comes as a value.
+    if !pool.sessions_stay() || texts.iter().flatten().any(|text| text.contains('\0')) {
+        return Ok(None);
+    }
+    if !held.session().message_prepared {
+        prepare(held.get()).await?;
+        held.session().message_prepared = true;
+    }
+    let [topic, key] = texts.map(literal);
+    Ok(Some(format!(
+        r"EXECUTE accede_message('{}', {topic}, {key}, {}, E'\\x{}', {}); ",
+        message.id,
+        literal(message.headers_json().as_ref()),
+        hex(&message.body),
+        message.may_go_unheard
+    )))
+}
+
+async fn prepare(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
+    let ask = sqlx::raw_sql("SELECT FROM pg_prepared_statements WHERE name = 'accede_message'");
+    if ask.fetch_all(&mut *connection).await?.is_empty() {
+        let prepare =
+            format!("PREPARE accede_message AS {INSERT} ($1, NULL, NULL, $2, $3, $4, $5, $6)");
+        Postgres::send(connection, prepare).await?;
+    }
+    Ok(())
+}
+
+/// In ASCII alone, so that it reads the same under every setting of the session.
+fn literal(text: Option<&String>) -> String {
+    let Some(text) = text else {
+        return "NULL".to_owned();
+    };
+    match text.is_ascii() {
+        true => format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''")),
+        false => format!(r"convert_from(E'\\x{}', 'UTF8')", hex(text.as_bytes())),
+    }
+}

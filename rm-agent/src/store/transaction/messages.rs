@@ -1,0 +1,85 @@
+//! How a local transaction writes messages.
+
+use super::{AtConnection, State};
+use crate::{
+    limits::DEFERRED_MESSAGE_BYTES,
+    store::{
+        dialect::Dialect,
+        messages::outbox::{self, NewRow},
+        own_tables::OwnTables,
+    },
+};
+
+impl<DB: OwnTables> AtConnection<DB> {
+    /// Writes a message beside the application's own rows. It is not a change that an undo takes back: the
+    /// branch's undo record tells what becomes of it.
+    pub(crate) async fn write_message(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
+        self.roll_back_dropped().await?;
+        if self.branch.is_none() {
+            return self.write_message_plainly(row).await;
+        }
+        if self.usable()? == State::Idle {
+            self.begin_branch().await?;
+        }
+        let written = self
+            .watch()
+            .over(DB::write_message(&self.pool, self.held.get(), row))
+            .await;
+        match written {
+            Ok(_) => {
+                self.state = State::Open;
+                self.own_branch().publishes = true;
+                DB::after_message(self);
+                Ok(())
+            }
+            Err(error) if DB::fails_alone(&error) => {
+                self.state = State::Open;
+                Err(outbox::explain::<DB>(error))
+            }
+            Err(error) => Err(self.break_by(outbox::explain::<DB>(error))),
+        }
+    }
+
+    /// A message is mostly the last thing that a transaction writes, so it waits for the COMMIT's round
+    /// trip. Inside a savepoint it does not: its failure must not outlast that.
+    async fn write_message_plainly(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
+        self.begin_plainly().await?;
+        let is_small = self.deferred.len() + row.message.body.len() <= DEFERRED_MESSAGE_BYTES;
+        if is_small && self.savepoints.is_empty() && !self.only_reads {
+            let statement = DB::defer_message(&self.pool, &mut self.held, row.message).await;
+            if let Some(statement) = statement.map_err(outbox::explain::<DB>)? {
+                self.deferred += &statement;
+                return Ok(());
+            }
+        }
+        self.write_deferred().await?;
+        let written = DB::write_message(&self.pool, self.held.get(), row).await;
+        written.map(drop).map_err(outbox::explain::<DB>)
+    }
+}
+
+impl<DB: Dialect> AtConnection<DB> {
+    /// Goes before anything else that the transaction does. If it fails or is cancelled, the transaction
+    /// cannot commit: the caller was told that its messages are part of it.
+    pub(in crate::store) async fn write_deferred(&mut self) -> Result<(), sqlx::Error> {
+        if !self.deferred.is_empty() {
+            self.usable()?;
+            self.send_after_deferred("")
+                .await
+                .map_err(|error| self.break_by(error))?;
+            self.state = State::Open;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn send_after_deferred(&mut self, statement: &str) -> Result<(), sqlx::Error> {
+        let deferred = std::mem::take(&mut self.deferred);
+        let has_messages = !deferred.is_empty();
+        let sent = DB::send(self.held.get(), deferred + statement).await;
+        if sent.is_err() && has_messages {
+            // Their prepared statement may be gone.
+            *self.held.session() = DB::Session::default();
+        }
+        sent.map(drop)
+    }
+}
