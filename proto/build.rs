@@ -3,7 +3,7 @@
 use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "accede/v1/common.proto",
     "accede/v1/transactions.proto",
     "accede/v1/branches.proto",
@@ -11,6 +11,7 @@ const FILES: [&str; 7] = [
     "accede/v1/saga.proto",
     "accede/v1/cluster.proto",
     "accede/v1/messages.proto",
+    "accede/v1/insight.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

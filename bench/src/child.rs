@@ -77,6 +77,18 @@ impl Running {
         })
     }
 
+    /// How long the program has run, on Linux.
+    pub(crate) fn on_cpu(&self) -> anyhow::Result<Duration> {
+        let watcher = self.watcher.id().context("it has ended")?;
+        let children = std::fs::read_to_string(format!("/proc/{watcher}/task/{watcher}/children"))?;
+        on_cpu(
+            &children
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
+        )
+    }
+
     /// The last lines that the program wrote, for an error message.
     pub(crate) fn tail(&self) -> String {
         let output = std::fs::read(&self.output).unwrap_or_default();
@@ -111,4 +123,16 @@ impl Running {
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").context("no free port")?;
     Ok(listener.local_addr()?.port())
+}
+
+/// How long these processes have run, on Linux.
+pub(crate) fn on_cpu(processes: &[String]) -> anyhow::Result<Duration> {
+    let mut nanos = 0;
+    for process in processes {
+        for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
+            let told = std::fs::read_to_string(thread?.path().join("schedstat"))?;
+            nanos += told.split(' ').next().unwrap_or_default().parse::<u64>()?;
+        }
+    }
+    Ok(Duration::from_nanos(nanos))
 }

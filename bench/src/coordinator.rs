@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_millis(50);
 
 /// A running coordinator on a data directory of its own.
 pub(crate) struct Coordinator {
-    running: Running,
+    pub(crate) running: Running,
     /// Where it listens, like `http://127.0.0.1:7700`.
     pub(crate) address: String,
     channel: Channel,

@@ -46,6 +46,8 @@ enum What {
     Tc(tc::Options),
     /// Three coordinators beside one: speed, overload, and the time without a leader.
     Cluster(tc::cluster::Options),
+    /// The console: how fast its pages are, and what its viewers cost.
+    Console(tc::console::Options),
     /// Messages: written in a database, sent, and delivered through the coordinator.
     Messages(messages::Options),
     /// AT branches beside plain and hand-made transactions on a throw-away database.
@@ -66,7 +68,7 @@ fn main() -> ExitCode {
     let mut runtime = match arguments.what {
         // The load and the echo server have one thread, as the daemon has: they shall not take
         // more of the machine than they need.
-        What::Core(_) | What::Tc(_) | What::Cluster(_) | What::Echo { .. } => {
+        What::Core(_) | What::Tc(_) | What::Cluster(_) | What::Console(_) | What::Echo { .. } => {
             tokio::runtime::Builder::new_current_thread()
         }
         // Services have as many as there are cores.
@@ -98,6 +100,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         What::Tc(options) => tc::run(options, &accede(arguments)?, arguments.json).await,
         What::Cluster(options) => {
             tc::cluster::run(options, &accede(arguments)?, arguments.json).await
+        }
+        What::Console(options) => {
+            tc::console::run(options, &accede(arguments)?, arguments.json).await
         }
         What::Messages(options) => {
             messages::run(options, &accede(arguments)?, arguments.json).await

@@ -2,6 +2,7 @@
 
 mod appends;
 pub(crate) mod cluster;
+pub(crate) mod console;
 mod echo;
 mod ids;
 mod load;

@@ -23,7 +23,7 @@ pub(crate) use self::{
     message::{Message, Relay, Which},
     subscription::{Remove, Subscription},
 };
-use crate::{client::Target, text, view};
+use crate::{client::Target, console, text, view};
 
 /// Where the coordinator is unless told otherwise.
 pub(crate) const DEFAULT_COORDINATOR: &str = "http://127.0.0.1:7700";
@@ -33,6 +33,7 @@ Examples:
   accede dev                                    Try it: a coordinator that keeps nothing
   accede serve --data-dir /var/lib/accede       Run the coordinator
   accede status                                 What it does at the moment
+  accede console --coordinator URL              Look at it in a browser
   accede tx list --status stuck                 Transactions that need a person
   accede tx why 000c1f40a2e00001                What a transaction waits for
   accede lock list --waited-for                 Rows that transactions wait for
@@ -102,6 +103,8 @@ Examples:
     CheckConfig(Settings),
     /// What the coordinator does at the moment: transactions, agents, databases, its log.
     Status,
+    /// Serve the console on this machine, for a coordinator elsewhere.
+    Console(console::Args),
     /// Look at transactions, and repair those that are stuck.
     #[command(subcommand)]
     Tx(Tx),

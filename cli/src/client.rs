@@ -7,7 +7,8 @@ use accede_proto::{
     header,
     v1::{
         Empty, GetStatusRequest, cluster_client::ClusterClient, cluster_member::Role,
-        operator_client::OperatorClient, transactions_client::TransactionsClient,
+        insight_client::InsightClient, operator_client::OperatorClient,
+        transactions_client::TransactionsClient,
     },
 };
 use clap::Args;
@@ -78,9 +79,11 @@ impl Interceptor for Headers {
 type Connection = InterceptedService<Channel, Headers>;
 
 /// A connection to one coordinator.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Coordinator {
     address: String,
+    /// For the console.
+    pub(crate) connection: Connection,
     /// For what operators ask and do.
     pub(crate) operator: OperatorClient<Connection>,
     /// For transactions that are begun and ended by hand.
@@ -146,8 +149,20 @@ impl Coordinator {
             address,
             operator: operator.max_decoding_message_size(MAX_ANSWER_BYTES),
             transactions: TransactionsClient::new(connection.clone()),
-            cluster: ClusterClient::new(connection),
+            cluster: ClusterClient::new(connection.clone()),
+            connection,
         }
+    }
+
+    /// Whether the coordinator shows these credentials what the console needs.
+    ///
+    /// # Errors
+    /// Its refusal.
+    pub(crate) async fn may_view(&self) -> Result<(), Failure> {
+        let answer = InsightClient::new(self.connection.clone())
+            .get_viewer(Empty {})
+            .await;
+        answer.map(drop).map_err(|status| self.failure(&status))
     }
 
     async fn knows_leader(&mut self) -> bool {

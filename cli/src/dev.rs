@@ -28,13 +28,14 @@ pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Fa
     let mut settings = check_config::load(given)?;
     let is_default = |key| settings.place_of(key) == Place::Default;
     let (small, quiet) = (is_default("segment_bytes"), is_default("log_filter"));
+    let mut set = |flag, value: &str| settings.set(flag, value).map_err(Failure::usage);
     if small {
-        settings.server.segment_bytes = MIN_SEGMENT_BYTES;
+        set("segment-bytes", &MIN_SEGMENT_BYTES.to_string())?;
     }
     if quiet {
-        "warn".clone_into(&mut settings.log_filter);
+        set("log-filter", "warn")?;
     }
-    settings.server.data_dir = home.path().to_path_buf();
+    set("data-dir", &home.path().to_string_lossy())?;
     settings.server.for_trials();
     let left = serve::until_ended(settings, greet).await?;
     serve::tell(&left, &farewell(&left), output)
@@ -48,6 +49,7 @@ fn greet(address: SocketAddr) {
     };
     let text = format!(
         "A coordinator for trying things out serves http://{address}. It keeps nothing; Ctrl-C ends it.\n\
+         Its console is at http://{address}/console\n\
          \n\
          In another terminal:{elsewhere}\n  \
            accede example --help    Write two small services that use it\n  \

@@ -8,6 +8,7 @@ mod check_config;
 mod client;
 mod clock;
 mod cluster;
+mod console;
 mod dev;
 mod example;
 mod failure;
@@ -21,13 +22,12 @@ mod resource;
 mod schema;
 mod serve;
 mod subscription;
-mod text;
 mod tx;
 mod view;
-mod why;
 
 use std::{io, process::ExitCode};
 
+use accede_explain::{text, why};
 use clap::Parser as _;
 use mimalloc::MiMalloc;
 use serde::Serialize;
@@ -86,6 +86,7 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
         match cli.command {
             Verb::Serve(_) => unreachable!("returned above"),
             Verb::Dev(given) => dev::run(&given, output).await,
+            Verb::Console(given) => console::run(&given, cli.coordinator, output).await,
             Verb::Example(given) => example::run(&given, output),
             Verb::CheckConfig(settings) => check_config::run(&settings, output),
             Verb::Status => tx::status(Coordinator::connect(&cli.coordinator).await?, output).await,

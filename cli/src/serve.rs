@@ -18,6 +18,7 @@ use tokio::{
 use tracing_subscriber::EnvFilter;
 
 use crate::{
+    console,
     failure::Failure,
     output::{self, Output},
     text,
@@ -68,8 +69,10 @@ pub(crate) async fn until_ended(
     let mut signals = Signals::new()?;
     let data_dir = settings.server.data_dir.display().to_string();
     tracing::info!(data_dir, version = env!("ACCEDE_VERSION"), "starting");
+    let has_tls = settings.server.tls_certificate.is_some();
+    let pages = |routes| console::inside(routes, has_tls);
     let server = tokio::select! {
-        started = Server::start(settings.server) => started.map_err(failure)?,
+        started = Server::start_with_console(settings.into_server(), pages) => started.map_err(failure)?,
         name = signals.next() => {
             return Err(Failure::failed(format!("{name} came before the coordinator served")));
         }

@@ -7,3 +7,4 @@ pub mod context;
 pub mod propagate;
 pub mod reason;
 pub mod session;
+pub mod trace;

@@ -8,8 +8,10 @@ pub mod callback;
 pub mod cloud_event;
 pub mod header;
 pub mod message;
+mod trace;
 mod xid;
 
+pub use trace::{TRACEPARENT, TraceContext};
 pub use xid::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid, XidParts};
 
 /// Version 1 of the protocol.

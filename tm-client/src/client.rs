@@ -285,6 +285,16 @@ impl TransactionClient {
                 Err(_) => Err(Error::ShutDown),
             })
             .await?;
+        if let Some(caller) = accede_link::trace::current().filter(|caller| caller.sampled) {
+            let traced = v1::Traced {
+                xid: xid.as_u64(),
+                traceparent: caller.to_string(),
+            };
+            // A transaction neither waits nor fails for its trace.
+            let _ = session
+                .try_send_slot()
+                .and_then(|slot| slot.send(v1::transaction_request::Body::Traced(traced)));
+        }
         tracing::debug!(%xid, name = options.name(), "transaction begun");
         let deadline = clock::now() + options.timeout_duration();
         Ok(GlobalTransaction::new(self.clone(), xid, deadline, refused))

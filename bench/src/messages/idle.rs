@@ -1,11 +1,11 @@
 //! What a relay costs when there is nothing to send.
 
-use std::{fs, path::Path, time::Duration};
+use std::path::Path;
 
 use tokio::time::sleep;
 
 use super::{Figures, Options, Workload, place::Place};
-use crate::report::rounded;
+use crate::{child::on_cpu, report::rounded};
 
 /// One row.
 ///
@@ -27,15 +27,4 @@ pub(super) async fn row(options: &Options, accede: &Path) -> anyhow::Result<Figu
         cpu_percent: Some(rounded(100.0 * used.div_duration_f64(time))),
         ..Figures::new(Workload::Idle, 0, 0.0)
     })
-}
-
-fn on_cpu(processes: &[String]) -> anyhow::Result<Duration> {
-    let mut nanos = 0;
-    for process in processes {
-        for thread in fs::read_dir(format!("/proc/{process}/task"))? {
-            let told = fs::read_to_string(thread?.path().join("schedstat"))?;
-            nanos += told.split(' ').next().unwrap_or_default().parse::<u64>()?;
-        }
-    }
-    Ok(Duration::from_nanos(nanos))
 }

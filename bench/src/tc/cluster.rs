@@ -111,7 +111,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     report::print(&rows, json)
 }
 
-fn middle(values: impl IntoIterator<Item = f64>) -> f64 {
+pub(super) fn middle(values: impl IntoIterator<Item = f64>) -> f64 {
     rounded(median(values.into_iter().map(|value| Sample {
         value,
         noisy: false,

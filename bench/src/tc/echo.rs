@@ -94,6 +94,7 @@ impl Echo {
             }
             Body::Begin(_)
             | Body::RollBack(_)
+            | Body::Traced(_)
             | Body::GetOutcome(_)
             | Body::StartSaga(_)
             | Body::Close(_) => {

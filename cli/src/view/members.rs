@@ -1,6 +1,7 @@
 //! The members of a cluster.
 
-use accede_proto::v1::{ClusterMember, ClusterMembers, cluster_member::Role};
+use accede_explain::members::Majority;
+use accede_proto::v1::{ClusterMember, ClusterMembers};
 use serde::Serialize;
 
 use crate::{
@@ -10,10 +11,8 @@ use crate::{
 
 #[derive(Serialize)]
 pub(crate) struct MembersView {
-    seen_by: String,
-    leader: Option<String>,
-    voters: usize,
-    voters_present: usize,
+    #[serde(flatten)]
+    majority: Majority,
     members: Vec<MemberView>,
 }
 
@@ -30,22 +29,10 @@ struct MemberView {
 }
 
 impl From<ClusterMembers> for MembersView {
-    fn from(
-        ClusterMembers {
-            seen_by, members, ..
-        }: ClusterMembers,
-    ) -> Self {
-        let voters = members
-            .iter()
-            .filter(|one| matches!(one.role(), Role::Leader | Role::Follower));
-        let present = voters.clone().filter(|one| one.present);
-        let leader = present.clone().find(|one| one.role() == Role::Leader);
+    fn from(all: ClusterMembers) -> Self {
         Self {
-            seen_by,
-            leader: leader.map(|one| one.name.clone()),
-            voters: voters.count(),
-            voters_present: present.count(),
-            members: members.into_iter().map(MemberView::from).collect(),
+            majority: Majority::of(&all),
+            members: all.members.into_iter().map(MemberView::from).collect(),
         }
     }
 }
@@ -90,27 +77,10 @@ impl MembersView {
             };
             problems.extend(member.problem.iter().map(|why| format!("\n{name}: {why}")));
         }
-        format!("{}\n\n{}{problems}", trimmed(&table), self.verdict())
-    }
-
-    fn verdict(&self) -> String {
-        let Self {
-            seen_by,
-            voters,
-            voters_present: present,
-            ..
-        } = self;
-        let outlook = match (present.checked_sub(voters / 2 + 1), &self.leader) {
-            _ if *voters == 0 => {
-                return format!(
-                    "No leader has taken {seen_by} in yet. There must be one, with this name in its members."
-                );
-            }
-            (None, _) => "That is no majority: nothing is decided here until more do.".to_owned(),
-            (_, None) => "They are electing a leader.".to_owned(),
-            (Some(0), _) => "The next failure stops the cluster.".to_owned(),
-            (Some(spare), _) => format!("{spare} of them may fail."),
-        };
-        format!("{present} of {voters} voters answer {seen_by}. {outlook}")
+        format!(
+            "{}\n\n{}{problems}",
+            trimmed(&table),
+            self.majority.verdict()
+        )
     }
 }

@@ -4,10 +4,11 @@
 #[path = "../../../tests/generated.rs"]
 mod generated;
 mod limits;
+mod monitoring;
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
-use accede_server::{METRICS, MetricKind, config};
+use accede_server::{HISTOGRAMS, METRICS, MetricKind, config};
 use generated::assert_generated;
 
 /// What `cargo test` needs to run these tests.
@@ -47,22 +48,19 @@ fn settings_are_documented() {
 fn metrics_are_documented() {
     let mut table =
         String::from("| metric | kind | label | unit | meaning |\n|---|---|---|---|---|\n");
-    for metric in METRICS {
-        let kind = match metric.kind {
+    let plain = METRICS.iter().map(|one| {
+        let kind = match one.kind {
             MetricKind::Counter => "counter",
             MetricKind::Gauge => "gauge",
         };
-        let label = if metric.label.is_empty() {
-            "–"
-        } else {
-            metric.label
-        };
-        writeln!(
-            table,
-            "| `{}` | {kind} | {label} | {} | {} |",
-            metric.name, metric.unit, metric.meaning
-        )
-        .expect("a string takes all");
+        [one.name, kind, one.label, one.unit, one.meaning]
+    });
+    let times = HISTOGRAMS
+        .iter()
+        .map(|one| [one.name, "histogram", one.label, "seconds", one.meaning]);
+    for [name, kind, label, unit, meaning] in times.chain(plain) {
+        let label = if label.is_empty() { "–" } else { label };
+        table += &format!("| `{name}` | {kind} | {label} | {unit} | {meaning} |\n");
     }
     assert_generated("docs/operations.md", "metrics", &table, THIS);
 }
@@ -70,23 +68,6 @@ fn metrics_are_documented() {
 #[test]
 fn limits_are_documented() {
     assert_generated("docs/limits.md", "limits", &limits::table(&root()), THIS);
-}
-
-/// A rule about a metric that does not exist never fires.
-#[test]
-fn alert_rules_name_metrics_that_exist() {
-    let rules = read("docs/alerts.yml");
-    let mut named = 0;
-    for word in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
-        if word.starts_with("accede_") {
-            named += 1;
-            assert!(
-                METRICS.iter().any(|metric| metric.name == word),
-                "{word} does not exist"
-            );
-        }
-    }
-    assert!(named > 5);
 }
 
 /// Files that pages point to are there.
@@ -99,6 +80,8 @@ fn links_lead_somewhere() {
         "CHANGELOG.md",
         "docs/getting-started.md",
         "docs/operations.md",
+        "docs/console.md",
+        "docs/traces.md",
         "docs/at.md",
         "docs/at-postgresql.md",
         "docs/at-mariadb.md",

@@ -6,6 +6,8 @@ use crate::{
     handle::Context,
     reply::Reply,
     state::State,
+    timeline::Happening,
+    transaction::Transaction,
 };
 
 impl State {
@@ -16,12 +18,26 @@ impl State {
     /// If a rule of the state machine itself is broken: that is a bug, and going on could tear a
     /// transaction.
     pub fn apply(&mut self, entry: Entry, effects: &mut Effects) -> Reply {
+        self.apply_observed(entry, effects, &mut |_, _| ())
+    }
+
+    /// The same, and tells `observer` what happens to transactions meanwhile.
+    ///
+    /// # Panics
+    /// As [`State::apply`].
+    pub fn apply_observed(
+        &mut self,
+        entry: Entry,
+        effects: &mut Effects,
+        observer: &mut dyn FnMut(&Transaction, Happening<'_>),
+    ) -> Reply {
         // An entry that could not be applied would stop every replica, again at each start.
         self.now = self.now.max(entry.at);
         let mut cx = Context {
             state: self,
             effects,
             wall: entry.wall,
+            observer,
         };
         match entry.command {
             Command::TakeOffice(c) => cx.take_office(&c, entry.index),
@@ -48,6 +64,7 @@ impl State {
             Command::RemoveSubscription(c) => cx.remove_subscription(&c),
             Command::SubscribeUrl(c) => cx.subscribe_url(&c),
             Command::PrepareMessage(c) => cx.prepare_message(c),
+            Command::Trace(c) => cx.trace(&c),
             Command::DropMessage(c) => cx.drop_message(c),
         }
     }

@@ -12,6 +12,7 @@ use crate::{
     payload::Payload,
     retention::Retention,
     saga::StepPlan,
+    timeline::TraceParent,
 };
 
 /// One command of the log with what its leader stamped on it.
@@ -80,6 +81,8 @@ pub enum Command {
     PrepareMessage(PrepareMessage),
     /// An operator drops a message that is stuck.
     DropMessage(DropMessage),
+    /// A transaction is part of a trace.
+    Trace(Trace),
 }
 
 impl Command {
@@ -100,6 +103,7 @@ impl Command {
             Self::Repair(c) => Some(c.xid),
             Self::DropMessage(c) => Some(c.xid),
             Self::StartSaga(c) => Some(c.xid),
+            Self::Trace(c) => Some(c.xid),
             Self::TakeOffice(_)
             | Self::LeaseWorker(_)
             | Self::EndLease(_)
@@ -167,6 +171,15 @@ pub struct Begin {
     pub timeout_ms: u32,
     /// The suspended transaction around it.
     pub parent: Option<Xid>,
+}
+
+/// Follows the begin of a transaction whose caller records a trace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trace {
+    /// The transaction.
+    pub xid: Xid,
+    /// The caller's span.
+    pub parent: TraceParent,
 }
 
 /// Ties a resource name to a database, both ways.

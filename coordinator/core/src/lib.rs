@@ -46,6 +46,7 @@ mod status;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod transaction;
 mod transactions;
 mod worker;
@@ -62,4 +63,6 @@ pub use saga::{OnTrouble, Saga, Step, StepOrder, StepOver, StepPlan, StepResult}
 pub use state::{Counts, LockHolder, LockWaiter, RowLockStatus, State, WaitingRequest};
 pub use status::{BranchStatus, Status};
 pub use subscription::Subscription;
+pub use timeline::{After, BranchTimes, FailedAttempts, Happening, TraceParent};
 pub use transaction::{Branch, RepairRecord, Transaction};
+pub use transactions::Walk;

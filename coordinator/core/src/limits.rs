@@ -117,6 +117,10 @@ pub const GRACE_MS: u64 = 5_000;
 /// Number of failed attempts after which a branch is stuck. The pauses between them take two to
 /// four minutes in total, unless a participant asks for longer ones.
 pub const RETRY_BUDGET: u32 = 16;
+/// How many failed attempts of a branch its timeline shows.
+pub const FAILED_ATTEMPTS_KEPT: usize = 16;
+/// Bytes that the timeline keeps of the reason of the last one.
+pub const FAILED_REASON_BYTES: usize = 200;
 /// Pause after the first failed attempt, in milliseconds. It doubles with each further failure.
 pub const BACKOFF_FIRST_MS: u64 = 100;
 /// Longest pause between two attempts, in milliseconds.

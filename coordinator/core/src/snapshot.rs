@@ -3,6 +3,7 @@
 
 mod records;
 mod subscriptions;
+mod timeline;
 
 use alloc::vec::Vec;
 
@@ -19,14 +20,15 @@ use crate::{
     id::{Epoch, Resource, Timestamp},
     mode::Mode,
     retention::{Retention, get_retention, put_retention},
-    state::{State, status_slot},
+    state::State,
     status::Status,
     transaction::Transaction,
 };
 
 /// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
-/// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions.
-const SNAPSHOT_VERSION: u8 = 6;
+/// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
+/// 7 timelines and traces.
+const SNAPSHOT_VERSION: u8 = 7;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -36,6 +38,7 @@ const WITH_PRE_COMMIT: u8 = 4;
 const WITH_SAGAS: u8 = 4;
 const WITH_MESSAGES: u8 = 5;
 const WITH_URLS: u8 = 6;
+const WITH_TIMELINES: u8 = 7;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -43,6 +46,17 @@ impl State {
     /// The state as bytes. Equal states have equal bytes, so they serve to compare replicas too.
     #[must_use]
     pub fn to_snapshot(&self) -> Vec<u8> {
+        self.to_bytes(timeline::put)
+    }
+
+    /// Bytes that are equal for states that decide alike: a snapshot without the timelines, which
+    /// no decision reads. It serves searches through all states, and cannot be read back.
+    #[must_use]
+    pub fn fingerprint(&self) -> Vec<u8> {
+        self.to_bytes(|_, _| {})
+    }
+
+    fn to_bytes(&self, put_timeline: impl Fn(&mut Writer, &Transaction)) -> Vec<u8> {
         let mut w = Writer::with_capacity(1024 + self.transactions.len() * 256);
         w.u8(SNAPSHOT_VERSION);
         w.varint(self.now.0);
@@ -62,6 +76,7 @@ impl State {
         w.varint(self.transactions.len() as u64);
         for transaction in self.transactions.after(None) {
             put_transaction(&mut w, transaction);
+            put_timeline(&mut w, transaction);
         }
         w.varint(self.locks.next_ticket());
         let tickets: Vec<_> = self.locks.tickets().collect();
@@ -115,7 +130,15 @@ impl State {
             let actions = names.all(|name| state.actions.contains(name));
             sound(actions, "name of a subscription")?;
         }
-        for transaction in r.list(|r| get_transaction(r, version))? {
+        for _ in 0..r.varint()? {
+            let mut transaction = get_transaction(&mut r, version)?;
+            if version >= WITH_TIMELINES {
+                timeline::get(&mut r, &mut transaction)?;
+            }
+            sound(
+                !state.transactions.contains(transaction.xid),
+                "transaction id",
+            )?;
             state.transactions.insert(transaction);
         }
         let next_ticket = r.varint()?;
@@ -166,7 +189,6 @@ impl State {
 
     fn derive_from(&mut self, t: &Transaction) -> Result<(), DecodeError> {
         self.is_below_next(t.xid)?;
-        self.by_status[status_slot(t.status)] += 1;
         if let Some(ended_at) = t.ended_at {
             self.ended.insert((ended_at, t.xid));
         }

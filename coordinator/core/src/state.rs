@@ -13,13 +13,13 @@ use crate::{
     deadline::Deadlines,
     id::{DatabaseId, Epoch, LockKey, ProcessId, Resource, Timestamp, WorkerId, Xid},
     lock_mode::LockMode,
-    reply::{Decision, Whereabouts},
+    reply::Whereabouts,
     retention::Retention,
     row_lock::{RowLocks, Ticket, TicketId},
     status::{BranchStatus, Status},
     subscription::{Subscription, Subscriptions},
     transaction::{Branch, Transaction},
-    transactions::Transactions,
+    transactions::{Transactions, Walk},
     worker::Worker,
 };
 
@@ -53,7 +53,6 @@ pub struct State {
     pub(crate) payload_bytes: u64,
     pub(crate) locks: RowLocks,
     pub(crate) deadlines: Deadlines,
-    pub(crate) by_status: [u64; 8],
 }
 
 /// Requests of one transaction whose begin has not arrived, in the order in which they came.
@@ -143,19 +142,6 @@ pub struct LockWaiter {
     pub until: Timestamp,
     /// Its local transaction holds the database's locks meanwhile.
     pub holds_local_locks: bool,
-}
-
-pub(crate) const fn status_slot(status: Status) -> usize {
-    match status {
-        Status::Active => 0,
-        Status::Committing => 1,
-        Status::Committed => 2,
-        Status::RollingBack => 3,
-        Status::RolledBack => 4,
-        Status::Stuck(Decision::Commit | Decision::RollBack) => 5,
-        Status::PreCommitted => 6,
-        Status::Delegated => 7,
-    }
 }
 
 impl State {
@@ -248,6 +234,53 @@ impl State {
         self.transactions.after(after)
     }
 
+    /// The known transactions of these statuses. Those of other statuses cost nothing.
+    pub fn transactions_in<'a>(
+        &'a self,
+        statuses: &[Status],
+        walk: Walk,
+    ) -> impl Iterator<Item = &'a Transaction> + use<'a> {
+        self.transactions.walk(statuses, walk)
+    }
+
+    /// The transactions that wait for row locks.
+    pub fn transactions_waiting(&self, walk: Walk) -> impl Iterator<Item = &Transaction> {
+        self.locks
+            .waiters(walk)
+            .filter_map(|xid| self.transaction(xid))
+    }
+
+    /// Where a transaction waits for row locks, and one that is in its way.
+    #[must_use]
+    pub fn first_wait(&self, xid: Xid) -> Option<(&Resource, Option<Xid>)> {
+        let id = self.locks.tickets_of(xid).next()?;
+        let wanted = &self.locks.ticket(id)?.wanted;
+        Some((
+            wanted.resource(),
+            self.locks.first_blocker(wanted, Some(id)),
+        ))
+    }
+
+    /// The rows that requests wait for, those of the oldest request first.
+    pub fn rows_waited_for(&self) -> impl Iterator<Item = RowLockStatus> {
+        let rows = self.locks.tickets().flat_map(|(_, Ticket { wanted, .. })| {
+            wanted.locks().map(|(key, _)| (wanted.resource(), key))
+        });
+        let mut seen = BTreeSet::new();
+        rows.filter(move |row| seen.insert(*row))
+            .filter_map(|(resource, key)| self.locks.status(resource, key))
+    }
+
+    /// How many requests of others queue for rows that a transaction holds.
+    #[must_use]
+    pub fn queued_behind(&self, transaction: &Transaction) -> usize {
+        if self.locks.waiting() == 0 {
+            return 0;
+        }
+        let own = self.locks.tickets_of(transaction.xid).collect();
+        self.behind_held(transaction).difference(&own).count()
+    }
+
     /// The requests of a transaction that wait for row locks.
     #[must_use]
     pub fn waiting(&self, xid: Xid) -> Vec<WaitingRequest> {
@@ -317,13 +350,18 @@ impl State {
         held_up
     }
 
-    /// The requests in the queues of all rows that a transaction holds or waits for.
-    fn behind(&self, transaction: &Transaction) -> BTreeSet<TicketId> {
+    fn behind_held(&self, transaction: &Transaction) -> BTreeSet<TicketId> {
         let mut behind = BTreeSet::new();
         for branch in &transaction.branches {
             let keys = branch.locks.iter().map(|lock| &lock.key);
             behind.extend(self.locks.queued_for(&branch.resource, keys));
         }
+        behind
+    }
+
+    /// The requests in the queues of all rows that a transaction holds or waits for.
+    fn behind(&self, transaction: &Transaction) -> BTreeSet<TicketId> {
+        let mut behind = self.behind_held(transaction);
         let tickets = self.locks.tickets_of(transaction.xid);
         for ticket in tickets.filter_map(|id| self.locks.ticket(id)) {
             let keys = ticket.wanted.locks().map(|(key, _)| key);
@@ -366,25 +404,16 @@ impl State {
     /// How many there are of what. Costs nothing.
     #[must_use]
     pub fn counts(&self) -> Counts {
-        let [
-            active,
-            committing,
-            committed,
-            rolling_back,
-            rolled_back,
-            stuck,
-            pre_committed,
-            delegated,
-        ] = self.by_status;
+        let count = |status| self.transactions.count(status);
         Counts {
-            active,
-            delegated,
-            pre_committed,
-            committing,
-            committed,
-            rolling_back,
-            rolled_back,
-            stuck,
+            active: count(Status::Active),
+            delegated: count(Status::Delegated),
+            pre_committed: count(Status::PreCommitted),
+            committing: count(Status::Committing),
+            committed: count(Status::Committed),
+            rolling_back: count(Status::RollingBack),
+            rolled_back: count(Status::RolledBack),
+            stuck: count(Status::STUCK),
             row_locks: self.locks.held(),
             waiting: self.locks.waiting() as u64,
             workers: self.leased.len() as u64,

@@ -44,6 +44,21 @@ pub(crate) enum Event {
 }
 
 impl Status {
+    /// For lists, which do not tell stuck transactions apart by their decisions.
+    pub const STUCK: Self = Self::Stuck(Decision::RollBack);
+
+    /// All that lists tell apart.
+    pub const ALL: [Self; 8] = [
+        Self::Active,
+        Self::Delegated,
+        Self::PreCommitted,
+        Self::Committing,
+        Self::Committed,
+        Self::RollingBack,
+        Self::RolledBack,
+        Self::STUCK,
+    ];
+
     /// The status after `event`; `None` if it cannot happen now, which is a bug of the caller.
     pub(crate) const fn next(self, event: Event) -> Option<Self> {
         match (self, event) {

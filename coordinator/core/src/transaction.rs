@@ -13,6 +13,7 @@ use crate::{
     row_lock::TicketId,
     saga::Saga,
     status::{BranchEvent, BranchStatus, Event, Status},
+    timeline::{After, BranchTimes, TraceParent},
 };
 
 /// A global transaction, from its begin until it is forgotten.
@@ -42,6 +43,8 @@ pub struct Transaction {
     pub(crate) saga: Option<Box<Saga>>,
     /// Of a message, if it has one.
     pub(crate) message_key: Option<Arc<str>>,
+    pub(crate) decided: Option<After>,
+    pub(crate) trace: Option<Box<TraceParent>>,
 }
 
 /// What became of a register or check, kept so that a repeat gets the same answer.
@@ -104,6 +107,8 @@ impl Transaction {
             repairs: Vec::new(),
             saga: None,
             message_key: None,
+            decided: None,
+            trace: None,
         }
     }
 
@@ -151,6 +156,21 @@ impl Transaction {
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.deadline
+    }
+    /// When it was decided, unless an older version did that.
+    #[must_use]
+    pub fn decided(&self) -> Option<After> {
+        self.decided
+    }
+    /// The span that it was begun in.
+    #[must_use]
+    pub fn trace(&self) -> Option<&TraceParent> {
+        self.trace.as_deref()
+    }
+    /// A time of the coordinator, counted from its begin.
+    #[must_use]
+    pub fn after(&self, at: Timestamp) -> After {
+        After::new(at.since(self.began_at))
     }
     /// When its last branch was finished.
     #[must_use]
@@ -321,11 +341,18 @@ pub struct Branch {
     pub(crate) outages: u32,
     pub(crate) next_attempt_at: Option<Timestamp>,
     pub(crate) problem: Option<Box<Problem>>,
+    pub(crate) times: BranchTimes,
 }
 
 impl Branch {
     /// One that has just joined, for any agent of its resource.
-    pub(crate) fn new(id: BranchId, resource: Resource, mode: Mode, payload: Payload) -> Self {
+    pub(crate) fn new(
+        id: BranchId,
+        resource: Resource,
+        mode: Mode,
+        payload: Payload,
+        now: After,
+    ) -> Self {
         Self {
             id,
             resource,
@@ -341,6 +368,10 @@ impl Branch {
             outages: 0,
             next_attempt_at: None,
             problem: None,
+            times: BranchTimes {
+                joined: Some(now),
+                ..BranchTimes::default()
+            },
         }
     }
 
@@ -404,6 +435,11 @@ impl Branch {
     #[must_use]
     pub fn next_attempt_at(&self) -> Option<Timestamp> {
         self.next_attempt_at
+    }
+    /// When things happened to it.
+    #[must_use]
+    pub fn times(&self) -> &BranchTimes {
+        &self.times
     }
     /// Why the newest attempt did not work.
     #[must_use]

@@ -11,6 +11,7 @@ use std::{
 };
 
 use accede_log::ClusterId;
+use accede_proto::v1::EffectiveSetting;
 use config::{File, FileFormat, Source as _, Value, ValueKind};
 use tracing_subscriber::EnvFilter;
 
@@ -388,6 +389,16 @@ impl Settings {
             "saga_callbacks" => server.saga_callbacks = items(),
             "saga_callbacks_strict" => server.saga_callbacks_strict = items(),
             "saga_callback_ca" => server.saga_callback_ca = given.map(Into::into),
+            "console" => {
+                server.console = match value {
+                    "auto" => None,
+                    "on" => Some(true),
+                    "off" => Some(false),
+                    _ => return Err("is not known".to_owned()),
+                }
+            }
+            "trace_endpoint" => server.trace_endpoint = given.map(Into::into),
+            "trace_url" => server.trace_url = given.map(Into::into),
             "worker_threads" => self.worker_threads = number()? as usize,
             "log_format" => {
                 self.log_format = match value {
@@ -403,6 +414,38 @@ impl Settings {
             other => return Err(format!("is of the setting {other}, which has no effect")),
         }
         Ok(())
+    }
+
+    /// Sets a value as if a flag had given it.
+    ///
+    /// # Errors
+    /// As [`load`].
+    pub fn set(&mut self, flag: &str, value: &str) -> Result<(), ConfigError> {
+        self.take(
+            &Place::Flag(flag.to_owned()),
+            flag,
+            &Raw::Text(value.to_owned()),
+        )
+    }
+
+    /// What the daemon is started with, so that it can tell the console its settings.
+    #[must_use]
+    pub fn into_server(mut self) -> ServerConfig {
+        let all = SETTINGS
+            .iter()
+            .zip(self.effective)
+            .map(|(setting, (key, value, place))| EffectiveSetting {
+                key: key.to_owned(),
+                value,
+                source: if place == Place::Default {
+                    String::new()
+                } else {
+                    place.to_string()
+                },
+                about: setting.about.to_owned(),
+            });
+        self.server.effective.settings = all.collect();
+        self.server
     }
 
     /// Where the value of this key comes from.
@@ -426,6 +469,7 @@ fn default_of(key: &str, server: &ServerConfig) -> String {
         "retention_transactions" => server.retention_transactions.to_string(),
         "archive_bytes" => server.archive_bytes.to_string(),
         "worker_threads" => limits::WORKER_THREADS.to_string(),
+        "console" => "auto".to_owned(),
         "log_format" => "text".to_owned(),
         "log_filter" => DEFAULT_LOG_FILTER.to_owned(),
         _ => String::new(),

@@ -13,8 +13,9 @@
 use std::net::IpAddr;
 
 use axum::{
+    Router,
     extract::{Request, State},
-    middleware::Next,
+    middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
 };
 use http::{
@@ -26,12 +27,12 @@ use tonic::Status;
 
 type Refused = (StatusCode, String);
 
-/// Goes before all routes.
-pub(crate) async fn keep_pages_out(
-    State(listen): State<IpAddr>,
-    request: Request,
-    next: Next,
-) -> Response {
+/// These routes for a port that listens on this address, with web pages of other origins kept out.
+pub fn guarded(routes: Router, listen: IpAddr) -> Router {
+    routes.layer(from_fn_with_state(listen, keep_pages_out))
+}
+
+async fn keep_pages_out(State(listen): State<IpAddr>, request: Request, next: Next) -> Response {
     let checked = asks_for_this_host(listen, &request).and_then(|()| comes_from_no_page(&request));
     match checked {
         Ok(()) => next.run(request).await,
@@ -56,6 +57,10 @@ pub(crate) async fn unknown_path(request: Request) -> Response {
     let path = request.uri().path();
     if is_grpc(request.headers()) {
         return Status::unimplemented(format!("this coordinator has no {path}")).into_http();
+    }
+    if path.starts_with("/console") {
+        let text = "the console is off here: see the setting console, or run `accede console --coordinator URL`\n";
+        return (StatusCode::NOT_FOUND, text).into_response();
     }
     let text =
         "there is no such page: the port has /healthz, /readyz, /leaderz, /metrics, and gRPC\n";
@@ -110,7 +115,7 @@ fn is_loopback(host: &str) -> bool {
         || address.is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-/// A page of this very port may send what it likes; there is none yet.
+/// A page of this very port may send what it likes: that is the console.
 fn comes_from_no_page(request: &Request) -> Result<(), Refused> {
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
         return Ok(());

@@ -5,7 +5,8 @@ use std::{net::IpAddr, sync::Arc};
 use accede_log::cluster::Member;
 use accede_proto::v1::{
     FILE_DESCRIPTORS, branches_server::BranchesServer, cluster_server::ClusterServer,
-    operator_server::OperatorServer, refusal::Code, transactions_server::TransactionsServer,
+    insight_server::InsightServer, operator_server::OperatorServer, refusal::Code,
+    transactions_server::TransactionsServer,
 };
 use axum::{
     Router,
@@ -36,7 +37,10 @@ type BranchesService = BranchesServer<BranchesDoor>;
 type OperatorService = OperatorServer<OperatorDoor>;
 
 /// All routes, and what tells health checks how it goes.
-pub(crate) async fn routes(hub: &Arc<Hub>) -> Result<(Router, HealthReporter), Error> {
+pub(crate) async fn routes(
+    hub: &Arc<Hub>,
+    console: impl FnOnce(Router) -> Router,
+) -> Result<(Router, HealthReporter), Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
@@ -55,6 +59,7 @@ pub(crate) async fn routes(hub: &Arc<Hub>) -> Result<(Router, HealthReporter), E
         .add_service(branches.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(operator.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(ClusterServer::new(ClusterDoor(Arc::clone(hub))))
+        .add_service(InsightServer::new(OperatorDoor::new(Arc::clone(hub))))
         .prepare()
         .into_axum_router();
     let pages = Router::new()
@@ -67,13 +72,14 @@ pub(crate) async fn routes(hub: &Arc<Hub>) -> Result<(Router, HealthReporter), E
     let grpc = grpc
         .route_layer(from_fn_with_state(route::Router::new(hub), route::route))
         .route_layer(from_fn(guard::only_grpc));
-    let listen = hub.config.listen.ip();
-    let all = pages
+    let mut all = pages
         .merge(grpc.reset_fallback())
         .fallback(guard::unknown_path)
-        .layer(from_fn_with_state(Arc::clone(hub), access::check))
-        .layer(from_fn_with_state(listen, guard::keep_pages_out));
-    Ok((all, health))
+        .layer(from_fn_with_state(Arc::clone(hub), access::check));
+    if hub.config.has_console() {
+        all = console(all.clone().with_state(())).merge(all);
+    }
+    Ok((guard::guarded(all, hub.config.listen.ip()), health))
 }
 
 /// An empty member may wait long for the others. It lives meanwhile, and says what it waits for.
@@ -86,11 +92,11 @@ pub(crate) fn while_starting(member: &Member, listen: IpAddr) -> Router {
             false => (StatusCode::SERVICE_UNAVAILABLE, text + "\n").into_response(),
         }
     };
-    Router::new()
+    let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .fallback(refuse)
-        .with_state(member.clone())
-        .layer(from_fn_with_state(listen, guard::keep_pages_out))
+        .with_state(member.clone());
+    guard::guarded(routes, listen)
 }
 
 /// The services whose health is told, and by the empty name that of the whole.

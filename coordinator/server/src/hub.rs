@@ -9,6 +9,7 @@ use accede_core::{Blocked, Command, Epoch, Reply, State};
 use accede_log::{Log, cluster::Member};
 use accede_proto::v1::{Refusal, StartSagaRequest};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
@@ -26,10 +27,11 @@ use crate::{
     convert::{self, Checked},
     intake::{Intake, Job},
     machine::{Machine, SharedState},
-    metrics::{MessageReading, Metrics, Reading},
+    metrics::{History, MessageReading, Metrics, Reading},
     orders::Orders,
     refusal,
     reply_to::ReplyTo,
+    traces::Exporter,
     trouble::{Answer, Trouble},
 };
 
@@ -56,6 +58,8 @@ pub(crate) struct Hub {
     pub(crate) outboxes: Outboxes,
     pub(crate) archive: Option<Archive>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) history: Mutex<History>,
+    pub(crate) traces: Option<Exporter>,
     pub(crate) started: Instant,
     /// Ends all sessions.
     pub(crate) end_sessions: CancellationToken,
@@ -76,6 +80,9 @@ impl Hub {
     ) -> Result<Self, Error> {
         let metrics = Arc::new(Metrics::new());
         let callbacks = Callbacks::new(config.callbacks()?, config.trust()?);
+        let traces = config.collector()?.map(|(collector, trust)| {
+            Exporter::start(collector, &trust, &config.name, Arc::clone(&metrics))
+        });
         let archive = config
             .archive()
             .map(|archive| Archive::start(&archive, Arc::clone(&state), Arc::clone(&metrics)))
@@ -94,6 +101,8 @@ impl Hub {
             outboxes: Outboxes::default(),
             metrics,
             archive,
+            history: Mutex::default(),
+            traces,
             started: clock::now(),
             end_sessions: CancellationToken::new(),
             office: watch::Sender::new(None),
@@ -176,6 +185,7 @@ impl Hub {
             Command::Begin(begin) => !self.state.read().is_awaited(begin.xid),
             Command::BranchDone(done) => !self.state.read().is_awaited(done.xid),
             Command::FinishBranch(finish) => self.state.read().only_cleans_up(finish.xid),
+            Command::Trace(_) => true,
             _ => false,
         };
         match announced {

@@ -291,6 +291,7 @@ fn shed_from(command: &Command) -> Option<usize> {
         | Command::RemoveSubscription(_)
         | Command::SubscribeUrl(_)
         | Command::DropMessage(_)
+        | Command::Trace(_)
         | Command::BranchDone(_)
         | Command::WithdrawBranch(_)
         | Command::DoomBranch(_)

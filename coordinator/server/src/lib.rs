@@ -49,11 +49,15 @@ mod row_locks;
 mod server;
 mod sessions;
 mod settings;
+mod traces;
 mod trouble;
 
 pub use cluster::name::{DEFAULT_PEER_PORT, MemberName};
 pub use error::Error;
-pub use metrics::{Kind as MetricKind, Metric, TABLE as METRICS};
+pub use guard::guarded;
+pub use metrics::{
+    ALERTS, Alert, HISTOGRAMS, Histogram, Kind as MetricKind, Metric, TABLE as METRICS,
+};
 pub use refusal::REFUSAL_KEY;
 pub use server::{Left, Server};
 pub use settings::{DEFAULT_PORT, ServerConfig};

@@ -60,6 +60,28 @@ pub const LIST_DEFAULT: usize = 100;
 pub const LIST_MOST: usize = 10_000;
 /// Number of transactions that a search looks at before it lets others use the state.
 pub const SCAN_CHUNK: usize = 4096;
+/// How long one search of the console goes through transactions. Its answer says where to go on.
+pub const SEARCH_TIME: Duration = Duration::from_millis(80);
+/// Rows that the console is told of when it asks who holds up whom.
+pub const CONTENDED_ROWS: usize = 50;
+/// Holders and waiters that are named for each of those rows.
+pub const NAMED_PER_ROW: usize = 10;
+/// How often the figures for the console's charts and alarms are taken.
+pub const HISTORY_STEP: Duration = Duration::from_secs(2);
+/// How many of them are kept: those of 15 minutes.
+pub const HISTORY_STEPS: usize = 450;
+/// Spans that wait for the collector. More are left out, and counted.
+pub const SPANS_QUEUED: usize = 32_768;
+/// Spans in one request to the collector.
+pub const SPANS_PER_EXPORT: usize = 512;
+/// The pause after a request that was not full, or has failed.
+pub const EXPORT_PAUSE: Duration = Duration::from_millis(250);
+/// How long the collector may take to answer.
+pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a request is sent to a collector that is away. The pause doubles each time.
+pub const EXPORT_ATTEMPTS: u32 = 8;
+/// An attempt that is ordered later after the decision begins a trace of its own.
+pub const TRACE_OPEN: Duration = Duration::from_secs(60);
 
 /// Maximum number of messages in one request to publish them.
 pub const MESSAGES_PER_PUBLISH: usize = 1024;

@@ -1,10 +1,18 @@
 //! The state machine as the log drives it.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use accede_core::{Effects, Entry, Reply, State, Timestamp, codec};
+use accede_core::{Effects, Entry, Happening, Reply, State, Timestamp, Transaction, codec};
 use accede_log::StateMachine;
 use parking_lot::RwLock;
+
+use crate::{
+    metrics::Timed,
+    traces::spans::{self, Span},
+};
 
 /// The state, shared with those who only read it. Written by the log's task alone.
 pub(crate) type SharedState = Arc<RwLock<State>>;
@@ -14,6 +22,7 @@ pub(crate) struct Machine {
     state: SharedState,
     /// Why it can go on no longer.
     broken: Arc<OnceLock<String>>,
+    pub(crate) makes_spans: bool,
 }
 
 /// What came of one log entry.
@@ -27,11 +36,18 @@ pub(crate) struct Applied {
     pub(crate) ends: Vec<u32>,
     /// When the state wants an `Expire`.
     pub(crate) next_deadline: Option<Timestamp>,
+    /// Like the effects, these two count only at the leader that has proposed the entry.
+    pub(crate) times: Vec<(Timed, Duration)>,
+    pub(crate) spans: Vec<Span>,
 }
 
 impl Machine {
     pub(crate) fn new(state: SharedState, broken: Arc<OnceLock<String>>) -> Self {
-        Self { state, broken }
+        Self {
+            state,
+            broken,
+            makes_spans: false,
+        }
     }
 
     pub(crate) fn state(&self) -> &SharedState {
@@ -58,6 +74,16 @@ impl StateMachine for Machine {
             effects: Effects::new(),
             ends: Vec::with_capacity(count),
             next_deadline: None,
+            times: Vec::new(),
+            spans: Vec::new(),
+        };
+        let mut observer = |transaction: &Transaction, happening: Happening<'_>| {
+            applied.times.extend(Timed::of(transaction, happening));
+            if self.makes_spans {
+                applied
+                    .spans
+                    .extend(spans::of(transaction, happening, batch.at, batch.wall));
+            }
         };
         let mut state = self.state.write();
         for command in batch.commands {
@@ -69,7 +95,7 @@ impl StateMachine for Machine {
             };
             applied
                 .replies
-                .push(state.apply(entry, &mut applied.effects));
+                .push(state.apply_observed(entry, &mut applied.effects, &mut observer));
             let end = u32::try_from(applied.effects.len()).unwrap_or(u32::MAX);
             applied.ends.push(end);
         }

@@ -14,7 +14,7 @@ pub(crate) enum Kind {
     Own,
 }
 
-/// `None`: anybody may call it. A method that is not named here needs the highest right.
+/// `None`: anybody may call it. An unknown method needs the highest right, an unknown page `view`.
 pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
     let Some((service, method)) = path
         .strip_prefix("/accede.v1.")
@@ -27,7 +27,7 @@ pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
     let reads = method.starts_with("Get") || method.starts_with("List");
     let kind = match method {
         "Session" => Kind::Session,
-        "ListMembers" => Kind::Own,
+        "ListMembers" | "GetViewer" | "GetSettings" => Kind::Own,
         _ if reads || method == "Backup" => Kind::Read,
         _ => Kind::Change,
     };

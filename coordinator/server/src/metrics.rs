@@ -1,5 +1,7 @@
-//! What the daemon counts. [`TABLE`] is the one list of all metrics: `/metrics` and the
-//! documentation are made from it.
+//! What the daemon counts. [`TABLE`] and [`HISTOGRAMS`] list all metrics: `/metrics`, the
+//! documentation and the dashboard are made from them.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use accede_core::{Command, Counts, Decision, RollBackReason, StepOver};
 use accede_log::LogStats;
@@ -9,21 +11,28 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, Prometheu
 
 use crate::orders::OrderCounts;
 
+mod alerts;
+mod histograms;
+mod history;
 mod messages;
 mod table;
 
+pub use alerts::{ALERTS, Alert};
+pub use histograms::{HISTOGRAMS, Histogram};
+pub(crate) use histograms::{Histograms, Timed};
+pub(crate) use history::History;
 pub(crate) use messages::MessageReading;
 use table::{
     AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, COMMANDS, DECIDED, ENTRIES, FLUSH,
     FLUSH_MAX, FLUSH_SUM, FORCED, LEADER, LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT,
     OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES, PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE,
     PROMISES_OLDEST, QUEUE, REFUSALS, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX,
-    STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UPTIME, WAITING, WORKERS,
+    SPANS, STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
 /// The verbs of commands, in the order of [`verb`].
-const VERBS: [&str; 25] = [
+const VERBS: [&str; 26] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -49,6 +58,7 @@ const VERBS: [&str; 25] = [
     "subscribe_url",
     "prepare_message",
     "drop_message",
+    "trace",
 ];
 
 fn verb(command: &Command) -> usize {
@@ -78,6 +88,7 @@ fn verb(command: &Command) -> usize {
         Command::SubscribeUrl(_) => 22,
         Command::PrepareMessage(_) => 23,
         Command::DropMessage(_) => 24,
+        Command::Trace(_) => 25,
     }
 }
 
@@ -102,6 +113,10 @@ fn reason(reason: &RollBackReason) -> usize {
         RollBackReason::StepFailed(..) => 5,
         RollBackReason::BranchFailed(..) => 6,
     }
+}
+
+pub(crate) fn reason_word(of: &RollBackReason) -> &'static str {
+    REASONS[reason(of)]
 }
 
 /// How attempts at steps of sagas end, in the order of [`StepOver::ALL`].
@@ -158,6 +173,12 @@ pub(crate) struct Metrics {
     steps: Vec<Counter>,
     pub(crate) transaction_sessions: Gauge,
     pub(crate) branch_sessions: Gauge,
+    pub(crate) spans_exported: Counter,
+    pub(crate) spans_dropped: Counter,
+    pub(crate) times: Histograms,
+    /// For alarms: the exporter's counters cannot be read.
+    timed_out: AtomicU64,
+    overloaded: AtomicU64,
 }
 
 /// What is only looked at when somebody asks for the metrics.
@@ -212,6 +233,11 @@ impl Metrics {
             transaction_sessions: recorder
                 .register_gauge(&key(&SESSIONS, "transactions"), &METADATA),
             branch_sessions: recorder.register_gauge(&key(&SESSIONS, "branches"), &METADATA),
+            spans_exported: recorder.register_counter(&key(&SPANS, "exported"), &METADATA),
+            spans_dropped: recorder.register_counter(&key(&SPANS, "dropped"), &METADATA),
+            times: Histograms::new(),
+            timed_out: AtomicU64::new(0),
+            overloaded: AtomicU64::new(0),
             render: recorder.handle(),
             recorder,
         }
@@ -231,6 +257,9 @@ impl Metrics {
     }
 
     pub(crate) fn refused(&self, code: Code) {
+        if code == Code::Overloaded {
+            self.overloaded.fetch_add(1, Relaxed);
+        }
         if let Some(counter) = self.refusals.get(code as usize) {
             counter.increment(1);
         }
@@ -262,6 +291,9 @@ impl Metrics {
             Decision::Commit => self.committed.increment(1),
             Decision::RollBack => {
                 self.decided_roll_back.increment(1);
+                if let Some(RollBackReason::TimedOut | RollBackReason::LeaseEnded) = why {
+                    self.timed_out.fetch_add(1, Relaxed);
+                }
                 if let Some(why) = why {
                     self.rolled_back[reason(why)].increment(1);
                 }
@@ -317,6 +349,8 @@ impl Metrics {
         let mut text = self.render.render();
         text += &with_fraction(&FLUSH, log.flush_time.as_secs_f64());
         reading.messages.render(&mut text);
+        // Writing to a text cannot fail.
+        let _ = self.times.render(&mut text);
         text
     }
 
@@ -389,7 +423,8 @@ mod tests {
             .filter_map(|line| line.strip_prefix("# TYPE "))
             .filter_map(|rest| rest.split(' ').next())
             .collect();
-        let table: BTreeSet<&str> = TABLE.iter().map(|metric| metric.name).collect();
+        let mut table: BTreeSet<&str> = TABLE.iter().map(|metric| metric.name).collect();
+        table.extend(HISTOGRAMS.iter().map(|histogram| histogram.name));
         assert_eq!(names, table);
         for line in [
             "accede_begun_total 2",

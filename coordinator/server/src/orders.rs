@@ -14,7 +14,10 @@ use std::{
 };
 
 use accede_core::{Action, Attempt, BranchId, Epoch, Mode, Order, ProcessId, Resource, Xid};
-use accede_proto::v1::{BranchEvent, branch_event};
+use accede_proto::{
+    TraceContext,
+    v1::{BranchEvent, Traced, branch_event::Body},
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
@@ -65,6 +68,7 @@ struct Agent {
 
 struct Open {
     order: Order,
+    span: Option<Box<TraceContext>>,
     sent: Option<Sent>,
     /// Since when it is open, or its agent away.
     since: Instant,
@@ -159,13 +163,21 @@ impl Orders {
     }
 
     /// An order of the state machine; takes the place of an earlier one for the same branch.
-    pub(crate) fn open(&self, order: Order) {
+    pub(crate) fn open(&self, order: Order, span: Option<TraceContext>) {
         let mut table = self.table.lock();
         let key = (order.xid, order.branch);
         table.close(key);
         let since = clock::now();
-        let sent = None;
-        table.open.insert(key, Open { order, sent, since });
+        let (sent, span) = (None, span.map(Box::new));
+        table.open.insert(
+            key,
+            Open {
+                order,
+                span,
+                sent,
+                since,
+            },
+        );
         table.send(key);
     }
 
@@ -448,11 +460,19 @@ impl Table {
             if !agent.messages.has_room(order) {
                 return false;
             }
-            let event = BranchEvent {
-                tag: 0,
-                body: Some(branch_event::Body::Order(convert::order(order))),
+            let push = |body| {
+                agent.session.output.push_order(BranchEvent {
+                    tag: 0,
+                    body: Some(body),
+                })
             };
-            let taken = agent.session.output.push_order(event);
+            if let Some(span) = &open.span {
+                push(Body::Traced(Traced {
+                    xid: order.xid.get(),
+                    traceparent: span.to_string(),
+                }));
+            }
+            let taken = push(Body::Order(convert::order(order)));
             if taken {
                 agent.open += 1;
                 agent.messages.add(order);

@@ -10,7 +10,6 @@ use crate::{
 /// Who asked. An answer to a caller that is gone is dropped.
 pub(crate) enum ReplyTo {
     /// Nobody wants an answer.
-    #[cfg(test)]
     Nobody,
     /// A unary call.
     Once(oneshot::Sender<Answer>),
@@ -24,7 +23,6 @@ impl ReplyTo {
     /// Hands the answer over; never waits.
     pub(crate) fn answer(self, answer: Answer) {
         match self {
-            #[cfg(test)]
             Self::Nobody => {}
             // The caller is gone: no error.
             Self::Once(once) => drop(once.send(answer)),
@@ -36,7 +34,6 @@ impl ReplyTo {
     /// The caller went away.
     pub(crate) fn is_gone(&self) -> bool {
         match self {
-            #[cfg(test)]
             Self::Nobody => true,
             Self::Once(once) => once.is_closed(),
             Self::Transactions(call) => call.session.output.is_closed(),

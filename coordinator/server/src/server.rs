@@ -7,6 +7,7 @@ use std::{
 
 use accede_core::{Counts, State};
 use accede_log::{Log, OpenError};
+use axum::Router;
 use parking_lot::RwLock;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -23,6 +24,7 @@ use crate::{
     limits::{DRAIN, TAKE_OFFICE},
     listen::{self, Ending},
     machine::Machine,
+    metrics::History,
 };
 
 /// A running coordinator.
@@ -79,6 +81,18 @@ impl Server {
     /// # Errors
     /// Every [`Error`] says what to do; nothing runs afterwards.
     pub async fn start(config: ServerConfig) -> Result<Self, Error> {
+        Self::start_with_console(config, |_| Router::new()).await
+    }
+
+    /// The same with pages on its port, unless the setting `console` is against them. `console` gets
+    /// the routes of gRPC, which check each caller as they do on the network.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    pub async fn start_with_console(
+        config: ServerConfig,
+        console: impl FnOnce(Router) -> Router,
+    ) -> Result<Self, Error> {
         config.check()?;
         if !config.ignored.is_empty() {
             let names = config.ignored.join(" ");
@@ -92,7 +106,8 @@ impl Server {
         let member = cluster::start(&config, &access, addr).await?;
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
-        let machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
+        let mut machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
+        machine.makes_spans = config.trace_endpoint.is_some();
         let log = match &member {
             Some(member) => {
                 let (routes, ending) = (http::while_starting(member, addr.ip()), Ending::default());
@@ -111,7 +126,8 @@ impl Server {
         let hub = Arc::new(Hub::new(config, log, state, member, Arc::clone(&access))?);
         let driver = Driver::new(Arc::clone(&hub));
         let idle = driver.idle();
-        let (routes, health) = http::routes(&hub).await?;
+        let (routes, health) = http::routes(&hub, console).await?;
+        History::keep(&hub);
         let ending = Ending::default();
         let stop_driver = CancellationToken::new();
         let driver_ended = CancellationToken::new();
@@ -234,6 +250,9 @@ impl Server {
         let driver = timeout(DRAIN, &mut self.driver).await;
         self.acceptor.await.map_err(part("acceptor"))?;
         let closed = self.hub.log.shutdown().await;
+        if let Some(traces) = &self.hub.traces {
+            traces.close(DRAIN).await;
+        }
         if let Some(archive) = &self.hub.archive {
             archive.close(DRAIN).await;
         }

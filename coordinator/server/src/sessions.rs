@@ -9,11 +9,13 @@ use accede_proto::v1::{
     transaction_event,
 };
 use bytes::Bytes;
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
+    clock,
     convert::{self, messages::RefusedEarly},
-    metrics::Metrics,
+    metrics::{Metrics, Timed},
     orders::Orders,
     output::Output,
     refusal,
@@ -33,8 +35,8 @@ pub(crate) struct TransactionSession {
 pub(crate) enum TransactionAsk {
     /// To begin this.
     Begin(Xid),
-    /// To decide this, or how it was decided.
-    Decide(Xid),
+    /// To decide this. A commit has the time at which it came.
+    Decide(Xid, Option<Instant>),
     /// To renew its lease.
     Renew,
     /// To do a saga, or how it ended.
@@ -76,8 +78,14 @@ impl TransactionCall {
         let Self { session, tag, ask } = self;
         match ask {
             TransactionAsk::Begin(xid) => begun(&session, xid, answer),
-            TransactionAsk::Decide(xid) => match answer {
+            TransactionAsk::Decide(xid, asked) => match answer {
                 Ok(Reply::Decided(decision, reason)) => {
+                    if let Some(asked) = asked {
+                        session
+                            .metrics
+                            .times
+                            .record(Timed::Commit, clock::now() - asked);
+                    }
                     let outcome = convert::decided(xid, decision, reason.as_ref());
                     session.push(tag, transaction_event::Body::Outcome(outcome));
                 }

@@ -10,6 +10,7 @@ use std::{
 use accede_core::{Retention, limits as core_limits};
 
 use accede_log::{ClusterId, LogConfig, SnapshotEvery, fs::Fs};
+use accede_proto::v1::EffectiveSettings;
 
 use crate::{
     Error,
@@ -17,10 +18,14 @@ use crate::{
     archive::ArchiveConfig,
     callbacks::{Allowed, Trust},
     limits,
+    traces::Collector,
 };
 
 /// The port unless configured.
 pub const DEFAULT_PORT: u16 = 7700;
+
+/// What stands for the id of a trace in the setting `trace_url`.
+pub(crate) const TRACE_ID: &str = "{trace_id}";
 
 /// The cluster of all coordinators that keep nothing.
 const TRIALS: ClusterId = ClusterId(0xacce_deac_cede_acce_deac_cede_acce_deac);
@@ -74,10 +79,18 @@ pub struct ServerConfig {
     /// A file with certificates, in PEM, of authorities that are trusted beside the system's when
     /// URLs are called by TLS.
     pub saga_callback_ca: Option<PathBuf>,
+    /// Whether the console is served; `None`: on loopback, and with TLS and a file of clients.
+    pub console: Option<bool>,
+    /// The collector that spans are sent to; `None`: nothing is traced.
+    pub trace_endpoint: Option<String>,
+    /// Where the console links to for a trace, with `{trace_id}` in it.
+    pub trace_url: Option<String>,
     /// The file system below the log; crash tests put a simulated one here.
     pub fs: Arc<dyn Fs>,
     /// Variables that look like settings and are not; said at the start.
     pub(crate) ignored: Vec<String>,
+    /// For the console.
+    pub(crate) effective: EffectiveSettings,
 }
 
 impl ServerConfig {
@@ -108,6 +121,10 @@ impl ServerConfig {
             saga_callbacks: Vec::new(),
             saga_callbacks_strict: Vec::new(),
             saga_callback_ca: None,
+            console: None,
+            trace_endpoint: None,
+            trace_url: None,
+            effective: EffectiveSettings::default(),
             fs: log.fs,
             ignored: Vec::new(),
         }
@@ -125,8 +142,7 @@ impl ServerConfig {
     /// # Errors
     /// [`Error::OffLoopback`] and [`Error::Setting`].
     pub fn check(&self) -> Result<(), Error> {
-        let is_protected = self.tls_certificate.is_some() && self.clients_file.is_some();
-        if !self.insecure && !is_protected && !self.listen.ip().is_loopback() {
+        if !self.insecure && !self.is_protected() {
             return Err(Error::OffLoopback {
                 address: self.listen,
             });
@@ -177,6 +193,7 @@ impl ServerConfig {
             return Err(setting("archive", &archive.display(), reason));
         }
         self.trust()?;
+        self.collector()?;
         self.check_cluster()?;
         Access::read(self)?;
         if self.name.is_empty() || self.name.len() > accede_core::limits::MAX_NAME_BYTES {
@@ -185,6 +202,43 @@ impl ServerConfig {
             return Err(setting("name", &format!("{:?}", self.name), reason));
         }
         Ok(())
+    }
+
+    fn is_protected(&self) -> bool {
+        self.listen.ip().is_loopback()
+            || (self.tls_certificate.is_some() && self.clients_file.is_some())
+    }
+
+    /// Whether the setting `console` allows the console.
+    pub(crate) fn has_console(&self) -> bool {
+        self.console.unwrap_or(self.is_protected())
+    }
+
+    /// Where spans go, if anywhere.
+    pub(crate) fn collector(&self) -> Result<Option<(Collector, Trust)>, Error> {
+        if let Some(url) = &self.trace_url
+            && !(url.contains(TRACE_ID)
+                && (url.starts_with("http://") || url.starts_with("https://")))
+        {
+            return Err(setting(
+                "trace_url",
+                url,
+                format!("it must begin with http:// or https://, and contain {TRACE_ID}"),
+            ));
+        }
+        let Some(url) = &self.trace_endpoint else {
+            return Ok(None);
+        };
+        let refuse = |reason| {
+            setting(
+                "trace_endpoint",
+                &url.rsplit('@').next().unwrap_or_default(),
+                reason,
+            )
+        };
+        let collector = Collector::at(url).map_err(|reason| refuse(reason.to_owned()))?;
+        let trust = Trust::read(url.contains("s://"), self.saga_callback_ca.as_deref());
+        Ok(Some((collector, trust.map_err(refuse)?)))
     }
 
     /// The URLs that may be called.

@@ -356,6 +356,10 @@ impl Shop {
             .into_iter()
             .map(|part| (part.name(), self.plan.url(part)))
             .collect();
+        all.insert(
+            0,
+            ("console", self.plan.url(Part::Coordinator) + "/console"),
+        );
         if !self.own_databases {
             let databases = &self.plan.databases;
             all.push(("order database", databases.order.clone()));

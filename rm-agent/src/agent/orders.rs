@@ -6,7 +6,10 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use accede_link::session::{BranchFrames, Session};
+use accede_link::{
+    session::{BranchFrames, Session},
+    trace,
+};
 use accede_proto::{
     Xid,
     v1::{
@@ -17,6 +20,7 @@ use accede_proto::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
+use tracing::Span;
 
 use super::{
     database::{BranchKey, PhaseTwoError, UndoPolicy},
@@ -88,6 +92,7 @@ impl InHand {
             job: self.job,
             payload: self.payload.clone(),
             step: self.step.clone(),
+            span: Span::none(),
         }
     }
 
@@ -107,6 +112,8 @@ pub(super) struct Work {
     pub(super) payload: Bytes,
     /// For a step of a saga.
     pub(super) step: Option<Arc<StepOrder>>,
+    /// Ends with the work; none unless the order is traced.
+    pub(super) span: Span,
 }
 
 /// Branches in hand, and what their payloads take.
@@ -191,7 +198,7 @@ impl Orders {
     }
 
     /// Takes an order; never waits.
-    pub(super) fn accept(&self, order: &Order) {
+    pub(super) fn accept(&self, order: &Order, traceparent: Option<&str>) {
         let numbers = Numbers {
             attempt: order.attempt,
             epoch: order.epoch,
@@ -241,9 +248,13 @@ impl Orders {
             };
             return self.answer_now(order, End::Unavailable(full));
         }
-        let work = new.work(branch);
+        let mut work = new.work(branch);
         in_hand.insert(branch, new);
         drop(in_hand);
+        work.span = trace::continued(
+            traceparent,
+            || tracing::info_span!("order", %xid, branch = order.branch, otel.kind = "server"),
+        );
         if self.work.send(work).is_err() {
             // The agent is shutting down; another agent or its successor will get it.
             self.in_hand.lock().remove(branch);

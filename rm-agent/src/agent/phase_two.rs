@@ -8,6 +8,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::Instrument as _;
 
 use super::{
     AgentLimits,
@@ -125,7 +126,8 @@ impl OneByOne {
                 return;
             };
             if !stop.is_cancelled() {
-                at_once.run(task, limit).await;
+                let span = task.work.span.clone();
+                at_once.run(task, limit).instrument(span).await;
             }
         });
     }

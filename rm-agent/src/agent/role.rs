@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use accede_link::session::{BranchFrames, ClusterId, ConnectProblem, QueuedFrames, Role};
 use accede_proto::v1::{
-    OpenBranchSession, Refusal, Resource as WireResource, Subscription,
+    OpenBranchSession, Refusal, Resource as WireResource, Subscription, Traced,
     branch_event::Body as Answer, branch_request::Body as Ask, refusal::Code,
 };
 use parking_lot::Mutex;
@@ -18,6 +18,8 @@ pub(super) struct AgentRole {
     clusters: Arc<Clusters>,
     /// Which resources the newest opening frame shows, by their place in `orders`.
     shown: Mutex<Vec<usize>>,
+    /// The span of the order that comes next.
+    traced: Mutex<Option<Traced>>,
 }
 
 impl AgentRole {
@@ -33,6 +35,7 @@ impl AgentRole {
             orders,
             clusters,
             shown: Mutex::new(Vec::new()),
+            traced: Mutex::default(),
         }
     }
 }
@@ -108,16 +111,27 @@ impl Role<BranchFrames> for AgentRole {
     }
 
     fn news(&self, news: Answer) {
-        let Answer::Order(order) = news else {
-            tracing::debug!(?news, "ignored an unexpected event");
-            return;
+        let order = match news {
+            Answer::Order(order) => order,
+            Answer::Traced(traced) => {
+                *self.traced.lock() = Some(traced);
+                return;
+            }
+            news => return tracing::debug!(?news, "ignored an unexpected event"),
         };
+        let traced = self
+            .traced
+            .lock()
+            .take()
+            .filter(|traced| traced.xid == order.xid);
         let orders = self
             .orders
             .iter()
             .find(|orders| *orders.resource().name == *order.resource);
         match orders {
-            Some(orders) => orders.accept(&order),
+            Some(orders) => {
+                orders.accept(&order, traced.as_ref().map(|traced| &*traced.traceparent))
+            }
             // It was not shown by this agent: no answer can be right.
             None => tracing::warn!(
                 resource = %order.resource,

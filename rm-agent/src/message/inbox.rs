@@ -1,9 +1,13 @@
 //! Receives messages: the handler's work and the message's row of `accede_inbox` commit together.
 
-use accede_link::context::{TransactionContext, scope};
-use accede_proto::{Xid, v1::MessageDelivery};
+use accede_link::{
+    context::{TransactionContext, scope},
+    trace,
+};
+use accede_proto::{TRACEPARENT, Xid, v1::MessageDelivery};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
+use tracing::Instrument as _;
 
 use super::{Bound, MessageHandler, Received, received, unreadable};
 use crate::{
@@ -70,7 +74,16 @@ impl<H: MessageHandler> Bound<H> {
         }
         let message = Received::read(delivery, xid).map_err(|why| self.unreadable(&why))?;
         let context = xid.map(TransactionContext::of_step);
-        let work = scope(context, self.handler.handle(tx, message));
+        let span = trace::continued(message.headers.get(TRACEPARENT).map(String::as_str), || {
+            tracing::info_span!(
+                "receive",
+                subscription = self.handler.name(),
+                otel.kind = "consumer"
+            )
+        });
+        let work = span
+            .in_scope(|| scope(context, self.handler.handle(tx, message)))
+            .instrument(span);
         handled(work, <FencesOf<H> as Fences>::failure).await?;
         fences.commit_received(tx).await?;
         Ok(Is::New)

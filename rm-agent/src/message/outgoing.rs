@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
-use accede_proto::v1::OutgoingMessage;
+use accede_link::trace;
+use accede_proto::{TRACEPARENT, v1::OutgoingMessage};
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -57,13 +58,17 @@ pub struct Message {
 }
 
 impl Message {
-    /// A message with these bytes.
+    /// A message with these bytes. If it is made inside a trace, it carries that in its header
+    /// `traceparent`.
     pub fn new(topic: impl Into<String>, body: impl Into<Vec<u8>>) -> Self {
         Self {
             id: MessageId(Uuid::new_v4()),
             topic: topic.into(),
             key: None,
-            headers: BTreeMap::new(),
+            headers: trace::current()
+                .map(|span| (TRACEPARENT.to_owned(), span.to_string()))
+                .into_iter()
+                .collect(),
             body: body.into(),
             may_go_unheard: false,
         }

@@ -11,6 +11,7 @@ use accede_rm_agent::{RmAgent, schema};
 use accede_tests::eventually;
 use accede_tm_client::{Credentials, TransactionClient};
 use anyhow::{Result, ensure};
+use tokio::process::Command;
 use tonic::{Code, Request};
 
 use crate::{
@@ -175,4 +176,34 @@ async fn a_member_needs_a_certificate_of_the_authority_for_its_name() -> Result<
         world.url(follower)
     );
     world.until_says(&its_view, "1 of 3 voters").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_shows_its_console_to_a_certificate() -> Result<()> {
+    let (mut world, follower) = protected().await?;
+    let (folder, url) = (world.path("tls"), world.url(follower));
+    let shows = async |who: &str, path: &str, words: &str| {
+        let flags = format!(
+            "--silent --noproxy * --cacert ca.pem --cert {who}.pem --key {who}.key {url}/console{path}"
+        );
+        eventually(words, SOON, async || {
+            let page = Command::new("curl")
+                .args(flags.split(' '))
+                .current_dir(&folder)
+                .output()
+                .await;
+            String::from_utf8(page.ok()?.stdout)
+                .ok()?
+                .contains(words)
+                .then_some(())
+        })
+        .await
+    };
+    shows("shop", "", "needs the role view").await?;
+    shows("admin", "", "Nothing needs a person").await?;
+    shows("admin", "/cluster", "1 of them may fail").await?;
+    world.kill((follower + 1) % 3);
+    world.kill((follower + 2) % 3);
+    shows("admin", "", "knows no leader").await?;
+    shows("admin", "/cluster", "That is no majority").await
 }

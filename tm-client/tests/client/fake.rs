@@ -351,6 +351,7 @@ impl State {
                 });
                 Some(Event::Outcome(outcome))
             }
+            Ask::Traced(_) => None,
             Ask::GetOutcome(ask) => self.script.answers_questions.then(|| self.tell(ask.xid)),
             Ask::StartSaga(start) => {
                 let asked = |(_, ask): &&Frame| matches!(ask, Ask::StartSaga(_));

@@ -14,13 +14,14 @@ use crate::{
     command::{
         Begin, BindResource, Blocked, BranchDone, CheckLocks, Command, Commit, DoomBranch,
         EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem,
-        RegisterBranch, Repair, RepairVerb, RollBack, TakeOffice, WithdrawBranch,
+        RegisterBranch, Repair, RepairVerb, RollBack, TakeOffice, Trace, WithdrawBranch,
     },
     id::{Attempt, BranchId, Epoch, ProcessId, RequestId, WorkerId, Xid},
     lock_mode::{LockMode, RowLock},
     mode::Mode,
     payload::Payload,
     retention::{Retention, get_retention, put_retention},
+    timeline::TraceParent,
 };
 
 /// Never renumbered, never reused.
@@ -52,6 +53,7 @@ mod tag {
     pub(super) const SUBSCRIBE_URL: u8 = 24;
     pub(super) const PREPARE_MESSAGE: u8 = 25;
     pub(super) const DROP_MESSAGE: u8 = 26;
+    pub(super) const TRACE: u8 = 27;
 }
 
 /// The agent is the process that asks: its id is not written twice.
@@ -202,6 +204,11 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.u8(tag::PREPARE_MESSAGE);
             put_prepare_message(w, prepare);
         }
+        Command::Trace(Trace { xid, parent }) => {
+            w.u8(tag::TRACE);
+            put_xid(w, *xid);
+            TraceParent::put(w, parent);
+        }
         Command::DropMessage(drop) => {
             w.u8(tag::DROP_MESSAGE);
             put_drop_message(w, drop);
@@ -237,6 +244,10 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             name: r.shared_str()?,
             timeout_ms: r.small("time-out in milliseconds")?,
             parent: r.option(get_xid)?,
+        }),
+        tag::TRACE => Command::Trace(Trace {
+            xid: get_xid(r)?,
+            parent: TraceParent::get(r)?,
         }),
         tag::BIND_RESOURCE => Command::BindResource(BindResource {
             resource: r.shared_str()?,

@@ -11,8 +11,6 @@ use crate::{
     id::Xid,
     limits::{MAX_OPEN_TRANSACTIONS, MAX_TIMEOUT_MS},
     reply::{Rejection, Reply, Waiter, Whereabouts},
-    state::status_slot,
-    status::Status,
     transaction::Transaction,
 };
 
@@ -89,7 +87,6 @@ impl Context<'_> {
             deadline,
             ..Transaction::new(command.xid, name, state.now, self.wall)
         };
-        state.by_status[status_slot(Status::Active)] += 1;
         state.transactions.insert(transaction);
         state.deadlines.arm(deadline, Timer::Deadline(command.xid));
         if let Some(worker) = state.workers.get_mut(&command.xid.worker()) {

@@ -51,6 +51,7 @@ impl Context<'_> {
                     (order.action, order.attempt) = (Action::PreCommit, Attempt(1));
                     self.effects.push(Effect::Order(order));
                 }
+                self.note_done(command.xid, command.branch);
                 if active {
                     self.commit_if_complete(command.xid);
                 }

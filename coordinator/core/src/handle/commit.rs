@@ -15,7 +15,6 @@ use crate::{
     effect::Effect,
     planted::{self, Bug},
     reply::Decision,
-    state::status_slot,
     status::Status,
 };
 
@@ -60,9 +59,10 @@ impl Context<'_> {
     #[cfg(feature = "planted-bugs")]
     fn decide_again(&mut self, xid: Xid) -> Reply {
         let decision = Decision::Commit;
-        self.indexed(xid).status = Status::Committing;
-        self.state.by_status[status_slot(Status::RollingBack)] -= 1;
-        self.state.by_status[status_slot(Status::Committing)] += 1;
+        let before = core::mem::replace(&mut self.indexed(xid).status, Status::Committing);
+        self.state
+            .transactions
+            .turned(xid, before, Status::Committing);
         self.effects.push(Effect::Decided { xid, decision });
         Reply::Decided(decision, None)
     }

@@ -84,6 +84,7 @@ impl Context<'_> {
             self.leave_active(xid);
         }
         self.turn(xid, event);
+        self.note_decided(xid);
         if asked {
             let waiter = Waiter::Commit(xid);
             self.effects.push(Effect::Answer {

@@ -116,6 +116,7 @@ impl Context<'_> {
         problem: &Problem,
         after_ms: u32,
     ) {
+        self.note_failed(xid, id, problem);
         let wished = u64::from(after_ms.min(MAX_RETRY_AFTER_MS));
         let delay = backoff::delay_ms(xid, id, failures).max(wished);
         let at = self.now().plus(delay);
@@ -144,6 +145,7 @@ impl Context<'_> {
         }
         branch.problem = Some(Box::new(cut(problem)));
         branch.turn(BranchEvent::GetStuck);
+        self.note_failed(xid, id, problem);
         // Whoever may still have to hear of the commit does so by the order to commit.
         self.end_pre_commit(xid);
         self.turn(xid, Event::GetStuck);

@@ -4,7 +4,6 @@ use crate::{
     handle::Context,
     id::Xid,
     reply::{Rejection, Whereabouts},
-    state::status_slot,
     status::{BranchStatus, Event, Status},
     transaction::Transaction,
 };
@@ -33,8 +32,7 @@ impl Context<'_> {
         let before = transaction.status;
         transaction.turn(event);
         let after = transaction.status;
-        self.state.by_status[status_slot(before)] -= 1;
-        self.state.by_status[status_slot(after)] += 1;
+        self.state.transactions.turned(xid, before, after);
         after
     }
 

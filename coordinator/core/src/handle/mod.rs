@@ -23,12 +23,14 @@ mod roll_back;
 mod start_saga;
 mod subscribe;
 mod take_office;
+mod trace;
 mod withdraw_branch;
 
 // What several verbs share.
 mod decide;
 mod deliver;
 mod known;
+mod note;
 mod one_phase;
 mod phase_two;
 mod pre_commit;
@@ -36,11 +38,14 @@ mod request;
 mod size;
 mod steps;
 
-use crate::{effect::Effects, id::WallTime, state::State};
+use crate::{
+    effect::Effects, id::WallTime, state::State, timeline::Happening, transaction::Transaction,
+};
 
 /// What a handler works on: the state, the effects it adds to, and the entry's wall time.
 pub(crate) struct Context<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) effects: &'a mut Effects,
     pub(crate) wall: WallTime,
+    pub(crate) observer: &'a mut dyn FnMut(&Transaction, Happening<'_>),
 }

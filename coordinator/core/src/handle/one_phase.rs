@@ -128,6 +128,7 @@ impl Context<'_> {
 
     /// A branch that was kept open is prepared, because it was ordered to or could not wait.
     pub(super) fn branch_is_prepared(&mut self, xid: Xid, id: BranchId) {
+        self.note_done(xid, id);
         self.expect_no_vote(xid, id);
         if let Some(branch) = self.indexed(xid).branch_mut(id) {
             branch.was_done = true;
@@ -141,6 +142,8 @@ impl Context<'_> {
     /// A branch that was kept open is rolled back: so is the transaction, whose application was
     /// told that the branch is done.
     fn vote_is_no(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
+        self.note_failed(xid, id, problem);
+        self.note_over(xid, id);
         self.expect_no_vote(xid, id);
         if let Some(branch) = self.indexed(xid).branch_mut(id) {
             branch.problem = Some(Box::new(cut(problem)));

@@ -13,7 +13,6 @@ use crate::{
     reply::Decision,
     row_lock::TicketId,
     saga::Saga,
-    state::status_slot,
     status::{BranchEvent, BranchStatus, Event},
     transaction::Branch,
 };
@@ -61,6 +60,7 @@ impl Context<'_> {
 
     /// Sends an order for a new attempt with this action.
     pub(super) fn order_as(&mut self, xid: Xid, id: BranchId, action: Action) {
+        self.note_ordered(xid, id);
         let epoch = self.state.epoch;
         let Some(branch) = self.indexed(xid).branch_mut(id) else {
             return;
@@ -168,6 +168,7 @@ impl Context<'_> {
         if let Some(at) = branch.next_attempt_at.take() {
             self.state.deadlines.disarm(at, Timer::Attempt(xid, id));
         }
+        self.note_over(xid, id);
         self.leave_subscription(xid, id);
         self.drop_payload(xid, id);
         self.unstick(xid);
@@ -244,7 +245,6 @@ impl Context<'_> {
 
     fn forget(&mut self, xid: Xid) {
         if let Some(transaction) = self.state.transactions.remove(xid) {
-            self.state.by_status[status_slot(transaction.status)] -= 1;
             self.state.payload_bytes -= transaction.saga().map_or(0, Saga::payload_bytes);
         }
     }

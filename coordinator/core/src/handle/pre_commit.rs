@@ -57,6 +57,7 @@ impl Context<'_> {
         if let Some(at) = branch.next_attempt_at.take() {
             self.state.deadlines.disarm(at, Timer::Attempt(xid, id));
         }
+        self.note_answered(xid, id);
         self.effects.push(Effect::DropOrder { xid, branch: id });
         self.commit_if_pre_committed(xid);
     }
@@ -73,6 +74,7 @@ impl Context<'_> {
             Some(branch) if must_hear(branch) => branch.problem = Some(Box::new(cut(problem))),
             _ => return false,
         }
+        self.note_failed(xid, id, problem);
         self.end_pre_commit(xid);
         true
     }

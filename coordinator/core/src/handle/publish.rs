@@ -14,9 +14,9 @@ use crate::{
     },
     mode::Mode,
     reply::{Rejection, Reply},
-    state::status_slot,
     status::{BranchStatus, Status},
     subscription::Subscription,
+    timeline::After,
     transaction::{Branch, Transaction},
 };
 
@@ -109,15 +109,21 @@ impl Context<'_> {
         let branches = branches.map(|(id, subscription)| Branch {
             status: BranchStatus::Done,
             was_done: true,
-            ..Branch::new(id, subscription, Mode::Message, message.payload.clone())
+            ..Branch::new(
+                id,
+                subscription,
+                Mode::Message,
+                message.payload.clone(),
+                After::new(0),
+            )
         });
         let transaction = Transaction {
             status: Status::Committing,
             message_key: message.key,
+            decided: Some(After::new(0)),
             branches: branches.collect(),
             ..Transaction::new(xid, message.topic, state.now, self.wall)
         };
-        state.by_status[status_slot(Status::Committing)] += 1;
         let mut due = Vec::new();
         for branch in &transaction.branches {
             state.payload_bytes += bytes;

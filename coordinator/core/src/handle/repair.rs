@@ -78,6 +78,7 @@ impl Context<'_> {
             repairs.remove(0);
         }
         repairs.push(record);
+        self.note_repaired(command.xid);
     }
 
     fn resolve(&mut self, xid: Xid, id: BranchId, verb: RepairVerb) {

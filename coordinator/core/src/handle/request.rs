@@ -195,7 +195,7 @@ impl Context<'_> {
 
     fn take_or_queue(&mut self, wanted: Wanted) -> Result<Answer, Shed> {
         if self.state.locks.is_free(&wanted, None) {
-            let (answer, new_waits) = self.grant(wanted);
+            let (answer, new_waits) = self.grant(wanted, None);
             self.settle(BTreeSet::new(), new_waits);
             return Ok(answer);
         }
@@ -276,7 +276,7 @@ impl Context<'_> {
 
     /// Gives a request what it wanted; nothing is in its way. Also says who may wait for it from
     /// now on.
-    fn grant(&mut self, wanted: Wanted) -> (Answer, BTreeSet<Xid>) {
+    fn grant(&mut self, wanted: Wanted, queued: Option<Timestamp>) -> (Answer, BTreeSet<Xid>) {
         let Wanted::Register(register) = wanted else {
             return (Answer::LocksFree, BTreeSet::new());
         };
@@ -296,8 +296,10 @@ impl Context<'_> {
         let give_up_ms = u32::try_from(left).unwrap_or(u32::MAX);
         let id = BranchId(transaction.branches.len() as u32 + 1);
         let keep_open = register.can_keep_open && transaction.can_begin_open();
-        let new_waits = if self.state.locks.hold(xid, id, &resource, &locks) {
-            self.state.locks.new_waits(xid, &resource, &locks)
+        let mut branch = Branch::new(id, resource, register.mode, payload, transaction.after(now));
+        branch.times.queued = queued.map(|since| transaction.after(since));
+        let new_waits = if self.state.locks.hold(xid, id, &branch.resource, &locks) {
+            self.state.locks.new_waits(xid, &branch.resource, &locks)
         } else {
             BTreeSet::new()
         };
@@ -306,7 +308,7 @@ impl Context<'_> {
         branches.push(Branch {
             agent: register.agent,
             locks,
-            ..Branch::new(id, resource, register.mode, payload)
+            ..branch
         });
         if keep_open {
             self.keep_open(xid, id);
@@ -339,8 +341,9 @@ impl Context<'_> {
                 let Some(left) = self.leave_queues(id) else {
                     continue;
                 };
-                let refused = Answer::Refused(Rejection::Deadlock { cycle });
-                self.answer(xid, left.ticket.wanted.request(), refused);
+                let refused = Rejection::Deadlock { cycle };
+                self.note_waited(&left.ticket, Some(&refused));
+                self.answer(xid, left.ticket.wanted.request(), Answer::Refused(refused));
                 candidates.extend(left.next);
                 suspects.extend(left.suspects);
                 suspects.insert(xid);
@@ -363,9 +366,10 @@ impl Context<'_> {
         let Some(left) = self.leave_queues(id) else {
             return;
         };
+        self.note_waited(&left.ticket, None);
         let wanted = left.ticket.wanted;
         let (xid, request) = (wanted.xid(), wanted.request());
-        let (answer, new_waits) = self.grant(wanted);
+        let (answer, new_waits) = self.grant(wanted, Some(left.ticket.since));
         candidates.extend(left.next);
         suspects.extend(left.suspects);
         // As a holder the transaction overtakes those who queue for the same rows.
@@ -420,6 +424,12 @@ impl Context<'_> {
         } = left;
         let xid = ticket.wanted.xid();
         suspects.insert(xid);
+        let refused = if let Answer::Refused(why) = &answer {
+            why
+        } else {
+            &Rejection::Withdrawn
+        };
+        self.note_waited(&ticket, Some(refused));
         self.answer(xid, ticket.wanted.request(), answer);
         self.settle(next, suspects);
     }

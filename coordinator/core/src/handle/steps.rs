@@ -39,6 +39,7 @@ impl Context<'_> {
     }
 
     fn start_step(&mut self, xid: Xid, at: usize) {
+        let now = self.now();
         let transaction = self.indexed(xid);
         let id = BranchId(transaction.branches.len() as u32 + 1);
         let Some(step) = transaction.saga.as_mut().and_then(|s| s.steps.get_mut(at)) else {
@@ -47,10 +48,11 @@ impl Context<'_> {
         step.branch = Some(id);
         let resource = step.plan.resource.clone();
         let payload = core::mem::take(&mut step.plan.input);
+        let now = transaction.after(now);
         make_room(&mut transaction.branches);
         transaction.branches.push(Branch {
             action: Action::Run,
-            ..Branch::new(id, resource, Mode::Saga, payload)
+            ..Branch::new(id, resource, Mode::Saga, payload, now)
         });
         self.order_as(xid, id, Action::Run);
         self.prepare_what_is_open(xid);
@@ -167,6 +169,7 @@ impl Context<'_> {
             };
             return self.give_up(xid, id, &problem);
         }
+        self.note_done(xid, id);
         let transaction = self.indexed(xid);
         if let Some(branch) = transaction.branch_mut(id) {
             branch.failures = 0;
@@ -238,6 +241,7 @@ impl Context<'_> {
 
     /// A step cannot be done: what was done so far is compensated.
     fn give_up(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
+        self.note_failed(xid, id, problem);
         let transaction = self.indexed(xid);
         let step = transaction.saga().and_then(|saga| saga.step_of(id));
         let name = step.map_or("", |step| step.name());

@@ -76,6 +76,7 @@ impl Context<'_> {
         match branch.status {
             BranchStatus::Registered | BranchStatus::KeptOpen => {
                 self.expect_no_vote(xid, id);
+                self.note_over(xid, id);
                 let transaction = self.indexed(xid);
                 if let Some(branch) = transaction.branch_mut(id) {
                     branch.turn(BranchEvent::Withdraw);

@@ -20,6 +20,7 @@ use crate::{
     id::{BranchId, LockKey, Resource, Xid},
     lock_mode::{LockMode, RowLock},
     state::{LockHolder, LockWaiter, RowLockStatus},
+    transactions::Walk,
 };
 
 /// What [`RowLocks::dequeue`] took out of the queues.
@@ -58,6 +59,11 @@ impl RowLocks {
 
     pub(crate) fn tickets(&self) -> impl Iterator<Item = (TicketId, &Ticket)> {
         self.tickets.iter().map(|(id, ticket)| (*id, ticket))
+    }
+
+    pub(crate) fn waiters(&self, walk: Walk) -> impl Iterator<Item = Xid> {
+        walk.along(self.waiting_of.range(walk.range()))
+            .map(|(xid, _)| *xid)
     }
 
     pub(crate) fn next_ticket(&self) -> u64 {

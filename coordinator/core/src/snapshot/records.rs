@@ -89,6 +89,8 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
             _ => None,
         },
         lease_ended: r.bool()?,
+        decided: None,
+        trace: None,
         ended_at: r.option(|r| r.varint().map(Timestamp))?,
         branches: r.list(|r| get_branch(r, version))?,
         requests: r.list(get_request_record)?,
@@ -324,6 +326,7 @@ fn get_branch(r: &mut Reader<'_>, version: u8) -> Get<Branch> {
         outages: r.small("number of outages")?,
         next_attempt_at: r.option(|r| r.varint().map(Timestamp))?,
         problem: r.option(get_problem)?.map(Box::new),
+        times: Default::default(),
     })
 }
 

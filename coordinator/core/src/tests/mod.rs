@@ -20,6 +20,7 @@ mod roll_back;
 mod saga;
 mod subscribers;
 mod three_phase;
+mod timeline;
 mod workers;
 
 use alloc::{

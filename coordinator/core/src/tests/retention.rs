@@ -150,14 +150,14 @@ fn as_now() -> World {
 fn a_snapshot_of_version_2_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v2.bin");
     assert_eq!(old[0], 2);
-    assert_eq!(State::from_snapshot(old), Ok(as_then().state));
+    assert_eq!(State::from_snapshot(old), Ok(without_times(as_then())));
 }
 
 #[test]
 fn a_snapshot_of_version_3_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v3.bin");
     assert_eq!(old[0], 3);
-    assert_eq!(State::from_snapshot(old), Ok(as_now().state));
+    assert_eq!(State::from_snapshot(old), Ok(without_times(as_now())));
 }
 
 /// The same with what version 4 brought.
@@ -175,7 +175,10 @@ fn as_in_version_4() -> World {
 fn a_snapshot_of_version_4_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v4.bin");
     assert_eq!(old[0], 4);
-    assert_eq!(State::from_snapshot(old), Ok(as_in_version_4().state));
+    assert_eq!(
+        State::from_snapshot(old),
+        Ok(without_times(as_in_version_4()))
+    );
 }
 
 /// The same with what version 5 brought.
@@ -194,23 +197,59 @@ fn as_in_version_5() -> World {
 fn a_snapshot_of_version_5_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v5.bin");
     assert_eq!(old[0], 5);
-    assert_eq!(State::from_snapshot(old), Ok(as_in_version_5().state));
+    assert_eq!(
+        State::from_snapshot(old),
+        Ok(without_times(as_in_version_5()))
+    );
 }
 
-#[test]
-fn a_snapshot_of_version_6_is_read() {
+fn as_in_version_6() -> World {
     let mut w = as_in_version_5();
     assert_eq!(
         w.subscribe_url("order.paid", "partner", "http://h/"),
         Reply::Ok
     );
     w.prepare_message("order.placed");
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v6.bin");
+    w
+}
+
+/// Versions before 7 kept none.
+fn without_times(mut w: World) -> State {
+    for xid in w
+        .state
+        .transactions_after(None)
+        .map(Transaction::xid)
+        .collect::<Vec<_>>()
+    {
+        let transaction = w.state.transactions.get_mut(xid).expect("it was listed");
+        transaction.decided = None;
+        for branch in &mut transaction.branches {
+            branch.times = BranchTimes::default();
+        }
+    }
+    w.state
+}
+
+#[test]
+fn a_snapshot_of_version_6_is_read() {
+    let old = include_bytes!("../../tests/golden/snapshot-v6.bin");
+    assert_eq!(old[0], 6);
+    assert_eq!(
+        State::from_snapshot(old),
+        Ok(without_times(as_in_version_6()))
+    );
+}
+
+#[test]
+fn a_snapshot_of_version_7_is_read() {
+    let mut w = as_in_version_6();
+    super::timeline::eventful(&mut w);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v7.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 6);
+    assert_eq!(old[0], 7);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 
@@ -218,5 +257,5 @@ fn a_snapshot_of_version_6_is_read() {
 fn a_snapshot_of_version_1_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v1.bin");
     assert_eq!(old[0], 1);
-    assert_eq!(State::from_snapshot(old), Ok(as_then().state));
+    assert_eq!(State::from_snapshot(old), Ok(without_times(as_then())));
 }

@@ -74,14 +74,15 @@ fn go(plot: &Plot, from: &Node, step: Move, trace: Option<usize>, next: &mut Lay
     let (mut world, mut stage) = (from.world.clone(), from.stage.clone());
     let news = world.tell(&Stage::line(plot, step))?;
     stage.take(step, &news, &mut world);
-    let key = (world.state.to_snapshot(), stage.clone());
+    let key = (world.state.fingerprint(), stage.clone());
     match next.entry(key) {
         hash_map::Entry::Occupied(mut known) => known.get_mut().runs += from.runs,
         hash_map::Entry::Vacant(new) => {
-            if step == Move::Restart && world.replayed().to_snapshot() != new.key().0 {
+            let snapshot = world.state.to_snapshot();
+            if step == Move::Restart && world.replayed().to_snapshot() != snapshot {
                 return Err("a restart from the log makes another state".into());
             }
-            look(&mut world, &stage, &new.key().0)?;
+            look(&mut world, &stage, &snapshot)?;
             new.insert(Node {
                 world,
                 stage,

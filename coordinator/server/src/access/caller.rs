@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::{
     Shown,
-    clients::{Client, Clients},
+    clients::{Client, Clients, Right},
 };
 use crate::{convert::Checked, guard::is_grpc, hub::Hub, machine::SharedState, method, refusal};
 
@@ -35,6 +35,10 @@ impl Caller {
 
     pub(crate) fn name(&self) -> &str {
         self.0.as_ref().map_or("", |client| &client.name)
+    }
+
+    pub(crate) fn may(&self, right: Right) -> bool {
+        self.0.as_ref().is_none_or(|client| client.may(right))
     }
 
     pub(crate) async fn revoked(&self) {

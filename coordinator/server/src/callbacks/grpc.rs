@@ -5,7 +5,7 @@ use std::error::Error as _;
 use accede_core::{Outcome, Payload, limits as core_limits};
 use accede_proto::v1::{StepCall, saga_step_client::SagaStepClient, step_call::Direction};
 use bytes::Bytes;
-use tonic::{Code, Request, Status, transport::Endpoint};
+use tonic::{Code, Request, Status, metadata::MetadataMap, transport::Endpoint};
 use url::Url;
 
 use super::{
@@ -21,7 +21,7 @@ use crate::{
 const AROUND: usize = 1_024;
 
 /// Where a `grpc://` or `grpcs://` URL leads.
-pub(super) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
+pub(crate) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
     let host = url.host_str().unwrap_or_default();
     let scheme = match url.scheme() {
         "grpcs" => "https",
@@ -51,7 +51,7 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
         true => Direction::Run,
         false => Direction::Compensate,
     };
-    let request = Request::new(StepCall {
+    let mut request = Request::new(StepCall {
         xid: call.order.xid.get(),
         branch: call.order.branch.0,
         step: (*call.step.name).to_owned(),
@@ -62,6 +62,7 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
         result: call.step.result.as_deref().map(Bytes::copy_from_slice),
         idempotency_key: call.idempotency_key(),
     });
+    *request.metadata_mut() = MetadataMap::from_headers(call.trace_headers());
     match client.run(request).await {
         Ok(_) if !call.runs() => Outcome::Finished.into(),
         Ok(done) => Outcome::Ran(Payload::from(&done.into_inner().result[..])).into(),

@@ -27,9 +27,9 @@ use super::{
 use crate::{clock, limits::CALLBACK_IDLE_PER_HOST};
 
 /// Keeps connections, and follows no redirect: what a service redirects to is below no prefix.
-pub(super) type Client = legacy::Client<Connector, Full<Bytes>>;
+pub(crate) type Client = legacy::Client<Connector, Full<Bytes>>;
 
-pub(super) fn client(connector: Connector) -> Client {
+pub(crate) fn client(connector: Connector) -> Client {
     legacy::Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_max_idle_per_host(CALLBACK_IDLE_PER_HOST)
@@ -50,10 +50,11 @@ pub(super) async fn call(client: &Client, call: &Call<'_>) -> Came {
         )
         .header(callback::ATTEMPT, call.order.attempt.0)
         .body(Full::from(body(call)));
-    let request = match request {
+    let mut request = match request {
         Ok(request) => request,
         Err(error) => return call.unreachable(&error.to_string()),
     };
+    request.headers_mut().extend(call.trace_headers());
     let answered = async {
         match client.request(request).await {
             Ok(response) => read(call, response).await,

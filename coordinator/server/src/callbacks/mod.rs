@@ -5,10 +5,10 @@
 
 mod allowed;
 mod earlier;
-mod grpc;
-mod http;
+pub(crate) mod grpc;
+pub(crate) mod http;
 mod message;
-mod trust;
+pub(crate) mod trust;
 
 use std::{
     collections::HashMap,
@@ -16,11 +16,15 @@ use std::{
     time::Duration,
 };
 
+use ::http::{HeaderMap, HeaderName};
 use accede_core::{
     Action, Attempt, BranchId, Command, Effect, Epoch, FinishBranch, Mode, Order, Outcome, Problem,
     StepOrder, Xid,
 };
-use accede_proto::callback::{self, Direction};
+use accede_proto::{
+    TRACEPARENT, TraceContext,
+    callback::{self, Direction},
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
@@ -78,6 +82,7 @@ struct Call<'a> {
     strict: bool,
     /// When the last call before this one began that nobody has answered.
     unanswered: Option<Instant>,
+    span: Option<TraceContext>,
 }
 
 /// What came of a call.
@@ -115,6 +120,14 @@ impl Call<'_> {
     /// The same for all attempts in one direction.
     fn idempotency_key(&self) -> String {
         callback::idempotency_key(self.order.xid, self.order.branch.0, self.direction())
+    }
+
+    fn trace_headers(&self) -> HeaderMap {
+        let value = self.span.and_then(|span| span.to_string().parse().ok());
+        value
+            .map(|value| (HeaderName::from_static(TRACEPARENT), value))
+            .into_iter()
+            .collect()
     }
 
     /// It cannot be done.
@@ -218,7 +231,7 @@ impl Callbacks {
             let outcome = match order.mode {
                 Mode::Message => hub.callbacks.deliver(&hub, &order).await,
                 // Boxed, so that the many messages that wait for their turn stay small.
-                _ => Box::pin(hub.callbacks.call(&order, url, &room)).await,
+                _ => Box::pin(hub.callbacks.call(&order, hub.span_of(&order), url, &room)).await,
             };
             tell(&hub, &order, outcome).await;
             hub.callbacks.is_over(&order);
@@ -227,7 +240,13 @@ impl Callbacks {
         table.insert(key, open);
     }
 
-    async fn call(&self, order: &Order, url: Result<Url, String>, room: &Semaphore) -> Outcome {
+    async fn call(
+        &self,
+        order: &Order,
+        span: Option<TraceContext>,
+        url: Result<Url, String>,
+        room: &Semaphore,
+    ) -> Outcome {
         let Some(step) = order.step.as_deref() else {
             return Outcome::Stuck(problem("the order is for no step of a saga".to_owned()));
         };
@@ -255,6 +274,7 @@ impl Callbacks {
             strict: self.allowed.is_strict(&url),
             url,
             unanswered: self.earlier.begin(order),
+            span,
         };
         let came = match call.url.scheme() {
             "grpc" | "grpcs" => grpc::call(self.trust.grpc(), &call).await,

@@ -10,7 +10,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, crypto::ring};
 use crate::{access::add_authorities, limits::CALLBACK_CONNECT};
 
 /// Connects to services, by TLS where the scheme is `https`.
-pub(super) type Connector = HttpsConnector<HttpConnector>;
+pub(crate) type Connector = HttpsConnector<HttpConnector>;
 
 /// The authorities that count.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Trust {
     }
 
     /// Connects for HTTP/1.
-    pub(super) fn http(&self) -> Connector {
+    pub(crate) fn http(&self) -> Connector {
         let connector = HttpsConnectorBuilder::new().with_tls_config(self.0.clone());
         connector
             .https_or_http()
@@ -61,7 +61,7 @@ impl Trust {
     }
 
     /// Connects for HTTP/2, which gRPC speaks.
-    pub(super) fn grpc(&self) -> Connector {
+    pub(crate) fn grpc(&self) -> Connector {
         let connector = HttpsConnectorBuilder::new().with_tls_config(self.0.clone());
         connector
             .https_or_http()
@@ -80,7 +80,7 @@ fn tcp() -> HttpConnector {
 }
 
 /// The innermost reason why a service was not reached, for people.
-pub(super) fn reason(error: &(dyn StdError + 'static)) -> String {
+pub(crate) fn reason(error: &(dyn StdError + 'static)) -> String {
     let mut innermost = error;
     loop {
         if let Some(error) = innermost.downcast_ref::<rustls::Error>() {

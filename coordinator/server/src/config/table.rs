@@ -126,7 +126,7 @@ fn bare(text: &str) -> &str {
 }
 
 /// Everything that can be set.
-pub static SETTINGS: [Setting; 25] = [
+pub static SETTINGS: [Setting; 28] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -304,9 +304,31 @@ pub static SETTINGS: [Setting; 25] = [
         key: "saga_callback_ca",
         flag: "saga-callback-ca",
         allowed: "a PEM file with certificates; empty: none",
-        about: "Certificate authorities to trust for https and grpcs callbacks, in addition to \
-                those of the system. The file is read at the start.",
+        about: "Certificate authorities to trust for https and grpcs callbacks and collectors, in \
+                addition to those of the system. The file is read at the start.",
         kind: Kind::Path,
+    },
+    Setting {
+        key: "console",
+        flag: "console",
+        allowed: "auto, on or off",
+        about: "Whether the port has the pages at /console. With auto it has them on loopback, and \
+                with TLS and a file of clients.",
+        kind: Kind::Word,
+    },
+    Setting {
+        key: "trace_endpoint",
+        flag: "trace-endpoint",
+        allowed: "a URL such as http://HOST:4318 or grpc://HOST:4317; empty: none",
+        about: "The collector that spans are sent to by OTLP. Without one, nothing is traced.",
+        kind: Kind::Text,
+    },
+    Setting {
+        key: "trace_url",
+        flag: "trace-url",
+        allowed: "a URL with {trace_id} in it; empty: none",
+        about: "Where the console links to for the trace of a transaction.",
+        kind: Kind::Text,
     },
     Setting {
         key: "worker_threads",

@@ -135,7 +135,7 @@ fn unknown_names_are_refused_with_the_nearest_one() {
         &text,
         &[
             "no setting server",
-            "there are: advertise, archive, archive_bytes, clients_file, cluster_id, data_dir",
+            "there are: advertise, archive, archive_bytes, clients_file, cluster_id, console",
         ],
     );
 }

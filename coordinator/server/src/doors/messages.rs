@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use accede_core::{Branch, BranchStatus, Command, Mode, Reply, State, Transaction};
+use accede_core::{Branch, BranchStatus, Command, Mode, Reply, State, Status, Transaction, Walk};
 use accede_proto::{
     message::QUESTIONS,
     v1::{
@@ -11,33 +11,41 @@ use accede_proto::{
     },
 };
 
-use super::operator::{OperatorDoor, limit};
+use super::{
+    operator::{OperatorDoor, limit},
+    scan::{Among, scan},
+};
 use crate::convert::{self, Checked, messages::delivery};
 
 impl OperatorDoor {
     /// The deliveries that are not over.
     pub(super) async fn messages(&self, wanted: &ListMessagesRequest) -> ListMessagesResponse {
         let mut found = ListMessagesResponse::default();
-        self.scan(None, |state, transaction| {
-            for branch in transaction.branches() {
-                if wanted.stuck && !self.needs_person(transaction, branch) {
-                    continue;
+        scan(
+            &self.hub,
+            Among::Statuses(&[Status::Committing, Status::STUCK]),
+            Walk::Up(None),
+            |state, transaction| {
+                for branch in transaction.branches() {
+                    if wanted.stuck && !self.needs_person(transaction, branch) {
+                        continue;
+                    }
+                    let Some(message) = matching(wanted, branch) else {
+                        continue;
+                    };
+                    if found.messages.len() == limit(wanted.limit) {
+                        found.more = true;
+                        return ControlFlow::Break(());
+                    }
+                    found.messages.push(WaitingMessage {
+                        body_bytes: message.body.len() as u64,
+                        message: Some(message.listed(wanted)),
+                        ..self.waiting(state, transaction, branch)
+                    });
                 }
-                let Some(message) = matching(wanted, branch) else {
-                    continue;
-                };
-                if found.messages.len() == limit(wanted.limit) {
-                    found.more = true;
-                    return ControlFlow::Break(());
-                }
-                found.messages.push(WaitingMessage {
-                    body_bytes: message.body.len() as u64,
-                    message: Some(message.listed(wanted)),
-                    ..self.waiting(state, transaction, branch)
-                });
-            }
-            ControlFlow::Continue(())
-        })
+                ControlFlow::Continue(())
+            },
+        )
         .await;
         found
     }

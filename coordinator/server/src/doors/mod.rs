@@ -4,10 +4,13 @@
 pub(crate) mod branches;
 mod branches_session;
 pub(crate) mod cluster;
+mod insight;
 mod messages;
 pub(crate) mod operator;
 mod own_worker;
 mod resources;
+mod scan;
+mod situation;
 mod subscriptions;
 pub(crate) mod transactions;
 mod transactions_session;

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use accede_core::{self as core, BranchId, Reply, State, Timestamp, Transaction, Xid};
+use accede_core::{self as core, BranchId, Reply, State, Timestamp, Transaction, Walk, Xid};
 use accede_proto::v1::{
     self, AttachedAgent, BranchDetail, CoordinatorStatus, ForgetResourceRequest,
     ForgetResourceResponse, GetStatusRequest, GetTransactionRequest, ListResourcesRequest,
@@ -18,13 +18,16 @@ use accede_proto::v1::{
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
-use super::refused;
+use super::{
+    refused,
+    scan::{Among, scan, statuses},
+};
 use crate::{
     clock::{self, Moment, millis},
     cluster::route,
     convert,
     hub::Hub,
-    limits::{LIST_DEFAULT, LIST_MOST, SCAN_CHUNK},
+    limits::{LIST_DEFAULT, LIST_MOST},
     metrics::{STATUSES, by_status},
     orders::Whereabouts,
     refusal, row_locks,
@@ -109,47 +112,26 @@ impl OperatorDoor {
         }
     }
 
-    /// Shows the transactions above `after` until `see` breaks off, in portions, so that others get
-    /// at the state in between.
-    pub(super) async fn scan(
-        &self,
-        mut after: Option<Xid>,
-        mut see: impl FnMut(&State, &Transaction) -> ControlFlow<()>,
-    ) {
-        loop {
-            let mut looked_at = 0;
-            {
-                let state = self.hub.state.read();
-                for transaction in state.transactions_after(after).take(SCAN_CHUNK) {
-                    looked_at += 1;
-                    after = Some(transaction.xid());
-                    if see(&state, transaction).is_break() {
-                        return;
-                    }
-                }
-            }
-            if looked_at < SCAN_CHUNK {
-                return;
-            }
-            tokio::task::yield_now().await;
-        }
-    }
-
     async fn list(&self, wanted: &ListTransactionsRequest) -> ListTransactionsResponse {
         let limit = limit(wanted.limit);
         let now = self.hub.clock.moment();
         let mut found = ListTransactionsResponse::default();
-        self.scan(Xid::new(wanted.after), |_, transaction| {
-            if !matches(transaction, wanted, now) {
-                return ControlFlow::Continue(());
-            }
-            if found.transactions.len() >= limit {
-                found.more = true;
-                return ControlFlow::Break(());
-            }
-            found.transactions.push(summary(transaction, now));
-            ControlFlow::Continue(())
-        })
+        scan(
+            &self.hub,
+            Among::Statuses(&statuses(&wanted.statuses)),
+            Walk::Up(Xid::new(wanted.after)),
+            |_, transaction| {
+                if now.age(transaction) < wanted.older_than_ms {
+                    return ControlFlow::Continue(());
+                }
+                if found.transactions.len() >= limit {
+                    found.more = true;
+                    return ControlFlow::Break(());
+                }
+                found.transactions.push(summary(transaction, now));
+                ControlFlow::Continue(())
+            },
+        )
         .await;
         found
     }
@@ -162,32 +144,34 @@ impl OperatorDoor {
         let limit = limit(wanted.limit);
         let now = self.hub.clock.at();
         let mut found = ListRowLocksResponse::default();
-        self.scan(None, |state, transaction| {
-            if transaction.status().has_ended() {
-                return ControlFlow::Continue(());
-            }
-            for row in state.row_locks_of(transaction.xid()) {
-                if !wants_row(wanted, only, &row) {
-                    continue;
+        scan(
+            &self.hub,
+            Among::OPEN,
+            Walk::Up(None),
+            |state, transaction| {
+                for row in state.row_locks_of(transaction.xid()) {
+                    if !wants_row(wanted, only, &row) {
+                        continue;
+                    }
+                    if found.row_locks.len() >= limit {
+                        found.more = true;
+                        return ControlFlow::Break(());
+                    }
+                    found.row_locks.push(row_locks::status(&row, now));
                 }
-                if found.row_locks.len() >= limit {
-                    found.more = true;
-                    return ControlFlow::Break(());
-                }
-                found.row_locks.push(row_locks::status(&row, now));
-            }
-            ControlFlow::Continue(())
-        })
+                ControlFlow::Continue(())
+            },
+        )
         .await;
         found
     }
 
-    fn detail(&self, state: &State, xid: Xid) -> Option<TransactionDetail> {
-        let transaction = state.transaction(xid)?;
+    pub(super) fn detail(&self, state: &State, transaction: &Transaction) -> TransactionDetail {
+        let xid = transaction.xid();
         let moment = self.hub.clock.moment();
         let now = moment.at;
         let waiting = state.waiting(xid).into_iter();
-        Some(TransactionDetail {
+        TransactionDetail {
             summary: Some(summary(transaction, moment)),
             branches: transaction
                 .branches()
@@ -225,13 +209,12 @@ impl OperatorDoor {
             parent: transaction.parent().map_or(0, Xid::get),
             commit_waiting: transaction.commit_asked() && transaction.decision().is_none(),
             worker: u32::from(xid.worker().0),
-        })
+        }
     }
 
-    fn branch(&self, of: &Transaction, branch: &core::Branch, now: Timestamp) -> BranchDetail {
-        let xid = of.xid();
-        let step = of.saga().and_then(|saga| saga.step_of(branch.id()));
-        let (agent, waits) = match self.hub.orders.whereabouts(xid, branch.id()) {
+    /// Who has the order of a branch, and whether it waits because nobody is there.
+    pub(super) fn agent_of(&self, xid: Xid, branch: &core::Branch) -> (String, bool) {
+        match self.hub.orders.whereabouts(xid, branch.id()) {
             Whereabouts::Sent(agent) => (agent, false),
             Whereabouts::Waits => {
                 // Agents of a subscription may have enough messages for now.
@@ -243,7 +226,13 @@ impl OperatorDoor {
                 let called = self.hub.callbacks.whereabouts(xid, branch.id());
                 (called.unwrap_or_default(), false)
             }
-        };
+        }
+    }
+
+    fn branch(&self, of: &Transaction, branch: &core::Branch, now: Timestamp) -> BranchDetail {
+        let xid = of.xid();
+        let step = of.saga().and_then(|saga| saga.step_of(branch.id()));
+        let (agent, waits) = self.agent_of(xid, branch);
         BranchDetail {
             branch: branch.id().0,
             resource: (**branch.resource()).to_owned(),
@@ -288,13 +277,17 @@ fn wants_row(wanted: &ListRowLocksRequest, only: Option<Xid>, row: &core::RowLoc
         && only.is_none_or(concerns)
 }
 
-fn matches(transaction: &Transaction, wanted: &ListTransactionsRequest, now: Moment) -> bool {
-    let status = i32::from(convert::status(transaction.status()));
-    (wanted.statuses.is_empty() || wanted.statuses.contains(&status))
-        && now.age(transaction) >= wanted.older_than_ms
+/// The transaction, or why there is none.
+pub(super) fn known(state: &State, xid: Xid) -> Result<&Transaction, Status> {
+    state
+        .transaction(xid)
+        .ok_or_else(|| match convert::outcome(state, xid) {
+            Err(refusal) => refusal::status(&refusal),
+            Ok(_) => Status::internal("the transaction is there and is not, which is a bug"),
+        })
 }
 
-fn summary(transaction: &Transaction, now: Moment) -> TransactionSummary {
+pub(super) fn summary(transaction: &Transaction, now: Moment) -> TransactionSummary {
     let unfinished = transaction
         .branches()
         .iter()
@@ -359,13 +352,7 @@ impl Operator for OperatorDoor {
             .await
             .map_err(|trouble| refusal::status(&refusal::of_trouble(&trouble)))?;
         let state = self.hub.state.read();
-        match self.detail(&state, xid) {
-            Some(detail) => Ok(Response::new(detail)),
-            None => Err(match convert::outcome(&state, xid) {
-                Err(refusal) => refusal::status(&refusal),
-                Ok(_) => Status::internal("the transaction is there and is not, which is a bug"),
-            }),
-        }
+        Ok(Response::new(self.detail(&state, known(&state, xid)?)))
     }
 
     async fn list_row_locks(

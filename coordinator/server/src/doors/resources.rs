@@ -2,13 +2,16 @@
 
 use std::{collections::HashMap, ops::ControlFlow, sync::Arc};
 
-use accede_core::{BranchStatus, DatabaseId, Repair, RepairVerb, Resource};
+use accede_core::{BranchStatus, DatabaseId, Repair, RepairVerb, Resource, Walk};
 use accede_proto::v1::{
     ForgetResourceRequest, ForgetResourceResponse, ListResourcesResponse, ResourceUse,
 };
 use bytes::Bytes;
 
-use super::operator::OperatorDoor;
+use super::{
+    operator::OperatorDoor,
+    scan::{Among, scan},
+};
 use crate::{
     convert::{self, Checked},
     names,
@@ -27,7 +30,7 @@ impl OperatorDoor {
             databases.chain(actions).collect()
         };
         let mut open: HashMap<Resource, (u64, u64)> = HashMap::new();
-        self.scan(None, |_, transaction| {
+        scan(&self.hub, Among::OPEN, Walk::Up(None), |_, transaction| {
             let mut places: Vec<&Resource> = transaction.open_places().collect();
             places.sort_unstable();
             for same in places.chunk_by(|a, b| a == b) {

@@ -2,13 +2,16 @@
 
 use std::{collections::HashMap, ops::ControlFlow, sync::Arc};
 
-use accede_core::{BranchStatus, Command, Reply, Resource, SubscribeUrl};
+use accede_core::{BranchStatus, Command, Reply, Resource, SubscribeUrl, Walk};
 use accede_proto::v1::{
     AddSubscriptionRequest, ListSubscriptionsResponse, RemoveSubscriptionRequest,
     RemoveSubscriptionResponse, SubscriptionUse,
 };
 
-use super::operator::OperatorDoor;
+use super::{
+    operator::OperatorDoor,
+    scan::{Among, scan},
+};
 use crate::{
     backlog,
     convert::{self, Checked},
@@ -21,7 +24,7 @@ impl OperatorDoor {
     /// All subscriptions, and what waits for them.
     pub(super) async fn subscriptions(&self) -> ListSubscriptionsResponse {
         let mut stuck: HashMap<Resource, u64> = HashMap::new();
-        self.scan(None, |_, transaction| {
+        scan(&self.hub, Among::STUCK, Walk::Up(None), |_, transaction| {
             let branches = transaction.branches().iter();
             let needs_person = branches.filter(|b| b.status() == BranchStatus::Stuck);
             for branch in needs_person.filter(|_| transaction.is_message()) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use accede_core::{Command, Commit, Reply, Xid};
+use accede_proto::TRACEPARENT;
 use accede_proto::v1::{
     BeginRequest, BeginResponse, CommitRequest, GetOutcomeRequest, Outcome, RollBackRequest,
     SagaOutcome, StartSagaRequest, TransactionEvent, TransactionRequest,
@@ -13,11 +14,14 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{own_worker::OwnWorker, refused, transactions_session};
 use crate::{
     access::Caller,
+    clock,
     cluster::route,
     convert,
     hub::Hub,
+    metrics::Timed,
     output::{Output, OutputStream},
     refusal,
+    reply_to::ReplyTo,
 };
 
 /// The `Transactions` service.
@@ -71,14 +75,29 @@ impl Transactions for TransactionsDoor {
         &self,
         request: Request<BeginRequest>,
     ) -> Result<Response<BeginResponse>, Status> {
-        let xid = self.own_worker.begin(request.into_inner()).await;
+        let (headers, _, begin) = request.into_parts();
+        let xid = self.own_worker.begin(begin).await;
         let xid = xid.map_err(refused)?.get();
+        let caller = headers
+            .get(TRACEPARENT)
+            .and_then(|value| value.to_str().ok());
+        if let Some(trace) = caller.and_then(|caller| self.hub.trace(xid, caller)) {
+            self.hub
+                .intake
+                .submit([self.hub.job(trace, ReplyTo::Nobody)]);
+        }
         Ok(Response::new(BeginResponse { xid }))
     }
 
     async fn commit(&self, request: Request<CommitRequest>) -> Result<Response<Outcome>, Status> {
         let xid = convert::xid(request.into_inner().xid).map_err(refused)?;
-        self.decide(xid, Command::Commit(Commit { xid })).await
+        let asked = clock::now();
+        let outcome = self.decide(xid, Command::Commit(Commit { xid })).await?;
+        self.hub
+            .metrics
+            .times
+            .record(Timed::Commit, clock::now() - asked);
+        Ok(outcome)
     }
 
     async fn roll_back(

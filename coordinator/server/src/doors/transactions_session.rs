@@ -12,7 +12,7 @@ use tonic::{Status, Streaming};
 use super::{Found, first, read_chunk, while_valid};
 use crate::{
     access::Caller,
-    convert,
+    clock, convert,
     hub::Hub,
     intake::Job,
     output::Output,
@@ -190,12 +190,18 @@ fn job(hub: &Hub, session: &Arc<TransactionSession>, request: TransactionRequest
                 }
             };
         }
+        Some(Body::Traced(traced)) => {
+            return Some(hub.job(hub.trace(traced.xid, &traced.traceparent)?, ReplyTo::Nobody));
+        }
         Some(Body::Commit(commit)) => convert::xid(commit.xid).map(|xid| {
             let command = Command::Commit(Commit { xid });
-            Job::Command(command, call(TransactionAsk::Decide(xid)))
+            Job::Command(
+                command,
+                call(TransactionAsk::Decide(xid, Some(clock::now()))),
+            )
         }),
         Some(Body::RollBack(roll_back)) => convert::roll_back(roll_back).map(|command| {
-            let ask = call(TransactionAsk::Decide(command.xid));
+            let ask = call(TransactionAsk::Decide(command.xid, None));
             Job::Command(Command::RollBack(command), ask)
         }),
         Some(Body::StartSaga(start)) => hub.saga(start).map(|command| {

@@ -11,7 +11,10 @@ impl Driver {
             Effect::Order(order) if self.goes_to_url(&order) => {
                 self.hub.callbacks.open(&self.hub, order);
             }
-            Effect::Order(order) => self.hub.orders.open(order),
+            Effect::Order(order) => {
+                let span = self.hub.span_of(&order);
+                self.hub.orders.open(order, span);
+            }
             Effect::DropOrder { xid, branch } => {
                 self.hub.orders.drop_order(xid, branch);
                 self.hub.callbacks.drop_order(xid, branch);

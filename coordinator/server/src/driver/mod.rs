@@ -11,7 +11,7 @@ use accede_core::{Command, Reply, Timestamp, codec};
 use accede_log::{Leadership, Proposal, ProposeError};
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, Sleep, interval, sleep_until},
+    time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +22,7 @@ use crate::{
     intake::{Drained, Read},
     limits::{ENTRIES_IN_FLIGHT, ORDER_TICK, SWEEP_TICKS},
     machine::Applied,
+    metrics::Timed,
     reply_to::ReplyTo,
     trouble::Trouble,
 };
@@ -35,7 +36,8 @@ struct InFlight {
 }
 
 enum Pending {
-    Entry(Proposal<Applied>),
+    /// With the time at which it was proposed.
+    Entry(Proposal<Applied>, Instant),
     /// Reads without a command: the log says when the state is current.
     Barrier(Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send>>),
     /// It was not even queued.
@@ -194,7 +196,7 @@ impl Driver {
             self.hub.metrics.commands(&commands);
             let entry = codec::encode_batch(self.now(), clock::wall(), &commands);
             match self.hub.log.propose(entry.into()).await {
-                Ok(proposal) => Pending::Entry(proposal),
+                Ok(proposal) => Pending::Entry(proposal, clock::now()),
                 Err(error) => Pending::Refused(Some(error)),
             }
         };
@@ -230,6 +232,12 @@ impl Driver {
         }
         match done {
             Done::Applied(applied) => {
+                if let Pending::Entry(_, proposed) = pending {
+                    self.hub
+                        .metrics
+                        .times
+                        .record(Timed::LogEntry, clock::now() - proposed);
+                }
                 self.applied(applied, callers, kind);
                 self.answer_reads(reads);
             }
@@ -241,7 +249,7 @@ impl Driver {
                     ProposeError::NotLeader { .. } => true,
                     // It may be applied all the same, and its effects would be missing here.
                     ProposeError::Unknown { .. } => {
-                        matches!(pending, Pending::Entry(_)) && self.hub.log.failure().is_none()
+                        matches!(pending, Pending::Entry(..)) && self.hub.log.failure().is_none()
                     }
                     _ => false,
                 };
@@ -270,6 +278,12 @@ impl Driver {
                 }
             }
             start = end;
+        }
+        for (timed, took) in applied.times {
+            self.hub.metrics.times.record(timed, took);
+        }
+        if let Some(traces) = &self.hub.traces {
+            traces.send(applied.spans);
         }
         self.deadline = applied.next_deadline;
         self.arm();
@@ -346,7 +360,7 @@ async fn next_done(in_flight: &mut VecDeque<InFlight>) -> Done {
         return std::future::pending().await;
     };
     let failed = match &mut oldest.pending {
-        Pending::Entry(proposal) => match proposal.await {
+        Pending::Entry(proposal, _) => match proposal.await {
             Ok(applied) => return Done::Applied(applied),
             Err(error) => error,
         },

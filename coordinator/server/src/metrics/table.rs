@@ -315,7 +315,14 @@ pub(super) const UPTIME: Metric = gauge(
     "Time since the daemon started.",
 );
 
-/// All metrics of the daemon.
+pub(super) const SPANS: Metric = counter(
+    "accede_spans_total",
+    "outcome",
+    "spans",
+    "Spans of traces, by outcome: exported, or dropped because the collector did not take them in time.",
+);
+
+/// All counters and gauges of the daemon.
 pub const TABLE: &[Metric] = &[
     TRANSACTIONS,
     BEGUN,
@@ -358,6 +365,7 @@ pub const TABLE: &[Metric] = &[
     ARCHIVED,
     ARCHIVE_DROPPED,
     ARCHIVE_REMOVED,
+    SPANS,
     LEADER,
     MEMBERS,
     MEMBERS_PRESENT,

@@ -36,9 +36,12 @@ impl Table {
     /// Orders that are not sent. A backlog of messages is no reason for an alarm; it has metrics of
     /// its own.
     pub(super) fn unsent_but_messages(&self) -> usize {
-        let unsent = self.unsent.values().flatten();
-        let orders = unsent.filter_map(|key| Some(&self.open.get(key)?.order));
-        orders.filter(|order| order.mode != Mode::Message).count()
+        // A name is a subscription or not, so the first order speaks for all.
+        let branches = self.unsent.values().filter_map(|keys| {
+            let first = &self.open.get(keys.first()?)?.order;
+            (first.mode != Mode::Message).then_some(keys.len())
+        });
+        branches.sum()
     }
 
     /// An agent has finished a message: it may have room for one that waits.

@@ -148,11 +148,14 @@ async fn what_a_browser_says_against_a_request_counts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unknown_path_is_told() {
     let daemon = Daemon::start().await;
-    for path in ["/", "/console", "/healthz/", "/accede.v1.Nothing/Begin"] {
+    for path in ["/", "/healthz/", "/accede.v1.Nothing/Begin"] {
         let answer = daemon.page(path).await;
         assert_eq!(status(&answer), 404, "{path}");
         assert!(answer.contains("/metrics"), "{answer}");
     }
+    let answer = daemon.page("/console").await;
+    assert_eq!(status(&answer), 404);
+    assert!(answer.contains("accede console --coordinator"), "{answer}");
     // A gRPC client hears it in its own way.
     let request = format!(
         "POST /accede.v1.Nothing/Begin HTTP/1.1\r\n{HOST}\r\n{GRPC}\r\nconnection: close\r\n\r\n"

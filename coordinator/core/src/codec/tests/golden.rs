@@ -363,6 +363,16 @@ fn golden() -> Vec<(Command, &'static str)> {
             "1aefcdab89674523010203616e6e047365656e01000470616964027b7d",
         ),
         (
+            Command::Trace(crate::Trace {
+                xid,
+                parent: crate::TraceParent {
+                    trace: [7; 16],
+                    span: 9,
+                },
+            }),
+            "1befcdab8967452301070707070707070707070707070707070900000000000000",
+        ),
+        (
             saga(),
             "13efcdab89674523018877665544332211ac0201020001610473686970027b7d00ac020303016209687474703a2f2f682f027b7d0100ac02",
         ),

@@ -1,9 +1,11 @@
-//! What one branch of a decided transaction waits for.
+//! What one branch waits for.
 
-use accede_proto::v1::{BranchDetail, Decision, Mode, PhaseTwoProblem, TransactionSummary};
+use accede_proto::v1::{
+    BranchDetail, Decision, Mode, PhaseTwoProblem, RepairVerb, TransactionSummary,
+};
 
 use super::Why;
-use crate::{text, view};
+use crate::{text, words};
 
 /// Phase two is still owed.
 pub(super) fn is_open(branch: &BranchDetail) -> bool {
@@ -25,13 +27,13 @@ pub(super) fn name(branch: &BranchDetail) -> String {
     };
     let mode = match branch.mode() {
         Mode::At | Mode::Unspecified => String::new(),
-        mode => format!(" ({}{step}{arguments})", view::mode_word(mode)),
+        mode => format!(" ({}{step}{arguments})", words::mode_word(mode)),
     };
     format!("branch {}{mode} on {}", branch.branch, branch.resource)
 }
 
 impl Why {
-    /// One unfinished branch of a decided transaction.
+    /// One unfinished branch of a decided transaction, or a step that runs.
     pub(super) fn branch(&mut self, summary: &TransactionSummary, branch: &BranchDetail) {
         let state = if branch.status == "stuck" {
             "is stuck".to_owned()
@@ -61,11 +63,16 @@ impl Why {
                 agent => agent.to_owned(),
             };
             format!(
-                "is being finished: attempt {} is with {agent}",
+                "{}: attempt {} is with {agent}",
+                if branch.direction == "run" {
+                    "runs"
+                } else {
+                    "is being finished"
+                },
                 branch.attempt
             )
         } else if branch.held_back_by != 0 {
-            let earlier = view::xid(branch.held_back_by);
+            let earlier = words::xid(branch.held_back_by);
             self.offer(
                 format!("accede tx why {earlier}"),
                 "Tells what the earlier message waits for.",
@@ -85,9 +92,7 @@ impl Why {
         if let Some(problem) = &branch.problem {
             self.problem(problem);
         }
-        if branch.status == "stuck" {
-            self.offer_repairs(summary, branch);
-        } else if branch.waiting_for_agent {
+        if branch.waiting_for_agent {
             self.offer(
                 "accede status".to_owned(),
                 format!(
@@ -95,14 +100,9 @@ impl Why {
                     branch.resource
                 ),
             );
-            self.offer(
-                repair(summary, branch, "skip"),
-                format!(
-                    "Ends the transaction without this branch: only if what is behind {} is gone \
-                     for good.",
-                    branch.resource
-                ),
-            );
+        }
+        for (verb, effect) in repairs(summary, branch) {
+            self.offer(repair_command(summary, branch, verb), effect);
         }
     }
 
@@ -123,44 +123,67 @@ impl Why {
             ));
         }
     }
+}
 
-    fn offer_repairs(&mut self, summary: &TransactionSummary, branch: &BranchDetail) {
-        let command = |verb: &str| repair(summary, branch, verb);
-        self.offer(
-            command("retry"),
-            "Tries again, with a fresh retry budget. Right once the cause is removed.",
+/// What a person can do about a branch that does not go on by itself, each with its effect.
+pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(RepairVerb, String)> {
+    let mut all = Vec::new();
+    let mut offer = |verb, effect: &str| all.push((verb, effect.to_owned()));
+    if branch.status != "stuck" {
+        if branch.waiting_for_agent && branch.status == "finishing" {
+            offer(
+                RepairVerb::Skip,
+                &format!(
+                    "Ends the transaction without this branch: only if what is behind {} is gone for good.",
+                    branch.resource
+                ),
+            );
+        }
+        return all;
+    }
+    offer(
+        RepairVerb::Retry,
+        "Tries again, with a fresh retry budget. Right once the cause is removed.",
+    );
+    // Only AT compares rows with what it left, and so has something to do in spite of it.
+    let of_rows = matches!(branch.mode(), Mode::At | Mode::Unspecified);
+    if summary.decision() == Decision::RollBack && of_rows {
+        offer(
+            RepairVerb::Apply,
+            "Undoes the branch whatever its rows hold now: later changes of them are lost.",
         );
-        // Only AT compares rows with what it left, and so has something to do in spite of it.
-        let of_rows = matches!(branch.mode(), Mode::At | Mode::Unspecified);
-        if summary.decision() == Decision::RollBack && of_rows {
-            self.offer(
-                command("apply"),
-                "Undoes the branch whatever its rows hold now: later changes of them are lost.",
-            );
-        }
-        if summary.decision() == Decision::RollBack {
-            self.offer(
-                command("accept"),
-                match of_rows {
-                    true => "Keeps the rows as they are now and drops the undo record.",
-                    false => "Keeps things as they are now: the agent no longer undoes the branch.",
-                },
-            );
-        }
-        self.offer(
-            command("skip"),
+    }
+    if summary.decision() == Decision::RollBack {
+        offer(
+            RepairVerb::Accept,
             match of_rows {
-                true => "Ends the transaction without this branch; its database is not touched any more.",
-                false => "Ends the transaction without this branch; its agent is not asked any more.",
+                true => "Keeps the rows as they are now and drops the undo record.",
+                false => "Keeps things as they are now: the agent no longer undoes the branch.",
             },
         );
     }
+    offer(
+        RepairVerb::Skip,
+        match of_rows {
+            true => {
+                "Ends the transaction without this branch; its database is not touched any more."
+            }
+            false => "Ends the transaction without this branch; its agent is not asked any more.",
+        },
+    );
+    all
 }
 
-fn repair(summary: &TransactionSummary, branch: &BranchDetail, verb: &str) -> String {
+/// The command for a repair.
+pub fn repair_command(
+    summary: &TransactionSummary,
+    branch: &BranchDetail,
+    verb: RepairVerb,
+) -> String {
+    let verb = words::verb_word(verb);
     format!(
         "accede tx repair {} --branch {} {verb} --by \"$USER\" --reason \"…\"",
-        view::xid(summary.xid),
+        words::xid(summary.xid),
         branch.branch
     )
 }

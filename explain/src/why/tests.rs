@@ -211,6 +211,21 @@ fn a_commit_waits_for_done() {
 }
 
 #[test]
+fn a_saga_waits_for_its_step_and_not_for_its_application() {
+    let step = BranchDetail {
+        direction: "run".to_owned(),
+        waiting_for_agent: true,
+        ..branch(1, "hotel.book", "registered")
+    };
+    let text = why(&transaction(Status::Active, vec![step])).to_text();
+    assert!(text.contains("hotel.book waits for an agent"), "{text}");
+    assert!(
+        !text.contains("application") && !text.contains("skip"),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_decided_one_waits_for_an_agent() {
     let mut open = branch(1, "stock-db", "finishing");
     open.waiting_for_agent = true;

@@ -15,7 +15,7 @@ const UNITS: [(&str, u64); 5] = [
 ///
 /// # Errors
 /// A sentence that says what is allowed.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("{text:?} is not a duration: write 500ms, 30s, 5min, 2h or 1d");
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -33,7 +33,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Writes milliseconds with at most two units: `870 ms`, `4.2 s`, `3 min 5 s`.
-pub(crate) fn duration(ms: u64) -> String {
+pub fn duration(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
         1_000..10_000 => {
@@ -59,7 +59,7 @@ fn two(ms: u64, large: (u64, &str), small: (u64, &str)) -> String {
 }
 
 /// Writes a wall time as `2026-11-21 02:40:53 UTC`; `-` for 0, which means unknown.
-pub(crate) fn wall_time(wall_ms: u64) -> String {
+pub fn wall_time(wall_ms: u64) -> String {
     if wall_ms == 0 {
         return "-".to_owned();
     }
@@ -85,7 +85,7 @@ fn civil(day: u64) -> (u64, u64, u64) {
 }
 
 /// `1 row lock`, `2 row locks`.
-pub(crate) fn count(number: u64, singular: &str) -> String {
+pub fn count(number: u64, singular: &str) -> String {
     match number {
         1 => format!("1 {singular}"),
         _ if singular.ends_with("ch") => format!("{number} {singular}es"),
@@ -94,7 +94,7 @@ pub(crate) fn count(number: u64, singular: &str) -> String {
 }
 
 /// `a`, `a and b`, `a, b and c`.
-pub(crate) fn list(items: &[String]) -> String {
+pub fn list(items: &[String]) -> String {
     match items {
         [] => String::new(),
         [one] => one.clone(),
@@ -103,7 +103,7 @@ pub(crate) fn list(items: &[String]) -> String {
 }
 
 /// Bytes as `3.5 MiB`.
-pub(crate) fn bytes(count: u64) -> String {
+pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     if count < 1_024 {
         return format!("{count} B");

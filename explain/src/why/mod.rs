@@ -11,24 +11,25 @@ use accede_proto::v1::{
 };
 use serde::Serialize;
 
-use crate::{text, view};
+pub use self::branch::{repair_command, repairs};
+use crate::{text, words};
 
 /// The answer.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Why {
+pub struct Why {
     /// The transaction.
     xid: String,
     /// Its status.
     status: &'static str,
     /// What is going on, a sentence or more each.
-    sentences: Vec<String>,
+    pub sentences: Vec<String>,
     /// What an operator can do; empty when nothing needs to be done.
     actions: Vec<Action>,
 }
 
 /// Something that an operator can do.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Action {
+struct Action {
     /// The exact command; placeholders are in `"$USER"` and `"…"`.
     command: String,
     /// What it does.
@@ -37,7 +38,7 @@ pub(crate) struct Action {
 
 impl Why {
     /// The same for people.
-    pub(crate) fn to_text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = self.sentences.join("\n");
         if !self.actions.is_empty() {
             text.push_str("\n\nWhat you can do:");
@@ -50,11 +51,11 @@ impl Why {
 }
 
 /// Explains where a transaction stands.
-pub(crate) fn why(detail: &TransactionDetail) -> Why {
+pub fn why(detail: &TransactionDetail) -> Why {
     let summary = detail.summary.clone().unwrap_or_default();
     let mut why = Why {
-        xid: view::xid(summary.xid),
-        status: view::status_word(summary.status()),
+        xid: words::xid(summary.xid),
+        status: words::status_word(summary.status()),
         sentences: Vec::new(),
         actions: Vec::new(),
     };
@@ -102,7 +103,7 @@ impl Why {
             named(summary)
         ));
         if detail.parent != 0 {
-            let parent = view::xid(detail.parent);
+            let parent = words::xid(detail.parent);
             self.say(format!(
                 "It runs inside transaction {parent}, which waits for it."
             ));
@@ -121,7 +122,15 @@ impl Why {
                 text::list(&votes)
             ));
         }
-        let open: Vec<String> = of_status(detail, "registered").map(branch::name).collect();
+        let (steps, open): (Vec<_>, Vec<_>) =
+            of_status(detail, "registered").partition(|branch| branch.direction == "run");
+        for step in &steps {
+            self.branch(summary, step);
+        }
+        if open.is_empty() && !steps.is_empty() {
+            return;
+        }
+        let open: Vec<String> = open.into_iter().map(branch::name).collect();
         if detail.commit_waiting {
             let who = match open.as_slice() {
                 [] if votes.is_empty() => "the last answers".to_owned(),
@@ -158,7 +167,7 @@ impl Why {
         for branch in detail.branches.iter().filter(|b| branch::is_open(b)) {
             self.branch(summary, branch);
             if branch.next_attempt_in_ms > 0 {
-                let xid = view::xid(summary.xid);
+                let xid = words::xid(summary.xid);
                 self.offer(
                     format!("accede tx repair {xid} retry --by \"$USER\" --reason \"…\""),
                     "Tries again at once, when the cause is removed.",
@@ -170,7 +179,7 @@ impl Why {
     fn waiting(&mut self, waiting: &WaitingRequest) {
         let locks = text::count(waiting.row_locks.into(), "row lock");
         let ahead = waiting.blocked_by.iter().copied();
-        let holders: Vec<String> = ahead.filter(|bits| *bits != 0).map(view::xid).collect();
+        let holders: Vec<String> = ahead.filter(|bits| *bits != 0).map(words::xid).collect();
         let behind_local = holders.len() < waiting.blocked_by.len();
         let since = text::duration(waiting.waiting_for_ms);
         let until = text::duration(waiting.gives_up_in_ms);
@@ -230,7 +239,7 @@ impl Why {
             _ => "rolled back",
         };
         let because = summary.reason.as_ref().map_or_else(String::new, |reason| {
-            format!(", because {}", view::roll_back_sentence(reason))
+            format!(", because {}", words::roll_back_sentence(reason))
         });
         self.say(format!(
             "{} has {how}{because}. It has ended and waits for nothing.",
@@ -273,7 +282,7 @@ impl Why {
                 "{}: {} ran `{}` on branch {}: {}",
                 text::wall_time(record.wall_ms),
                 record.by,
-                view::verb_word(record.verb()),
+                words::verb_word(record.verb()),
                 record.branch,
                 record.reason
             ));
@@ -282,7 +291,7 @@ impl Why {
 }
 
 fn named(summary: &TransactionSummary) -> String {
-    let xid = view::xid(summary.xid);
+    let xid = words::xid(summary.xid);
     match (&summary.message, summary.name.as_str()) {
         (Some(message), topic) => {
             let key = message.key.as_ref();
@@ -300,7 +309,7 @@ fn decision(summary: &TransactionSummary) -> String {
         (Decision::Commit, _) => "It is decided: commit.".to_owned(),
         (Decision::RollBack, Some(reason)) => format!(
             "It is decided: roll back, because {}.",
-            view::roll_back_sentence(reason)
+            words::roll_back_sentence(reason)
         ),
         (Decision::RollBack, None) => "It is decided: roll back.".to_owned(),
         (Decision::Unspecified, _) => "Its decision is not known.".to_owned(),

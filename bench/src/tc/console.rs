@@ -1,0 +1,218 @@
+//! `console`: its pages and its viewers beside very many open transactions.
+
+use std::{path::Path, time::Duration};
+
+use accede_tm_client::{GlobalTransaction, TransactionClient};
+use clap::Args;
+use serde::Serialize;
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{MissedTickBehavior, interval_at, sleep},
+};
+
+use super::{cluster::middle, load::Load};
+use crate::{
+    clock,
+    coordinator::Coordinator,
+    report::{self, Row, progress, rounded},
+};
+
+/// As often as the console's script asks.
+const UPDATE: Duration = Duration::from_secs(2);
+const IN_FLIGHT: usize = 256;
+const PAGES: [&str; 9] = [
+    "",
+    "/tx",
+    "/tx?status=stuck",
+    "/tx?status=open&order=oldest",
+    "/tx?waits-for=row-lock",
+    "/locks",
+    "/messages",
+    "/participants",
+    "/cluster",
+];
+/// It looks at every transaction, so its page is not live.
+const SEARCH: &str = "/tx?name=nowhere";
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Three of four viewers share the lists; the others each watch a transaction of their own. They ask as the
+console's script does. The load is that of `tc` with 256 in flight: two seconds with viewers, two without,
+in turns. Where the machine is noisy, the daemon's time for the viewers without load says more.")]
+pub(crate) struct Options {
+    /// Transactions that stay open.
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    open: u32,
+    /// Browsers that keep a page live.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=640))]
+    viewers: u32,
+    /// Turns with viewers and without.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=500))]
+    rounds: u32,
+}
+
+#[derive(Serialize)]
+struct Figure {
+    what: String,
+    value: f64,
+}
+
+impl Row for Figure {
+    fn head() -> Vec<&'static str> {
+        vec!["what", "value"]
+    }
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.what.clone(), self.value.to_string()]
+    }
+}
+
+/// Runs `console` and prints its table or JSON.
+///
+/// # Errors
+/// When the daemon does not come up, a page fails, or a transaction does not commit.
+pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
+    let mut daemon = Coordinator::start(accede).await?;
+    let (console, mut rows) = (format!("{}/console", daemon.address), Vec::new());
+    let mut note = |what: &str, value| {
+        rows.push(Figure {
+            what: what.to_owned(),
+            value: rounded(value),
+        })
+    };
+    let load = Load::start(&daemon.address, IN_FLIGHT).await?;
+    note(
+        "transactions/s with none left open",
+        rate(&load, UPDATE * 10).await?,
+    );
+    load.stop().await?;
+
+    let open = open(&daemon.address, options.open).await?;
+    let own = |viewer: usize| format!("/tx/{}", open[viewer % open.len()].xid());
+    let (looking, mut viewers) = (watch::Sender::new(false), JoinSet::new());
+    for viewer in 0..options.viewers {
+        let number = viewer as usize;
+        let page = if viewer % 4 == 3 {
+            own(number)
+        } else {
+            PAGES[number % PAGES.len()].to_owned()
+        };
+        viewers.spawn(view(
+            format!("{console}{page}"),
+            UPDATE * viewer / options.viewers,
+            looking.subscribe(),
+        ));
+    }
+    for (look, what) in [(true, "with viewers"), (false, "without viewers")] {
+        progress(format!("no load, {what}"));
+        looking.send_replace(look);
+        sleep(UPDATE * 3).await;
+        let before = daemon.running.on_cpu()?;
+        sleep(UPDATE * 5).await;
+        note(
+            &format!("% of a core without load, {what}"),
+            100.0 * (daemon.running.on_cpu()? - before).div_duration_f64(UPDATE * 5),
+        );
+    }
+
+    let (load, mut rates) = (
+        Load::start(&daemon.address, IN_FLIGHT).await?,
+        [Vec::new(), Vec::new()],
+    );
+    for round in 1..=options.rounds {
+        progress(format!("round {round} of {}", options.rounds));
+        for look in [round % 2 == 0, round % 2 == 1] {
+            looking.send_replace(look);
+            rates[usize::from(look)].push(rate(&load, UPDATE).await?);
+        }
+    }
+    let ratios = rates[1]
+        .iter()
+        .zip(&rates[0])
+        .map(|(with, without)| 100.0 * with / without);
+    note(
+        "transactions/s without viewers",
+        rates[0].iter().sum::<f64>() / f64::from(options.rounds),
+    );
+    note(
+        "% of that with viewers, median of the turns",
+        middle(ratios),
+    );
+    looking.send_replace(true);
+    for page in PAGES.into_iter().chain([&own(0), SEARCH]) {
+        let times = times(&format!("{console}{page}")).await?;
+        note(
+            &format!("ms for /console{page} under load, median"),
+            middle(times.clone()),
+        );
+        note("  the longest", times.into_iter().fold(0.0, f64::max));
+    }
+    load.stop().await?;
+    viewers.try_join_next().transpose()?.transpose()?;
+    note(
+        "open at the end",
+        daemon.status().await?.transactions["active"] as f64,
+    );
+    // Each would ask for its rollback.
+    std::mem::forget(open);
+    daemon.stop().await?;
+    report::print(&rows, json)
+}
+
+async fn open(address: &str, count: u32) -> anyhow::Result<Vec<GlobalTransaction>> {
+    progress(format!("opening {count} transactions"));
+    let (client, mut all) = (TransactionClient::builder(address).build()?, Vec::new());
+    while all.len() < count as usize {
+        let last = client
+            .begin(accede_tm_client::Options::new("open").timeout(Duration::from_hours(2)))
+            .await?;
+        if all.len() % 512 == 0 {
+            // Waits for the daemon, which would refuse too many at once.
+            client.outcome(last.xid()).await?;
+        }
+        all.push(last);
+    }
+    Ok(all)
+}
+
+async fn rate(load: &Load, time: Duration) -> anyhow::Result<f64> {
+    let before = load.counts();
+    load.run_for(time).await?;
+    let after = load.counts();
+    Ok((after.completed - before.completed) as f64 / (after.at - before.at).as_secs_f64())
+}
+
+/// Ends only with an error.
+async fn view(url: String, first: Duration, looking: watch::Receiver<bool>) -> anyhow::Result<()> {
+    let (browser, mut ticks) = (
+        reqwest::Client::new(),
+        interval_at((clock::now() + first).into(), UPDATE),
+    );
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    loop {
+        ticks.tick().await;
+        if *looking.borrow() {
+            browser
+                .get(&url)
+                .header("accede-update", 1)
+                .send()
+                .await?
+                .error_for_status()?
+                .bytes()
+                .await?;
+        }
+    }
+}
+
+/// Milliseconds for a page that a person opens, on a new connection.
+async fn times(url: &str) -> anyhow::Result<Vec<f64>> {
+    let mut times = Vec::new();
+    for _ in 0..20 {
+        sleep(UPDATE / 20).await;
+        let start = clock::now();
+        reqwest::get(url).await?.error_for_status()?.bytes().await?;
+        times.push((clock::now() - start).as_secs_f64() * 1e3);
+    }
+    Ok(times)
+}

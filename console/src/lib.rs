@@ -1,0 +1,117 @@
+//! The console: web pages that show what a coordinator does, and repair what is stuck.
+//!
+//! The pages ask the coordinator by gRPC with the visitor's credentials. So they show and do nothing
+//! that the visitor could not by `accede`, and work the same inside the daemon and far from it.
+
+mod clock;
+mod frame;
+mod limits;
+mod live;
+mod login;
+mod pages;
+mod parts;
+mod repair;
+mod visit;
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    body::{Bytes, HttpBody},
+    extract::DefaultBodyLimit,
+    middleware::map_response,
+    response::{IntoResponse, Redirect, Response},
+    routing::{get, post},
+};
+use http::header;
+use tonic::{Status, body::Body};
+use tower::{BoxError, Service, ServiceExt as _, util::BoxCloneSyncService};
+
+/// What differs between the places where the console runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Says which row the key of a row lock stands for.
+    pub name_row: fn(&[u8]) -> String,
+    /// Visitors show their own credentials. Otherwise the connection has some.
+    pub has_login: bool,
+    /// The pages are served by HTTPS.
+    pub has_tls: bool,
+}
+
+type Door = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
+
+struct Console {
+    door: Door,
+    options: Options,
+    sessions: login::Sessions,
+    shown: live::Shown,
+}
+
+/// Everything below `/console`. `coordinator` answers gRPC. Whoever serves the routes must refuse
+/// requests of pages of other origins, as `accede_server::guarded` does.
+pub fn routes<S, B>(coordinator: S, options: Options) -> Router
+where
+    S: Service<
+            http::Request<Body>,
+            Response = http::Response<B>,
+            Error: Into<BoxError>,
+            Future: Send,
+        >,
+    S: Clone + Send + Sync + 'static,
+    B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let door = coordinator.map_response(|answer| answer.map(Body::new));
+    let console = Console {
+        door: Door::new(door.map_err(|error: S::Error| Status::from_error(error.into()))),
+        options,
+        sessions: login::Sessions::default(),
+        shown: live::Shown::default(),
+    };
+    let asset =
+        |kind: &'static str, text: &'static str| get(([(header::CONTENT_TYPE, kind)], text));
+    Router::new()
+        .route("/console", get(live::show))
+        .route("/console/", get(Redirect::to("/console")))
+        .route("/console/{*page}", get(live::show))
+        .route(
+            "/console/repair",
+            post(repair::repair).get(Redirect::to("/console")),
+        )
+        .route(
+            "/console/login",
+            post(login::log_in).get(Redirect::to("/console")),
+        )
+        .route("/console/logout", post(login::log_out))
+        .route(
+            "/console/console.css",
+            asset(
+                "text/css; charset=utf-8",
+                include_str!("../assets/console.css"),
+            ),
+        )
+        .route(
+            "/console/console.js",
+            asset(
+                "text/javascript; charset=utf-8",
+                include_str!("../assets/console.js"),
+            ),
+        )
+        .route_layer(DefaultBodyLimit::max(limits::FORM_BYTES))
+        .route_layer(map_response(protect))
+        .with_state(Arc::new(console))
+}
+
+/// Nothing runs or is loaded but the console's own files, and no other page can frame it.
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self' data:; \
+                      connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+async fn protect(response: Response) -> impl IntoResponse {
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "same-origin"),
+        // The rows of a stuck branch may be personal data.
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (headers, response)
+}

@@ -1,0 +1,41 @@
+//! The members, as this one sees them. It needs no leader for that.
+
+use accede_explain::members::Majority;
+use accede_proto::v1::Empty;
+use maud::html;
+
+use super::Made;
+use crate::{
+    frame::Page,
+    parts::{duration, number, table, user},
+    visit::Visit,
+};
+
+pub(super) async fn page(visit: &Visit) -> Made {
+    let all = visit
+        .cluster()
+        .list_members(visit.call(Empty {}))
+        .await?
+        .into_inner();
+    let rows = all.members.iter().map(|member| [
+        user(&member.name),
+        html! {
+            @if member.present { (member.role().as_str_name().to_lowercase()) } @else { span.st.stuck { "missing" } }
+            @if let Some(problem) = &member.problem { span.soft { " – " (user(problem)) } }
+        },
+        user(&member.address),
+        user(&member.version),
+        html! { @if member.present { (number(member.applied_index)) } },
+        member.behind_ms.map(duration).unwrap_or_default(),
+    ]);
+    let alone =
+        "This coordinator runs alone. With three in the setting members, one of them may fail.";
+    let body = html! {
+        h1 #title { "Cluster" }
+        section #members.alarm[all.members.iter().any(|member| !member.present)] {
+            @if !all.members.is_empty() { h2 { (Majority::of(&all).verdict()) } }
+            (table(["Member", "Role", "For clients", "Version", "#Applied", "#Behind"], rows, alone))
+        }
+    };
+    Ok(Page::live("Cluster", body))
+}

@@ -1,0 +1,116 @@
+//! Who holds up whom. The coordinator refuses requests that would wait in a circle, so this is a
+//! nested list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use accede_explain::text;
+use accede_proto::v1::{Empty, RowLockStatus, Situation, Waits};
+use maud::{Markup, html};
+
+use super::Made;
+use crate::{
+    frame::Page,
+    parts::{self, duration, number, situation, user},
+    visit::Visit,
+};
+
+pub(super) async fn page(visit: &Visit) -> Made {
+    let waits = visit
+        .insight()
+        .list_waits(visit.call(Empty {}))
+        .await?
+        .into_inner();
+    let body = html! {
+        h1 #title { "Row locks" }
+        ul #facts.facts {
+            li { (text::count(waits.row_locks, "locked row")) }
+            li { a href="/console/tx?waits-for=row-lock" { (text::count(waits.waiting_requests, "waiting request")) } }
+        }
+        section #waits {
+            h2 { "Who holds up whom" }
+            @if waits.rows.is_empty() { p.soft { "Nobody waits for a row lock." } }
+            (Tree::new(&waits, visit.console.options.name_row).draw())
+            @if waits.more { p.soft { "More rows are waited for. These have been for the longest time." } }
+        }
+    };
+    Ok(Page::live("Row locks", body))
+}
+
+struct Tree<'a> {
+    /// The rows that each transaction keeps others from, with the number of waiters that are not named.
+    /// They are taken out when they are drawn, so that nothing is drawn twice.
+    held: BTreeMap<u64, Vec<(&'a RowLockStatus, u64)>>,
+    waiters: BTreeSet<u64>,
+    known: BTreeMap<u64, &'a Situation>,
+    name_row: fn(&[u8]) -> String,
+}
+
+impl<'a> Tree<'a> {
+    fn new(waits: &'a Waits, name_row: fn(&[u8]) -> String) -> Self {
+        let (mut held, mut waiters) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        for (row, more) in waits
+            .rows
+            .iter()
+            .filter_map(|one| Some((one.row.as_ref()?, one.more_waiting)))
+        {
+            let mut queue = row.waiting.iter().map(|waiter| waiter.xid);
+            let mut ahead: BTreeSet<u64> = row.holders.iter().map(|holder| holder.xid).collect();
+            if ahead.is_empty() {
+                // The row is free, but the first in its queue waits for another one.
+                ahead.extend(queue.next());
+            }
+            for xid in ahead
+                .into_iter()
+                .filter(|xid| queue.clone().any(|waiter| waiter != *xid))
+            {
+                held.entry(xid).or_default().push((row, more));
+            }
+            waiters.extend(queue);
+        }
+        let known = waits
+            .transactions
+            .iter()
+            .filter_map(|one| Some((one.summary.as_ref()?.xid, one)));
+        Self {
+            held,
+            waiters,
+            known: known.collect(),
+            name_row,
+        }
+    }
+
+    fn draw(mut self) -> Markup {
+        let mut holders: Vec<u64> = self.held.keys().copied().collect();
+        holders.sort_by_key(|xid| self.waiters.contains(xid));
+        html! {
+            ul.waits { @for xid in holders { @if self.held.contains_key(&xid) { li {
+                .what {
+                    (self.who(xid))
+                    @if let Some(one) = self.known.get(&xid) { @if let Some(summary) = &one.summary {
+                        span { (parts::status(summary.status())) ", waits for " (situation::waits_for(one)) }
+                        span.num { (duration(summary.age_ms)) " old" }
+                    } }
+                }
+                (self.behind(xid))
+            } } } }
+        }
+    }
+
+    fn behind(&mut self, holder: u64) -> Markup {
+        html! {
+            @if let Some(rows) = self.held.remove(&holder) { ul { @for (row, more) in rows {
+                @let place = html! { (user(&(self.name_row)(&row.key))) " in " (user(&row.resource)) };
+                @for waiter in row.waiting.iter().filter(|waiter| waiter.xid != holder) { li {
+                    .what { (self.who(waiter.xid)) span { (place) } span.num { "waits " (duration(waiter.waiting_for_ms)) } }
+                    (self.behind(waiter.xid))
+                } }
+                @if more > 0 { li { (number(more)) " more for " (place) } }
+            } } }
+        }
+    }
+
+    fn who(&self, xid: u64) -> Markup {
+        let summary = self.known.get(&xid).and_then(|one| one.summary.as_ref());
+        html! { span { (parts::xid(xid)) " " (user(summary.map_or("", |summary| &summary.name))) } }
+    }
+}

@@ -1,0 +1,92 @@
+//! Subscriptions, and the messages that wait in the coordinator and in databases.
+
+use accede_proto::v1::{Empty, ListSubscriptionsRequest, Search, Status};
+use maud::html;
+
+use super::Made;
+use crate::{
+    frame::Page,
+    limits::OVERVIEW_ROWS,
+    parts::{agents, duration, number, resource, situation, table, user},
+    visit::Visit,
+};
+
+pub(super) async fn page(visit: &Visit) -> Made {
+    let all = visit
+        .operator()
+        .list_subscriptions(visit.call(ListSubscriptionsRequest {}))
+        .await?
+        .into_inner()
+        .subscriptions;
+    let outboxes = visit
+        .insight()
+        .list_outboxes(visit.call(Empty {}))
+        .await?
+        .into_inner()
+        .outboxes;
+    let mut slowest = None;
+    if let Some(one) = all
+        .iter()
+        .filter(|one| one.waiting > 0)
+        .max_by_key(|one| one.oldest_ms)
+    {
+        let search = Search {
+            statuses: vec![Status::Committing.into(), Status::Stuck.into()],
+            resource: one.name.clone(),
+            limit: OVERVIEW_ROWS,
+            ..Search::default()
+        };
+        slowest = Some((&one.name, visit.search(search).await?.transactions));
+    }
+    let subscriptions = all.iter().map(|one| {
+        [
+            resource(&one.name),
+            user(&one.topic),
+            if one.url.is_empty() {
+                agents(one.agents.len())
+            } else {
+                user(&one.url)
+            },
+            number(one.waiting),
+            html! { @if one.waiting > 0 { (duration(one.oldest_ms)) } },
+            html! { @if one.stuck > 0 { span.st.stuck { (number(one.stuck)) } } },
+            number(one.delivered),
+            number(one.dropped),
+        ]
+    });
+    let databases = outboxes.iter().map(|one| {
+        [
+            user(&one.database),
+            number(one.unsent),
+            number(one.parked),
+            duration(one.oldest_ms),
+        ]
+    });
+    let heads = [
+        "Subscription",
+        "Topic",
+        "Agents",
+        "#Waiting",
+        "#Oldest",
+        "#Stuck",
+        "#Delivered",
+        "#Dropped",
+    ];
+    let body = html! {
+        h1 #title { "Messages" }
+        section #subscriptions {
+            h2 { "Subscriptions" }
+            (table(heads, subscriptions, "Nobody has subscribed. A service does so with #[subscriber]."))
+        }
+        @if let Some((name, oldest)) = slowest { section #slowest {
+            h2 { "The oldest messages for " (user(name)) }
+            (situation::table(&oldest, "The name of the subscription leads to its messages."))
+        } }
+        section #outboxes {
+            h2 { "In databases" }
+            (table(["Database", "#Unsent", "#Parked", "#Oldest"], databases, "No relay reports messages that wait."))
+            @if !outboxes.is_empty() { p.soft { code { "accede message list URL" } " lists those of a database." } }
+        }
+    };
+    Ok(Page::live("Messages", body))
+}

@@ -1,0 +1,122 @@
+//! First what needs a person, then how it goes.
+
+use accede_explain::{text, words};
+use accede_proto::v1::{Alarm, CoordinatorStatus, Empty, Figures, Search, Situation, Status};
+use maud::{Markup, html};
+
+use super::{Made, participants, transactions::OPEN};
+use crate::{
+    frame::{Page, STUCK},
+    limits::OVERVIEW_ROWS,
+    parts::{self, chart::Chart, duration, number, situation, user},
+    visit::Visit,
+};
+
+const CHARTS: [Chart; 4] = [
+    Chart {
+        id: "committed",
+        title: "Committed",
+        unit: "a second",
+        value: |step| rate(step.committed, step),
+    },
+    Chart {
+        id: "rolled-back",
+        title: "Rolled back",
+        unit: "a second",
+        value: |step| rate(step.rolled_back, step),
+    },
+    Chart {
+        id: "waiting",
+        title: "Wait for row locks",
+        unit: "requests",
+        value: |step| step.waiting_requests * 1_000,
+    },
+    Chart {
+        id: "disk",
+        title: "Forced write",
+        unit: "ms",
+        value: |step| step.forced_write_us,
+    },
+];
+
+fn rate(count: u64, step: &Figures) -> u64 {
+    count * 1_000_000 / u64::from(step.duration_ms.max(1))
+}
+
+pub(super) async fn page(visit: &Visit) -> Made {
+    let oldest = |stuck: bool| {
+        let statuses = OPEN
+            .into_iter()
+            .filter(|status| (*status == Status::Stuck) == stuck);
+        visit.search(Search {
+            statuses: statuses.map(i32::from).collect(),
+            limit: OVERVIEW_ROWS,
+            ..Search::default()
+        })
+    };
+    let overview = async { visit.insight().get_overview(visit.call(Empty {})).await };
+    let (overview, mut status, stuck, open) =
+        tokio::try_join!(overview, visit.status(), oldest(true), oldest(false))?;
+    let overview = overview.into_inner();
+    participants::troubled_first(&mut status.resources);
+    let body = html! {
+        h1 #title { "Overview" }
+        @if !stuck.transactions.is_empty() { (needs_person(&stuck.transactions, &status)) }
+        @else if overview.alarms.is_empty() { p #calm.st.committed { "Nothing needs a person." } }
+        @for one in &overview.alarms { (alarm(one)) }
+        @for chart in &CHARTS { (chart.draw(&overview.history)) }
+        section #open.most {
+            h2 { "Open now, the oldest first" }
+            p.counts {
+                @for one in OPEN.into_iter().filter(|one| count(&status, *one) > 0) {
+                    a href={ "/console/tx?status=" (words::status_word(one)) } {
+                        strong { (number(count(&status, one))) } " " (parts::status(one))
+                    }
+                }
+            }
+            (situation::table(&open.transactions, "No transaction is under way."))
+            p { a href="/console/tx" { "All transactions" } }
+        }
+        section #resources.rest {
+            h2 { "Participants" }
+            (participants::resources(status.resources.iter().take(OVERVIEW_ROWS as usize)))
+            @if status.resources.len() > OVERVIEW_ROWS as usize { p { a href="/console/participants" { "All participants" } } }
+        }
+    };
+    Ok(Page::live("Overview", body))
+}
+
+fn count(all: &CoordinatorStatus, status: Status) -> u64 {
+    all.transactions
+        .get(&words::status_word(status).replace('-', "_"))
+        .copied()
+        .unwrap_or(0)
+}
+
+fn needs_person(stuck: &[Situation], status: &CoordinatorStatus) -> Markup {
+    let all = count(status, Status::Stuck).max(stuck.len() as u64);
+    html! {
+        section #needs.alarm {
+            h2 { (text::count(all, "transaction")) (if all == 1 { " needs" } else { " need" }) " a person" }
+            ul { @for one in stuck { @if let Some(summary) = &one.summary {
+                li {
+                    (parts::xid(summary.xid)) " " b { (user(&summary.name)) } " began " (duration(summary.age_ms)) " ago"
+                    @if one.row_locks > 0 { " and holds " (text::count(one.row_locks, "row lock")) }
+                    ". At " b { (user(&one.resource)) } ": " (user(&one.problem))
+                }
+            } } }
+            @if all > stuck.len() as u64 { p { a href=(STUCK) { "All that are stuck" } } }
+            @if status.waiting_requests > 0 { p { a href="/console/locks" { "Who waits for row locks" } } }
+        }
+    }
+}
+
+fn alarm(alarm: &Alarm) -> Markup {
+    html! {
+        section.alarm.warning[!alarm.critical] id=(alarm.name) {
+            h2 { (alarm.summary) }
+            a href=(alarm.page) { (alarm.name) } ", for " (duration(alarm.for_ms)) ". "
+            @if !alarm.action.is_empty() { "What to do: " (alarm.action) "." }
+        }
+    }
+}

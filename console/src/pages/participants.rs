@@ -1,0 +1,52 @@
+//! Databases and actions, and the agents that serve them.
+
+use std::cmp::Reverse;
+
+use accede_proto::v1::ResourceStatus;
+use maud::{Markup, html};
+
+use super::Made;
+use crate::{
+    frame::Page,
+    parts::{agents, duration, number, resource, table, user},
+    visit::Visit,
+};
+
+pub(super) async fn page(visit: &Visit) -> Made {
+    let mut status = visit.status().await?;
+    troubled_first(&mut status.resources);
+    let agents = status.agents.iter().map(|agent| {
+        [
+            user(&agent.name),
+            user(&agent.resources.join(", ")),
+            duration(agent.attached_for_ms),
+            number(agent.open_orders),
+        ]
+    });
+    let body = html! {
+        h1 #title { "Participants" }
+        section #agents.most {
+            h2 { "Agents" }
+            (table(["Agent", "Serves", "#Attached for", "#Orders in hand"], agents, "No agent is attached."))
+        }
+        section #resources.rest { h2 { "Databases and actions" } (resources(status.resources.iter())) }
+    };
+    Ok(Page::live("Participants", body))
+}
+
+pub(super) fn troubled_first(all: &mut [ResourceStatus]) {
+    all.sort_by_key(|one| (one.attached_agents > 0, Reverse(one.waiting_orders > 0)));
+}
+
+pub(super) fn resources<'a>(all: impl Iterator<Item = &'a ResourceStatus>) -> Markup {
+    let rows = all.map(|one| {
+        [
+            resource(&one.name),
+            agents(one.attached_agents as usize),
+            number(one.waiting_orders),
+        ]
+    });
+    let if_empty =
+        "No service has connected yet. The command “accede example” writes two to begin with.";
+    table(["Resource", "#Agents", "#Waiting orders"], rows, if_empty)
+}

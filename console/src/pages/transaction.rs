@@ -1,0 +1,90 @@
+//! One transaction: why it stands where it does, what happened, and what a person can do.
+
+use accede_explain::{text, why::why, words};
+use accede_proto::{
+    Xid,
+    v1::{GetTransactionRequest, Status, Timeline, TransactionDetail, TransactionSummary},
+};
+use maud::{Markup, html};
+
+use super::{Made, Rights};
+use crate::{
+    frame::Page,
+    limits::OVERVIEW_ROWS,
+    parts::{self, lanes, saga, user, visible},
+    repair,
+    visit::Visit,
+};
+
+pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> Made {
+    let xid = xid
+        .parse::<Xid>()
+        .map_err(|error| tonic::Status::invalid_argument(error.to_string()))?;
+    let request = visit.call(GetTransactionRequest { xid: xid.as_u64() });
+    let mut timeline = visit.insight().get_timeline(request).await?.into_inner();
+    let detail = timeline.detail.take().unwrap_or_default();
+    let summary = detail.summary.clone().unwrap_or_default();
+    let has_ended = matches!(summary.status(), Status::Committed | Status::RolledBack);
+    let body = html! {
+        h1 #title { (user(&summary.name)) " " span.xid.soft { (xid) } }
+        (facts(&timeline, &summary, &detail))
+        section #why.alarm[summary.status() == Status::Stuck] {
+            h2 { (if has_ended { "How it ended" } else { "Why it has not ended" }) }
+            @for sentence in sentences(detail.clone()) { p.why { (user(&sentence)) } }
+        }
+        @if !timeline.steps.is_empty() { (saga::section(&timeline.steps, &detail.branches)) }
+        (lanes::section(&timeline, &summary, &detail.branches))
+        @for branch in &detail.branches { (repair::section(&summary, branch, rights)) }
+    };
+    let title = format!(
+        "{}, {}",
+        visible(&summary.name),
+        words::status_word(summary.status())
+    );
+    Ok(Page {
+        is_live: !has_ended,
+        ..Page::live(&title, body)
+    })
+}
+
+/// Those of `accede tx why`, without the rows: they stand beside the repair.
+fn sentences(mut detail: TransactionDetail) -> Vec<String> {
+    for problem in detail
+        .branches
+        .iter_mut()
+        .flat_map(|branch| &mut branch.problem)
+    {
+        problem.difference.clear();
+        problem.repair_statement.clear();
+    }
+    why(&detail).sentences
+}
+
+fn facts(timeline: &Timeline, summary: &TransactionSummary, detail: &TransactionDetail) -> Markup {
+    let row_locks = detail
+        .branches
+        .iter()
+        .map(|branch| u64::from(branch.row_locks))
+        .sum();
+    let ahead = detail
+        .waiting
+        .iter()
+        .flat_map(|request| request.blocked_by.iter().copied());
+    let ahead = ahead.chain(detail.branches.iter().map(|branch| branch.held_back_by));
+    let began = text::wall_time(summary.began_wall_ms);
+    html! {
+        ul #facts.facts {
+            li { (parts::status(summary.status())) }
+            li { "began " time datetime=(began.replace(" UTC", "Z").replace(' ', "T")) { (began) } }
+            @if detail.parent != 0 { li { "inside " (parts::xid(detail.parent)) } }
+            @for other in ahead.filter(|xid| *xid != 0).take(OVERVIEW_ROWS as usize) { li { "behind " (parts::xid(other)) } }
+            @if row_locks > 0 { li { "holds " (text::count(row_locks, "row lock")) } }
+            @if timeline.holds_up > 0 {
+                li { a href="/console/locks" { "holds up " (text::count(timeline.holds_up, "request")) } }
+            }
+            @if !timeline.trace_id.is_empty() { li {
+                "trace " a.xid href=[Some(&timeline.trace_url).filter(|url| !url.is_empty())] { (timeline.trace_id) }
+            } }
+        }
+    }
+}

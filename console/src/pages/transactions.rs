@@ -1,0 +1,164 @@
+//! Transactions by filters, which stand in the address.
+
+use accede_explain::{text, words};
+use accede_proto::{
+    Xid,
+    v1::{Search, Status, WaitsFor},
+};
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::{Made, Rights, transaction};
+use crate::{
+    frame::Page,
+    limits::PAGE_ROWS,
+    parts::situation,
+    visit::{Visit, form},
+};
+
+pub(super) const OPEN: [Status; 6] = [
+    Status::Active,
+    Status::Delegated,
+    Status::PreCommitted,
+    Status::Committing,
+    Status::RollingBack,
+    Status::Stuck,
+];
+
+/// The words of a filter with their meanings. The first counts if none is given.
+type Choices<T> = [(&'static str, T)];
+
+const ORDERS: &Choices<bool> = &[("newest", true), ("oldest", false)];
+const WAITS: &Choices<WaitsFor> = &[
+    ("anything", WaitsFor::Unspecified),
+    ("person", WaitsFor::Person),
+    ("agent", WaitsFor::Agent),
+    ("next-attempt", WaitsFor::NextAttempt),
+    ("row-lock", WaitsFor::RowLock),
+    ("earlier-message", WaitsFor::EarlierMessage),
+    ("answer", WaitsFor::Answer),
+    ("local-commit", WaitsFor::LocalCommit),
+    ("application", WaitsFor::Application),
+];
+
+fn statuses() -> Box<Choices<Vec<i32>>> {
+    let each = OPEN
+        .into_iter()
+        .chain([Status::Committed, Status::RolledBack]);
+    let each = each.map(|status| (words::status_word(status), vec![status.into()]));
+    [("any", Vec::new()), ("open", OPEN.map(i32::from).to_vec())]
+        .into_iter()
+        .chain(each)
+        .collect()
+}
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Filters {
+    status: String,
+    waits_for: String,
+    name: String,
+    resource: String,
+    older_than: String,
+    order: String,
+    after: String,
+}
+
+impl Filters {
+    fn search(&self) -> Result<Search, String> {
+        Ok(Search {
+            statuses: chosen("status", &self.status, &statuses())?,
+            waits_for: chosen("waits-for", &self.waits_for, WAITS)?.into(),
+            newest_first: chosen("order", &self.order, ORDERS)?,
+            name: self.name.trim().to_owned(),
+            resource: self.resource.trim().to_owned(),
+            older_than_ms: match &*self.older_than.replace(' ', "") {
+                "" => 0,
+                given => text::parse_duration(given)?.as_millis() as u64,
+            },
+            after: match &*self.after {
+                "" => 0,
+                given => given
+                    .parse::<Xid>()
+                    .map_err(|error| error.to_string())?
+                    .as_u64(),
+            },
+            limit: PAGE_ROWS,
+        })
+    }
+}
+
+fn chosen<T: Clone>(filter: &str, given: &str, choices: &Choices<T>) -> Result<T, String> {
+    // Metrics write statuses with underscores, and dashboards link with those.
+    let found = choices
+        .iter()
+        .find(|(word, _)| given.is_empty() || *word == given.replace('_', "-"));
+    found.map(|(_, meaning)| meaning.clone()).ok_or_else(|| {
+        let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+        format!(
+            "the filter {filter} cannot be {given:?}; choose one of: {}",
+            words.join(", ")
+        )
+    })
+}
+
+fn select<T>(name: &str, given: &str, choices: &Choices<T>) -> Markup {
+    html! {
+        select name=(name) {
+            @for (word, _) in choices {
+                option value=(word) selected[*word == given.replace('_', "-")] { (word.replace('-', " ")) }
+            }
+        }
+    }
+}
+
+pub(super) async fn page(visit: &Visit, rights: Rights) -> Made {
+    let filters: Filters = form(visit.request.uri.query().unwrap_or_default())?;
+    // As it is copied out of a log.
+    let pasted = filters
+        .name
+        .trim()
+        .trim_start_matches("xid=")
+        .trim_matches('"');
+    if pasted.parse::<Xid>().is_ok() {
+        return transaction::page(visit, pasted, rights).await;
+    }
+    let found = visit
+        .search(filters.search().map_err(tonic::Status::invalid_argument)?)
+        .await?;
+    let ended_early = found.next != 0 && found.transactions.len() < PAGE_ROWS as usize;
+    let next = Filters {
+        after: words::xid(found.next),
+        ..filters.clone()
+    };
+    let if_empty = if ended_early {
+        "No transaction matches so far."
+    } else {
+        "No transaction matches."
+    };
+    let body = html! {
+        h1 #title { "Transactions" }
+        section #filters { form.fields action="/console/tx" {
+            label { "Status" (select("status", &filters.status, &statuses())) }
+            label { "Waits for" (select("waits-for", &filters.waits_for, WAITS)) }
+            label { "Name, or message key" input name="name" value=(filters.name); }
+            label { "Resource" input name="resource" value=(filters.resource); }
+            label { "Older than" input name="older-than" value=(filters.older_than) placeholder="30s"; }
+            label { "At the top" (select("order", &filters.order, ORDERS)) }
+            button { "Filter" }
+        } }
+        section #list {
+            (situation::table(&found.transactions, if_empty))
+            @if found.next != 0 { p {
+                @if ended_early { "There are too many to look through at once. " }
+                a rel="next" href={ "/console/tx?" (serde_urlencoded::to_string(next).unwrap_or_default()) } {
+                    (if ended_early { "Search on" } else { "Next page" })
+                }
+            } }
+        }
+    };
+    Ok(Page {
+        is_live: !ended_early,
+        ..Page::live("Transactions", body)
+    })
+}

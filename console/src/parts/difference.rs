@@ -1,0 +1,58 @@
+//! The rows that keep a branch from being undone.
+
+use maud::{Markup, html};
+
+use super::{table, user};
+
+/// A table, if the agent's text can be read in one way only. Otherwise the text as it is.
+pub(crate) fn rows(difference: &str) -> Markup {
+    html! {
+        @if let Some(rows) = read(difference) {
+            @let heads = ["Row", "Column", "Before the branch", "As the branch left it", "At the last attempt"];
+            (table(heads, rows.into_iter().map(|row| row.map(user)), ""))
+        } @else if !difference.is_empty() { pre { (user(difference)) } }
+    }
+}
+
+fn read(difference: &str) -> Option<Vec<[&str; 5]>> {
+    let (mut rows, mut row) = (Vec::new(), None);
+    // Without its line break, the last value was cut off.
+    for line in difference.strip_suffix('\n')?.lines() {
+        let Some(line) = line.strip_prefix("  ") else {
+            row = Some(line.strip_suffix(':')?);
+            continue;
+        };
+        let (column, rest) = halves(line, ": before ")?;
+        let (before, rest) = halves(rest, ", after the branch ")?;
+        let (after, now) = halves(rest, ", now ")?;
+        rows.push([row?, column, before, after, now]);
+    }
+    Some(rows).filter(|rows| !rows.is_empty())
+}
+
+fn halves<'a>(text: &'a str, between: &str) -> Option<(&'a str, &'a str)> {
+    text.split_once(between)
+        .filter(|(_, rest)| !rest.contains(between))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_value_gets_into_a_wrong_column() {
+        let start = "t id=1:\n  v: before 1, after the branch ";
+        assert_eq!(
+            read(&format!("{start}2, now 3\n")),
+            Some(vec![["t id=1", "v", "1", "2", "3"]])
+        );
+        for end in [
+            "'a, now b', now 3\n",
+            "2, now 3",
+            "2, now 'a\nb'\n",
+            "2, now 3\n  a note\n",
+        ] {
+            assert_eq!(read(&format!("{start}{end}")), None, "{end}");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! What pages are made of.
+
+pub(crate) mod chart;
+pub(crate) mod difference;
+pub(crate) mod lanes;
+pub(crate) mod saga;
+pub(crate) mod situation;
+
+use accede_explain::{text, words};
+use accede_proto::v1::Status;
+use maud::{Markup, html};
+
+/// Text that others have written. It cannot turn the line around it, nor hide a part of itself.
+pub(crate) fn user(text: &str) -> Markup {
+    html! { bdi { (visible(text)) } }
+}
+
+pub(crate) fn visible(text: &str) -> String {
+    let steers = |c: char| {
+        (c.is_control() && !c.is_ascii_whitespace())
+            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    text.replace(steers, "\u{fffd}")
+}
+
+/// `1,048,576`.
+pub(crate) fn number(value: impl Into<u64>) -> Markup {
+    match value.into() {
+        small @ ..1_000 => html! { (small) },
+        large => html! { (number(large / 1_000)) (format_args!(",{:03}", large % 1_000)) },
+    }
+}
+
+pub(crate) fn duration(ms: u64) -> Markup {
+    html! { (text::duration(ms).replace(' ', "\u{a0}")) }
+}
+
+pub(crate) fn xid(bits: u64) -> Markup {
+    let name = words::waiter(bits);
+    html! { @if bits == 0 { (name) } @else { a.xid href={ "/console/tx/" (name) } { (name) } } }
+}
+
+/// A word and a sign, never a colour alone.
+pub(crate) fn status(status: Status) -> Markup {
+    let word = words::status_word(status);
+    html! { span.st.(word) { (word.replace("-back", " back")) } }
+}
+
+/// A number of agents.
+pub(crate) fn agents(count: usize) -> Markup {
+    html! { @if count == 0 { span.st.stuck { "none" } } @else { (count) } }
+}
+
+/// A name that leads to the transactions with a branch there.
+pub(crate) fn resource(name: &str) -> Markup {
+    let query = serde_urlencoded::to_string([("resource", name)]).unwrap_or_default();
+    html! { a href={ "/console/tx?" (query) } { (user(name)) } }
+}
+
+/// A head that begins with `#` is that of numbers. On a phone each row becomes a card, whose cells show
+/// their heads.
+pub(crate) fn table<const N: usize>(
+    heads: [&str; N],
+    rows: impl IntoIterator<Item = [Markup; N]>,
+    if_empty: &str,
+) -> Markup {
+    let heads = heads.map(|head| {
+        (
+            head.trim_start_matches('#'),
+            head.starts_with('#').then_some("num"),
+        )
+    });
+    let mut rows = rows.into_iter().peekable();
+    html! {
+        @if rows.peek().is_none() { p.soft { (if_empty) } } @else {
+            table.list {
+                thead { tr { @for (head, class) in heads { th scope="col" class=[class] { (head) } } } }
+                tbody { @for row in rows {
+                    tr { @for (cell, (head, class)) in row.iter().zip(heads) { td class=[class] data-head=(head) { (cell) } } }
+                } }
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! A saga's plan as a graph. A step stands one column to the right of the last step that it waits for.
+
+use accede_explain::text;
+use accede_proto::v1::{BranchDetail, PlannedStep};
+use maud::{Markup, html};
+
+use super::{table, user, visible};
+
+/// Of a step's box, and from one box to the next, in pixels.
+const WIDTH: usize = 160;
+const HEIGHT: usize = 48;
+const COLUMN: usize = 210;
+const ROW: usize = 68;
+/// Letters of a name that fit into a box.
+const LETTERS: usize = 16;
+
+pub(crate) fn section(steps: &[PlannedStep], branches: &[BranchDetail]) -> Markup {
+    let places = places(steps);
+    let (right, bottom) = places
+        .iter()
+        .fold((0, 0), |(x, y), place| (place.0.max(x), place.1.max(y)));
+    let rows = steps.iter().map(|step| {
+        let after: Vec<String> = earlier(step, steps).map(|step| step.name.clone()).collect();
+        [
+            &step.name,
+            &step.resource,
+            &text::list(&after),
+            state(step, branches).1,
+        ]
+        .map(user)
+    });
+    html! {
+        section #saga {
+            h2 { "The steps of its saga" }
+            .scroll tabindex="0" role="img" aria-label="A graph of the steps, which the table below lists" {
+                svg.saga width=(right + WIDTH + 2) height=(bottom + ROW) {
+                    @for (step, to) in steps.iter().zip(&places) {
+                        @for from in earlier(step, &places) { path d=(arrow(*from, *to)) {} }
+                    }
+                    @for (step, (x, y)) in steps.iter().zip(&places) {
+                        @let (class, word) = state(step, branches);
+                        @let name: String = visible(&step.name).chars().take(LETTERS).collect();
+                        svg class=(class) x=(x) y=(y) width=(WIDTH + 2) height=(HEIGHT + 2) {
+                            rect x="1" y="1" width=(WIDTH) height=(HEIGHT) rx="6" {}
+                            text.step x="12" y="21" { (name) @if step.name.chars().count() > LETTERS { "…" } }
+                            text x="12" y="39" { (word) }
+                        }
+                    }
+                }
+            }
+            details { summary { "As a table" } (table(["Step", "Done by", "After", "State"], rows, "")) }
+        }
+    }
+}
+
+fn earlier<'a, T>(step: &'a PlannedStep, all: &'a [T]) -> impl Iterator<Item = &'a T> {
+    step.after
+        .iter()
+        .filter_map(|place| all.get(*place as usize))
+}
+
+/// The upper left corners of the boxes.
+fn places(steps: &[PlannedStep]) -> Vec<(usize, usize)> {
+    let mut places: Vec<(usize, usize)> = Vec::new();
+    for step in steps {
+        let x = earlier(step, &places)
+            .map(|(x, _)| x + COLUMN)
+            .max()
+            .unwrap_or(0);
+        places.push((x, ROW * places.iter().filter(|place| place.0 == x).count()));
+    }
+    places
+}
+
+/// One that passes columns runs between their boxes.
+fn arrow(from: (usize, usize), to: (usize, usize)) -> String {
+    let gap = COLUMN - WIDTH;
+    let curve = |x, y, to| format!("L{x},{y} C{0},{y} {0},{to} {1},{to}", x + gap / 2, x + gap);
+    let (x, start, end) = (from.0 + WIDTH, from.1 + HEIGHT / 2, to.1 + HEIGHT / 2);
+    let between = start.min(end) + ROW / 2;
+    let way = match x + gap == to.0 {
+        true => curve(x, start, end),
+        false => curve(x, start, between) + &curve(to.0 - gap, between, end),
+    };
+    format!("M{x},{start} {way} m-6,-4 6,4 -6,4")
+}
+
+/// The class of its colour, and its word.
+fn state<'a>(step: &PlannedStep, branches: &'a [BranchDetail]) -> (&'static str, &'a str) {
+    let Some(branch) = branches.iter().find(|branch| branch.branch == step.branch) else {
+        return ("soft", "not started");
+    };
+    match (branch.status.as_str(), branch.direction.as_str()) {
+        (status @ ("stuck" | "skipped" | "accepted"), _) => ("stuck", status),
+        (_, "run") if branch.problem.is_some() => ("rolling-back", "an attempt failed"),
+        (_, "run") => ("active", "runs"),
+        (_, "done") => ("committed", "done"),
+        (_, "compensate") => ("rolling-back", "compensates"),
+        (_, word) => ("rolled-back", word),
+    }
+}

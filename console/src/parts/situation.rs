@@ -1,0 +1,47 @@
+//! Transactions in lists: each says what it waits for.
+
+use accede_explain::words;
+use accede_proto::v1::{Situation, WaitsFor};
+use maud::{Markup, html};
+
+use super::{duration, status, user, xid};
+
+pub(crate) fn table(all: &[Situation], if_empty: &str) -> Markup {
+    let rows = all.iter().filter_map(|one| {
+        let summary = one.summary.as_ref()?;
+        Some([
+            xid(summary.xid),
+            user(&summary.name),
+            status(summary.status()),
+            waits_for(one),
+            duration(summary.age_ms),
+        ])
+    });
+    super::table(
+        ["XID", "Name", "Status", "Waits for", "#Age"],
+        rows,
+        if_empty,
+    )
+}
+
+pub(crate) fn waits_for(one: &Situation) -> Markup {
+    let resource = user(&one.resource);
+    html! {
+        @match one.waits_for() {
+            WaitsFor::Person => { "a person, at " (resource) }
+            WaitsFor::Agent => { "an agent of " (resource) ": none is attached" }
+            WaitsFor::NextAttempt => {
+                "attempt " (one.attempts + 1) " at " (resource) ", in " (duration(one.next_attempt_in_ms))
+            }
+            WaitsFor::RowLock => { "a row of " (resource) ", behind " (xid(one.behind)) }
+            WaitsFor::EarlierMessage => { "an earlier message, " (xid(one.behind)) }
+            WaitsFor::Answer => { "the answer of " (resource) }
+            WaitsFor::LocalCommit => { "the local commit at " (resource) }
+            WaitsFor::Application => "its application",
+            WaitsFor::Unspecified => @if let Some(reason) = one.summary.as_ref().and_then(|summary| summary.reason.as_ref()) {
+                span.soft { "nothing; " (user(&words::roll_back_sentence(reason))) }
+            },
+        }
+        @if !one.problem.is_empty() { span.soft { " – " (user(&one.problem)) } }
+    }
+}

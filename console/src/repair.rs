@@ -1,0 +1,151 @@
+//! The form that repairs a branch, and what happens when it is sent.
+
+use accede_explain::{
+    why::{repair_command, repairs},
+    words,
+};
+use accede_proto::{
+    Xid,
+    v1::{BranchDetail, DropMessageRequest, Mode, RepairRequest, RepairVerb, TransactionSummary},
+};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::{Markup, html};
+use serde::Deserialize;
+use tonic::Status;
+
+use crate::{
+    frame::Page,
+    pages::Rights,
+    parts::{difference, user},
+    visit::{self, Visit},
+};
+
+/// The choice that drops a message, and tells its sender.
+const COMPENSATE: &str = "compensate";
+
+/// Nothing for a branch that goes on by itself.
+pub(crate) fn section(
+    summary: &TransactionSummary,
+    branch: &BranchDetail,
+    rights: Rights,
+) -> Markup {
+    let (offers, number) = (repairs(summary, branch), branch.branch);
+    let problem = branch.problem.clone().unwrap_or_default();
+    html! {
+        @if !offers.is_empty() {
+            // A new attempt may have found other rows: then what was filled in must not stay.
+            section id={ "repair-" (number) "-" (branch.attempt) } {
+                h2 { "Branch " (number) " on " (user(&branch.resource)) ": what you can do" }
+                (difference::rows(&problem.difference))
+                @if rights.may_operate { (form(summary.xid, branch, &offers, rights)) }
+                @else { p.soft { "Repairs need the role operate." } }
+                @if !problem.repair_statement.is_empty() {
+                    details { summary { "The SQL that would undo the branch" } pre { (user(&problem.repair_statement)) } }
+                }
+                details {
+                    summary { "The same on the command line" }
+                    pre { @for (verb, _) in &offers { (repair_command(summary, branch, *verb)) "\n" } }
+                }
+            }
+        }
+    }
+}
+
+fn form(
+    xid: u64,
+    branch: &BranchDetail,
+    offers: &[(RepairVerb, String)],
+    rights: Rights,
+) -> Markup {
+    let choice = |value: &str, title: &str, effect: &str| {
+        html! {
+            label.choice { input type="radio" name="verb" value=(value) required; span { b { (title) } " " (user(effect)) } }
+        }
+    };
+    let title = |verb| match verb {
+        RepairVerb::Retry | RepairVerb::Unspecified => "Retry.",
+        RepairVerb::Apply => "Apply.",
+        RepairVerb::Accept => "Accept.",
+        RepairVerb::Skip => "Skip.",
+    };
+    html! {
+        form method="post" action="/console/repair" {
+            input type="hidden" name="xid" value=(words::xid(xid));
+            input type="hidden" name="branch" value=(branch.branch);
+            fieldset {
+                legend.unseen { "What to do with branch " (branch.branch) }
+                @for (verb, effect) in offers { (choice(words::verb_word(*verb), title(*verb), effect)) }
+                @if branch.mode() == Mode::Message && branch.status == "stuck" {
+                    (choice(COMPENSATE, "Compensate.", "Drops the message, and tells its sender that it is undeliverable."))
+                }
+            }
+            .fields {
+                @if !rights.has_name { label { "Who, for the record" input name="by" required maxlength="40"; } }
+                label.wide { "Why, for the record" input name="reason" required maxlength="300" autocomplete="off"; }
+                button { "Repair branch " (branch.branch) }
+            }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Sent {
+    xid: String,
+    branch: u32,
+    verb: String,
+    #[serde(default)]
+    by: String,
+    reason: String,
+}
+
+pub(crate) async fn repair(visit: Visit, body: String) -> Response {
+    match carry_out(&visit, &body).await {
+        Ok(next) => {
+            visit.console.shown.forget();
+            Redirect::to(&next).into_response()
+        }
+        Err(refusal) => Page::refused(&visit, &refusal).framed(&visit, None),
+    }
+}
+
+/// Returns the address that shows the result.
+async fn carry_out(visit: &Visit, body: &str) -> Result<String, Status> {
+    let Sent {
+        xid,
+        branch,
+        verb,
+        by,
+        reason,
+    } = visit::form(body)?;
+    let xid = xid
+        .parse::<Xid>()
+        .map_err(|error| Status::invalid_argument(error.to_string()))?
+        .as_u64();
+    // Whoever is logged in cannot sign as somebody else.
+    let login = Some(visit.viewer().await?.name).filter(|name| !name.is_empty());
+    let (by, reason) = (
+        login.unwrap_or(by.trim().to_owned()),
+        reason.trim().to_owned(),
+    );
+    if verb == COMPENSATE {
+        let request = DropMessageRequest {
+            xid,
+            branch,
+            by,
+            reason,
+            compensate: true,
+        };
+        visit.operator().drop_message(visit.call(request)).await?;
+    } else {
+        let verb = RepairVerb::from_str_name(&format!("REPAIR_VERB_{}", verb.to_uppercase()));
+        let request = RepairRequest {
+            xid,
+            branch,
+            verb: verb.unwrap_or_default().into(),
+            by,
+            reason,
+        };
+        visit.operator().repair(visit.call(request)).await?;
+    }
+    Ok(format!("/console/tx/{}", words::xid(xid)))
+}

@@ -1,0 +1,109 @@
+//! One request of a browser, and the calls to the coordinator that are made for it.
+
+use std::{convert::Infallible, sync::Arc};
+
+use accede_proto::v1::{
+    CoordinatorStatus, Empty, GetStatusRequest, Matches, Search, Viewer,
+    cluster_client::ClusterClient, insight_client::InsightClient, operator_client::OperatorClient,
+};
+use axum::extract::FromRequestParts;
+use http::{header::AUTHORIZATION, request::Parts};
+use serde::de::DeserializeOwned;
+use tonic::{Request, Status, metadata::MetadataMap};
+
+use crate::{Console, Door};
+
+pub(crate) struct Visit {
+    pub(crate) console: Arc<Console>,
+    pub(crate) request: Parts,
+    /// That of its login.
+    pub(crate) token: Option<String>,
+}
+
+impl FromRequestParts<Arc<Console>> for Visit {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(
+        request: &mut Parts,
+        console: &Arc<Console>,
+    ) -> Result<Self, Infallible> {
+        Ok(Self {
+            token: console.sessions.token(&request.headers),
+            console: Arc::clone(console),
+            request: request.clone(),
+        })
+    }
+}
+
+impl Visit {
+    /// A call with the visitor's credentials. The extensions hold the certificate of its connection.
+    pub(crate) fn call<T>(&self, message: T) -> Request<T> {
+        // Other schemes are for a proxy in front.
+        let sent = self
+            .request
+            .headers
+            .get(AUTHORIZATION)
+            .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        let mut metadata = MetadataMap::new();
+        if let Some(Ok(value)) = self
+            .token
+            .as_deref()
+            .or(sent)
+            .map(|token| format!("Bearer {token}").parse())
+        {
+            metadata.insert(AUTHORIZATION.as_str(), value);
+        }
+        Request::from_parts(metadata, self.request.extensions.clone(), message)
+    }
+
+    /// The path and the query.
+    pub(crate) fn address(&self) -> &str {
+        self.request
+            .uri
+            .path_and_query()
+            .map_or("", |both| both.as_str())
+    }
+
+    /// The coordinator's own limits bound its answers.
+    pub(crate) fn insight(&self) -> InsightClient<Door> {
+        InsightClient::new(self.console.door.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    pub(crate) fn operator(&self) -> OperatorClient<Door> {
+        OperatorClient::new(self.console.door.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterClient<Door> {
+        ClusterClient::new(self.console.door.clone())
+    }
+
+    pub(crate) async fn viewer(&self) -> Result<Viewer, Status> {
+        Ok(self
+            .insight()
+            .get_viewer(self.call(Empty {}))
+            .await?
+            .into_inner())
+    }
+
+    pub(crate) async fn status(&self) -> Result<CoordinatorStatus, Status> {
+        Ok(self
+            .operator()
+            .get_status(self.call(GetStatusRequest {}))
+            .await?
+            .into_inner())
+    }
+
+    pub(crate) async fn search(&self, search: Search) -> Result<Matches, Status> {
+        Ok(self
+            .insight()
+            .list_matches(self.call(search))
+            .await?
+            .into_inner())
+    }
+}
+
+/// Reads a query or the body of a form.
+pub(crate) fn form<T: DeserializeOwned>(text: &str) -> Result<T, Status> {
+    serde_urlencoded::from_str(text)
+        .map_err(|error| Status::invalid_argument(format!("the form cannot be read: {error}")))
+}

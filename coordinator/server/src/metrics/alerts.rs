@@ -1,0 +1,186 @@
+//! The one list of alerts: the rules for Prometheus, the dashboard and the console's alarms are made
+//! from it.
+
+use super::history::Sample;
+
+/// A figure that must not stay above a bound.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Alert {
+    /// The name of the rule.
+    pub name: &'static str,
+    /// The figure, in PromQL.
+    pub query: &'static str,
+    /// The bound.
+    pub above: f64,
+    /// For how long the figure must be above it.
+    pub minutes: u64,
+    /// Whether somebody should be woken.
+    pub critical: bool,
+    /// What is wrong.
+    pub summary: &'static str,
+    /// What to do; may be empty.
+    pub action: &'static str,
+    /// The path of the console's page that says more.
+    pub page: &'static str,
+    pub(super) value: Value,
+}
+
+/// The figure as the daemon finds it itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Value {
+    /// The console shows this trouble without an alarm, and at once.
+    NotNeeded,
+    Now(fn(&Sample) -> f64),
+    /// From the sample of so many minutes ago, and the newest one.
+    Over(u64, fn(&Sample, &Sample) -> f64),
+}
+
+/// All alerts.
+pub const ALERTS: &[Alert] = &[
+    Alert {
+        name: "AccedeDown",
+        query: "absent(accede_leader) or 1 - max by (job) (accede_leader)",
+        above: 0.0,
+        minutes: 1,
+        critical: true,
+        summary: "No coordinator leads; nothing can be decided.",
+        action: "",
+        page: "/console/cluster",
+        value: Value::NotNeeded,
+    },
+    Alert {
+        name: "AccedeMemberMissing",
+        query: "accede_members - accede_members_present",
+        above: 0.0,
+        minutes: 5,
+        critical: false,
+        summary: "A member of the cluster does not answer; the next failure may stop the cluster.",
+        action: "accede cluster status; see docs/cluster.md",
+        page: "/console/cluster",
+        value: Value::Now(|s| s.members_missing as f64),
+    },
+    Alert {
+        name: "AccedeStuck",
+        query: r#"accede_transactions{status="stuck"}"#,
+        above: 0.0,
+        minutes: 0,
+        critical: true,
+        summary: "Transactions need a person and keep their row locks.",
+        action: "accede tx list --status stuck, then accede tx why XID",
+        page: "/console/tx?status=stuck",
+        value: Value::NotNeeded,
+    },
+    Alert {
+        name: "AccedeNoAgent",
+        query: "accede_unattached_orders",
+        above: 0.0,
+        minutes: 2,
+        critical: true,
+        summary: "Branches cannot be finished, no agent of their database is attached.",
+        action: "accede status; start the service that serves the database",
+        page: "/console/tx?waits-for=agent",
+        value: Value::Now(|s| s.orders.unattached as f64),
+    },
+    Alert {
+        name: "AccedeImpossiblePromise",
+        query: "accede_impossible_promises",
+        above: 0.0,
+        minutes: 0,
+        critical: true,
+        summary: "A participant of 3PC holds a promise that cannot be as it is; a database or the coordinator went back in time.",
+        action: "the agent's log names it as ImpossiblePromise; see docs/operations.md",
+        page: "/console/participants",
+        value: Value::Now(|s| s.orders.promises.impossible as f64),
+    },
+    Alert {
+        name: "AccedePromisesWait",
+        query: "accede_promises_oldest_seconds",
+        above: 60.0,
+        minutes: 1,
+        critical: false,
+        summary: "Participants of 3PC wait for a decision and keep what they promised reserved.",
+        action: "accede tx list --older-than 30s, then accede tx why XID",
+        page: "/console/tx?status=open&older-than=30s",
+        value: Value::Now(|s| s.orders.promises.oldest_ms as f64 / 1e3),
+    },
+    Alert {
+        name: "AccedeMessagesWait",
+        query: "accede_messages_oldest_seconds",
+        above: 300.0,
+        minutes: 1,
+        critical: false,
+        summary: "A message has waited for its subscription for more than five minutes.",
+        action: "accede message list, then accede message why ID",
+        page: "/console/messages",
+        value: Value::Now(|s| s.oldest_message_ms as f64 / 1e3),
+    },
+    Alert {
+        name: "AccedeMessagesWaitInDatabase",
+        query: "accede_outbox_oldest_seconds",
+        above: 300.0,
+        minutes: 1,
+        critical: false,
+        summary: "A message has been unsent or parked in a database for more than five minutes.",
+        action: "accede message list URL, then accede message why URL ID",
+        page: "/console/messages",
+        value: Value::Now(|s| s.oldest_in_outbox_ms as f64 / 1e3),
+    },
+    Alert {
+        name: "AccedeDiskNearlyFull",
+        query: "increase(accede_log_prepare_failures_total[10m])",
+        above: 0.0,
+        minutes: 0,
+        critical: true,
+        summary: "The next log segment could not be prepared; the coordinator stops when the current one is full.",
+        action: "free space on the file system of the data directory",
+        page: "/console/settings",
+        value: Value::Over(10, |a, b| {
+            (b.log.prepare_failures - a.log.prepare_failures) as f64
+        }),
+    },
+    Alert {
+        name: "AccedeSlowDisk",
+        query: "rate(accede_log_flush_seconds_total[5m]) / rate(accede_log_forced_writes_total[5m])",
+        above: 0.1,
+        minutes: 5,
+        critical: false,
+        summary: "A forced write takes more than 100 ms on average; every commit waits for one.",
+        action: "",
+        page: "/console",
+        value: Value::Over(5, |a, b| b.forced_write_since(a).as_secs_f64()),
+    },
+    Alert {
+        name: "AccedeOverloaded",
+        query: r#"rate(accede_refusals_total{code="OVERLOADED"}[5m])"#,
+        above: 0.0,
+        minutes: 5,
+        critical: false,
+        summary: "New transactions and branches are refused because the queue is full.",
+        action: "",
+        page: "/console",
+        value: Value::Over(5, |a, b| (b.overloaded - a.overloaded) as f64 / 300.0),
+    },
+    Alert {
+        name: "AccedeLockWaits",
+        query: "accede_waiting_requests",
+        above: 100.0,
+        minutes: 5,
+        critical: false,
+        summary: "Many requests wait for row locks.",
+        action: "accede tx list --status active --older-than 30s, then accede tx why XID",
+        page: "/console/locks",
+        value: Value::Now(|s| s.waiting as f64),
+    },
+    Alert {
+        name: "AccedeTimeOuts",
+        query: r#"sum without (reason) (rate(accede_rolled_back_total{reason=~"timed_out|lease_ended"}[10m]))"#,
+        above: 0.1,
+        minutes: 10,
+        critical: false,
+        summary: "Transactions roll back by time-out or because their process went away.",
+        action: "",
+        page: "/console/tx?status=rolled-back&order=newest",
+        value: Value::Over(10, |a, b| (b.timed_out - a.timed_out) as f64 / 600.0),
+    },
+];

@@ -1,0 +1,81 @@
+//! A place in a trace, as W3C Trace Context writes it.
+
+use std::fmt;
+
+/// The header of requests and messages that holds a [`TraceContext`].
+pub const TRACEPARENT: &str = "traceparent";
+
+/// A span, and the trace that it is part of. It is displayed as the header `traceparent`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TraceContext {
+    /// Never 0.
+    pub trace_id: u128,
+    /// Never 0.
+    pub span_id: u64,
+    /// Whether the trace is recorded.
+    pub sampled: bool,
+}
+
+impl TraceContext {
+    /// Reads the header. One that is not valid is to be ignored, so there is no error.
+    #[must_use]
+    pub fn parse(header: &str) -> Option<Self> {
+        let mut parts = header.trim().split('-');
+        let mut hex = |digits| {
+            let is_hex =
+                |part: &&str| part.len() == digits && part.bytes().all(|b| b.is_ascii_hexdigit());
+            u128::from_str_radix(parts.next().filter(is_hex)?, 16).ok()
+        };
+        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+        // Later versions may add parts.
+        let is_known = version != 0xff && (version > 0 || parts.next().is_none());
+        (is_known && trace_id != 0 && span_id != 0).then_some(Self {
+            trace_id,
+            span_id: span_id.try_into().ok()?,
+            sampled: flags & 1 == 1,
+        })
+    }
+}
+
+impl fmt::Display for TraceContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "00-{:032x}-{:016x}-{:02x}",
+            self.trace_id,
+            self.span_id,
+            u8::from(self.sampled)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_of_other_libraries_are_read_or_ignored() {
+        let (trace, span) = ("00000000000000000123456789abcdef", "00000000000000a7");
+        let plain = format!("00-{trace}-{span}-01");
+        assert_eq!(TraceContext::parse(&plain).unwrap().to_string(), plain);
+        for (header, sampled) in [
+            (format!("00-{trace}-{span}-03"), Some(true)),
+            (format!(" 00-{trace}-{span}-02\t"), Some(false)),
+            (format!("01-{trace}-{span}-01-more"), Some(true)),
+            (format!("00-{trace}-{span}-01-more"), None),
+            (format!("ff-{trace}-{span}-01"), None),
+            (format!("00-{span}-{span}-01"), None),
+            (format!("00-{trace}-{span}-+1"), None),
+            (format!("00-{trace}-{:016}-01", 0), None),
+            (format!("00-{:032}-{span}-01", 0), None),
+            (format!("{plain},{plain}"), None),
+            (String::new(), None),
+        ] {
+            assert_eq!(
+                TraceContext::parse(&header).map(|read| read.sampled),
+                sampled,
+                "{header}"
+            );
+        }
+    }
+}
