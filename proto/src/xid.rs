@@ -5,8 +5,12 @@ use std::{fmt, num::NonZeroU64, str::FromStr};
 /// The HTTP header and gRPC metadata key that carries an [`Xid`] between services.
 pub const XID_HEADER: &str = "x-accede-xid";
 
-/// The key that Seata clients use for the same purpose; accepted, never sent.
+/// The key that Seata clients use for the same purpose; accepted, and sent only by hand.
 pub const XID_HEADER_SEATA: &str = "tx_xid";
+
+/// Seata's clients expect an address before the number. They find undo records by the whole text, so it
+/// must not change when the coordinator moves.
+const SEATA_ADDRESS: &str = "0.0.0.0:0:";
 
 const WORKER_BITS: u32 = 13;
 const SEQUENCE_BITS: u32 = 9;
@@ -108,6 +112,23 @@ impl fmt::Display for ParseXidError {
 
 impl std::error::Error for ParseXidError {}
 
+impl Xid {
+    /// As Seata's clients know it: for the header [`XID_HEADER_SEATA`] of a call to one of them.
+    #[must_use]
+    pub fn to_seata(self) -> String {
+        format!("{SEATA_ADDRESS}{}", self.as_u64())
+    }
+
+    /// Reads exactly what [`Xid::to_seata`] writes.
+    #[must_use]
+    pub fn from_seata(text: &str) -> Option<Self> {
+        let number = text
+            .strip_prefix(SEATA_ADDRESS)
+            .filter(|number| !number.starts_with(['0', '+']))?;
+        Self::from_u64(number.parse().ok()?)
+    }
+}
+
 impl FromStr for Xid {
     type Err = ParseXidError;
 
@@ -117,6 +138,7 @@ impl FromStr for Xid {
         hex.then(|| u64::from_str_radix(text, 16).ok())
             .flatten()
             .and_then(Self::from_u64)
+            .or_else(|| Self::from_seata(text))
             .ok_or_else(|| ParseXidError(text.chars().take(40).collect()))
     }
 }

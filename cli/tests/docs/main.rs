@@ -82,6 +82,7 @@ fn links_lead_somewhere() {
         "docs/operations.md",
         "docs/console.md",
         "docs/traces.md",
+        "docs/from-seata.md",
         "docs/at.md",
         "docs/at-postgresql.md",
         "docs/at-mariadb.md",

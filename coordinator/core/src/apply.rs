@@ -64,6 +64,7 @@ impl State {
             Command::RemoveSubscription(c) => cx.remove_subscription(&c),
             Command::SubscribeUrl(c) => cx.subscribe_url(&c),
             Command::PrepareMessage(c) => cx.prepare_message(c),
+            Command::AmendBranch(c) => cx.amend_branch(c),
             Command::Trace(c) => cx.trace(&c),
             Command::DropMessage(c) => cx.drop_message(c),
         }

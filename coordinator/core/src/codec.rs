@@ -40,7 +40,7 @@ pub const BATCH_VERSION: u8 = 1;
 
 /// Members of a cluster compare this number. Raise it with every new version of a batch or a snapshot,
 /// every new tag, and every change of what an entry does.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 
 /// What one log entry holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -83,6 +83,8 @@ pub enum Command {
     DropMessage(DropMessage),
     /// A transaction is part of a trace.
     Trace(Trace),
+    /// A branch gets another payload.
+    AmendBranch(AmendBranch),
 }
 
 impl Command {
@@ -104,6 +106,7 @@ impl Command {
             Self::DropMessage(c) => Some(c.xid),
             Self::StartSaga(c) => Some(c.xid),
             Self::Trace(c) => Some(c.xid),
+            Self::AmendBranch(c) => Some(c.xid),
             Self::TakeOffice(_)
             | Self::LeaseWorker(_)
             | Self::EndLease(_)
@@ -307,6 +310,17 @@ pub struct RollBack {
     pub xid: Xid,
     /// What the application said; shown to people.
     pub detail: String,
+}
+
+/// Replaces the payload of a branch, until its transaction is decided.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AmendBranch {
+    /// Its transaction.
+    pub xid: Xid,
+    /// Its number.
+    pub branch: BranchId,
+    /// What its orders will carry.
+    pub payload: Payload,
 }
 
 /// What came of an order.

@@ -244,7 +244,8 @@ impl Transaction {
     }
 
     /// The order for a branch's newest attempt.
-    pub(crate) fn order(&self, branch: &Branch, epoch: Epoch) -> Order {
+    #[must_use]
+    pub fn order(&self, branch: &Branch, epoch: Epoch) -> Order {
         Order {
             xid: self.xid,
             branch: branch.id,

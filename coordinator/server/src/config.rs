@@ -358,6 +358,7 @@ impl Settings {
         match key {
             "listen" => server.listen = address(value)?,
             "peer_listen" => server.peer_listen = given.map(address).transpose()?,
+            "seata_listen" => server.seata_listen = given.map(address).transpose()?,
             "members" => {
                 let names = value.split([' ', ',']).filter(|name| !name.is_empty());
                 server.members = names.map(str::to_owned).collect();

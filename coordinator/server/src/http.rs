@@ -24,7 +24,7 @@ use crate::{
     cluster::route,
     doors::{
         branches::BranchesDoor, cluster::ClusterDoor, operator::OperatorDoor,
-        transactions::TransactionsDoor,
+        own_worker::OwnWorker, transactions::TransactionsDoor,
     },
     guard,
     hub::Hub,
@@ -39,6 +39,7 @@ type OperatorService = OperatorServer<OperatorDoor>;
 /// All routes, and what tells health checks how it goes.
 pub(crate) async fn routes(
     hub: &Arc<Hub>,
+    worker: Arc<OwnWorker>,
     console: impl FnOnce(Router) -> Router,
 ) -> Result<(Router, HealthReporter), Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -50,7 +51,7 @@ pub(crate) async fn routes(
             tracing::error!(%error, "cannot read the compiled protobuf descriptors");
             Error::Ended { part: "reflection" }
         })?;
-    let transactions = TransactionsServer::new(TransactionsDoor::new(Arc::clone(hub)));
+    let transactions = TransactionsServer::new(TransactionsDoor::new(Arc::clone(hub), worker));
     let branches = BranchesServer::new(BranchesDoor::new(Arc::clone(hub)));
     let operator = OperatorServer::new(OperatorDoor::new(Arc::clone(hub)));
     let grpc = Routes::new(health_service)

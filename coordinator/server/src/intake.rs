@@ -292,6 +292,7 @@ fn shed_from(command: &Command) -> Option<usize> {
         | Command::SubscribeUrl(_)
         | Command::DropMessage(_)
         | Command::Trace(_)
+        | Command::AmendBranch(_)
         | Command::BranchDone(_)
         | Command::WithdrawBranch(_)
         | Command::DoomBranch(_)

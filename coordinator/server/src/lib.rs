@@ -30,6 +30,7 @@ pub mod config;
 mod convert;
 mod doors;
 mod driver;
+mod endings;
 mod error;
 mod guard;
 mod http;

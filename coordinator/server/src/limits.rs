@@ -82,6 +82,23 @@ pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const EXPORT_ATTEMPTS: u32 = 8;
 /// An attempt that is ordered later after the decision begins a trace of its own.
 pub const TRACE_OPEN: Duration = Duration::from_secs(60);
+/// How long a request of a Seata client waits for row locks. The client repeats it some 30 times, and
+/// keeps its rows locked in the database meanwhile.
+pub const SEATA_LOCK_WAIT: Duration = Duration::from_millis(20);
+/// How long the answer to its commit or rollback waits for phase two.
+pub const SEATA_END_WAIT: Duration = Duration::from_secs(10);
+/// How much earlier than the coordinator it may have begun to count a time-out.
+pub const SEATA_CLOCK_LEAD: Duration = Duration::from_secs(30);
+/// How long it may send or read nothing, or leave an order unanswered.
+pub const SEATA_SILENCE: Duration = Duration::from_secs(30);
+/// How long its database must know nothing of a branch of XA until that counts as finished.
+pub const SEATA_XA_DOUBT: Duration = Duration::from_secs(60);
+/// Frames of one of its connections that are being answered. Further ones are not read meanwhile.
+pub const SEATA_REQUESTS: usize = 4_096;
+/// Orders that one of its connections has in hand.
+pub const SEATA_ORDERS: usize = 256;
+/// Databases and actions of one of its connections.
+pub const SEATA_RESOURCES: usize = 1_024;
 
 /// Maximum number of messages in one request to publish them.
 pub const MESSAGES_PER_PUBLISH: usize = 1024;

@@ -32,7 +32,7 @@ use table::{
 pub use table::{Kind, Metric, TABLE};
 
 /// The verbs of commands, in the order of [`verb`].
-const VERBS: [&str; 26] = [
+const VERBS: [&str; 27] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -59,6 +59,7 @@ const VERBS: [&str; 26] = [
     "prepare_message",
     "drop_message",
     "trace",
+    "amend_branch",
 ];
 
 fn verb(command: &Command) -> usize {
@@ -89,6 +90,7 @@ fn verb(command: &Command) -> usize {
         Command::PrepareMessage(_) => 23,
         Command::DropMessage(_) => 24,
         Command::Trace(_) => 25,
+        Command::AmendBranch(_) => 26,
     }
 }
 

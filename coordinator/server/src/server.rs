@@ -17,6 +17,7 @@ use crate::{
     Error, ServerConfig,
     access::Access,
     cluster,
+    doors::{own_worker::OwnWorker, seata},
     driver::Driver,
     http,
     hub::Hub,
@@ -103,6 +104,7 @@ impl Server {
         }
         let access = Access::watch(&config)?;
         let (listener, addr) = listen::bind(config.listen).await?;
+        let seata_port = seata::bind(&config).await?;
         let member = cluster::start(&config, &access, addr).await?;
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
@@ -126,7 +128,11 @@ impl Server {
         let hub = Arc::new(Hub::new(config, log, state, member, Arc::clone(&access))?);
         let driver = Driver::new(Arc::clone(&hub));
         let idle = driver.idle();
-        let (routes, health) = http::routes(&hub, console).await?;
+        let worker = OwnWorker::new(Arc::clone(&hub));
+        if let Some(port) = seata_port {
+            tokio::spawn(seata::accept(port, Arc::clone(&hub), Arc::clone(&worker)));
+        }
+        let (routes, health) = http::routes(&hub, worker, console).await?;
         History::keep(&hub);
         let ending = Ending::default();
         let stop_driver = CancellationToken::new();

@@ -79,6 +79,8 @@ pub struct ServerConfig {
     /// A file with certificates, in PEM, of authorities that are trusted beside the system's when
     /// URLs are called by TLS.
     pub saga_callback_ca: Option<PathBuf>,
+    /// Where to listen for clients of Seata; `None`: nowhere.
+    pub seata_listen: Option<SocketAddr>,
     /// Whether the console is served; `None`: on loopback, and with TLS and a file of clients.
     pub console: Option<bool>,
     /// The collector that spans are sent to; `None`: nothing is traced.
@@ -121,6 +123,7 @@ impl ServerConfig {
             saga_callbacks: Vec::new(),
             saga_callbacks_strict: Vec::new(),
             saga_callback_ca: None,
+            seata_listen: None,
             console: None,
             trace_endpoint: None,
             trace_url: None,
@@ -194,6 +197,7 @@ impl ServerConfig {
         }
         self.trust()?;
         self.collector()?;
+        self.check_seata()?;
         self.check_cluster()?;
         Access::read(self)?;
         if self.name.is_empty() || self.name.len() > accede_core::limits::MAX_NAME_BYTES {
@@ -202,6 +206,21 @@ impl ServerConfig {
             return Err(setting("name", &format!("{:?}", self.name), reason));
         }
         Ok(())
+    }
+
+    fn check_seata(&self) -> Result<(), Error> {
+        let (at, reason) = match self.seata_listen {
+            Some(at) if !self.insecure && !at.ip().is_loopback() => (
+                at,
+                "Seata's clients have neither TLS nor logins; keep others away from the port, and set insecure",
+            ),
+            Some(at) if !self.members.is_empty() => (
+                at,
+                "only a coordinator that runs alone serves Seata's clients; leave members empty",
+            ),
+            _ => return Ok(()),
+        };
+        Err(setting("seata_listen", &at, reason.to_owned()))
     }
 
     fn is_protected(&self) -> bool {

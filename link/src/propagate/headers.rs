@@ -57,7 +57,7 @@ pub enum InvalidHeader {
     },
 }
 
-/// Adds the headers of `context`, replacing those that are there. Without a
+/// Adds the headers of `context`, replacing those that say otherwise. Without a
 /// context, or in that of a saga's step, which nobody can join, nothing is touched.
 ///
 /// For clients that no layer of this module fits.
@@ -68,7 +68,13 @@ pub fn write(headers: &mut HeaderMap, context: Option<TransactionContext>) {
     let xid = HeaderValue::try_from(context.xid().to_string())
         .expect("an XID is shown as hex digits, all legal in a header");
     headers.insert(XID, xid);
-    headers.remove(XID_SEATA);
+    if headers
+        .get_all(XID_SEATA)
+        .iter()
+        .any(|value| *value != context.xid().to_seata())
+    {
+        headers.remove(XID_SEATA);
+    }
     match context.remaining() {
         Some(remaining) => {
             let ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);

@@ -23,6 +23,23 @@ pub(super) fn missing(reason: String) -> Result<(), Error> {
     Err(Error::Schema { reason })
 }
 
+/// Seata's table has the same name, and XIDs as text.
+pub(super) fn wrong_type(
+    table: &str,
+    column: &str,
+    found: &str,
+    expected: &str,
+) -> Result<(), Error> {
+    if (table, column) == ("undo_log", "xid") && found.contains("char") {
+        return Err(Error::Configuration(
+            "the table undo_log is that of Seata. Its clients and this agent do not see each other's row \
+             locks, so they must not change the same tables: give this service a database of its own"
+                .to_owned(),
+        ));
+    }
+    missing(format!("{table}.{column} has type {found}, not {expected}"))
+}
+
 /// Looks at the highest version in `accede_meta`.
 pub(super) fn check_version(found: Option<i64>) -> Result<(), Error> {
     match found {

@@ -5,12 +5,14 @@ pub mod directory;
 mod input;
 mod mutate;
 mod random;
+mod seata;
 mod state;
 pub mod wire;
 pub mod workload;
 
 pub use mutate::mutate;
 pub use random::Random;
+pub use seata::check_seata;
 pub use state::{check_batch, check_state};
 
 /// One thing that reads bytes it did not write.
@@ -27,7 +29,13 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 5] = [
+pub const TARGETS: [Target; 6] = [
+    Target {
+        name: "seata",
+        check: check_seata,
+        make: mutate,
+        memory: 1 << 16,
+    },
     Target {
         name: "log",
         check: directory::check_log,

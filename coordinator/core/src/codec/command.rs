@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     command::{
-        Begin, BindResource, Blocked, BranchDone, CheckLocks, Command, Commit, DoomBranch,
-        EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem,
-        RegisterBranch, Repair, RepairVerb, RollBack, TakeOffice, Trace, WithdrawBranch,
+        AmendBranch, Begin, BindResource, Blocked, BranchDone, CheckLocks, Command, Commit,
+        DoomBranch, EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome,
+        Problem, RegisterBranch, Repair, RepairVerb, RollBack, TakeOffice, Trace, WithdrawBranch,
     },
     id::{Attempt, BranchId, Epoch, ProcessId, RequestId, WorkerId, Xid},
     lock_mode::{LockMode, RowLock},
@@ -54,6 +54,7 @@ mod tag {
     pub(super) const PREPARE_MESSAGE: u8 = 25;
     pub(super) const DROP_MESSAGE: u8 = 26;
     pub(super) const TRACE: u8 = 27;
+    pub(super) const AMEND_BRANCH: u8 = 28;
 }
 
 /// The agent is the process that asks: its id is not written twice.
@@ -204,6 +205,12 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.u8(tag::PREPARE_MESSAGE);
             put_prepare_message(w, prepare);
         }
+        Command::AmendBranch(amend) => {
+            w.u8(tag::AMEND_BRANCH);
+            put_xid(w, amend.xid);
+            w.varint(amend.branch.0.into());
+            w.bytes(&amend.payload);
+        }
         Command::Trace(Trace { xid, parent }) => {
             w.u8(tag::TRACE);
             put_xid(w, *xid);
@@ -244,6 +251,11 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             name: r.shared_str()?,
             timeout_ms: r.small("time-out in milliseconds")?,
             parent: r.option(get_xid)?,
+        }),
+        tag::AMEND_BRANCH => Command::AmendBranch(AmendBranch {
+            xid: get_xid(r)?,
+            branch: get_branch_id(r)?,
+            payload: Payload::from(r.bytes()?),
         }),
         tag::TRACE => Command::Trace(Trace {
             xid: get_xid(r)?,

@@ -1,5 +1,6 @@
 //! One command, one file: the rules of each verb.
 
+mod amend_branch;
 mod begin;
 mod bind_resource;
 mod blocked;

@@ -294,3 +294,30 @@ fn parked_payloads_are_counted_until_the_begin_comes_or_does_not() {
     }));
     assert_eq!(w.state.counts().payload_bytes, 0);
 }
+
+#[test]
+fn a_payload_can_be_replaced_until_the_decision() {
+    let mut w = World::new();
+    let xid = w.begin();
+    let freeze = w.action(xid, Mode::Tcc, "freeze");
+    assert!(registered(&w.apply(Command::RegisterBranch(freeze))));
+    let (tcc, at) = (BranchId(1), w.branch(xid, "a", &["1"]));
+    let amend = |branch, text: &str| {
+        Command::AmendBranch(AmendBranch {
+            xid,
+            branch,
+            payload: text.as_bytes().into(),
+        })
+    };
+    assert_eq!(w.apply(amend(tcc, "order 17")), Reply::Ok);
+    assert!(matches!(
+        w.apply(amend(at, "x")),
+        Reply::Refused(Rejection::BranchState(_))
+    ));
+    w.roll_back(xid);
+    assert_eq!(
+        w.apply(amend(tcc, "late")),
+        Reply::Refused(Rejection::AlreadyDecided(Decision::RollBack))
+    );
+    assert_eq!(w.branch_of(xid, tcc).payload(), b"order 17");
+}

@@ -126,7 +126,7 @@ fn bare(text: &str) -> &str {
 }
 
 /// Everything that can be set.
-pub static SETTINGS: [Setting; 28] = [
+pub static SETTINGS: [Setting; 29] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -307,6 +307,13 @@ pub static SETTINGS: [Setting; 28] = [
         about: "Certificate authorities to trust for https and grpcs callbacks and collectors, in \
                 addition to those of the system. The file is read at the start.",
         kind: Kind::Path,
+    },
+    Setting {
+        key: "seata_listen",
+        flag: "seata-listen",
+        allowed: "an IP address and a port, such as 127.0.0.1:8091; empty: none",
+        about: "Where clients of Apache Seata connect. Whoever reaches it can decide any transaction.",
+        kind: Kind::Text,
     },
     Setting {
         key: "console",

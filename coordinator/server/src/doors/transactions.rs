@@ -31,8 +31,7 @@ pub(crate) struct TransactionsDoor {
 }
 
 impl TransactionsDoor {
-    pub(crate) fn new(hub: Arc<Hub>) -> Self {
-        let own_worker = OwnWorker::new(Arc::clone(&hub));
+    pub(crate) fn new(hub: Arc<Hub>, own_worker: Arc<OwnWorker>) -> Self {
         Self { hub, own_worker }
     }
 

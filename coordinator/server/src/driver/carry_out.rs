@@ -24,6 +24,7 @@ impl Driver {
             Effect::Ended { xid, decision } => {
                 tracing::debug!(%xid, ?decision, "transaction ended");
                 self.hub.callbacks.ended(xid);
+                self.hub.endings.tell(xid);
                 if let Some(archive) = &self.hub.archive {
                     archive.ended(xid);
                 }
@@ -71,6 +72,7 @@ impl Driver {
 
     fn stuck(&self, xid: Xid, branch: BranchId) {
         self.hub.metrics.stuck.increment(1);
+        self.hub.endings.tell(xid);
         let state = self.hub.state.read();
         let branch_record = state
             .transaction(xid)

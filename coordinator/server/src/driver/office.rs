@@ -80,6 +80,7 @@ impl Driver {
         self.hub.set_office(None);
         self.hub.orders.clear();
         self.hub.callbacks.clear();
+        self.hub.endings.clear();
         self.in_flight.clear();
         self.waiters = Waiters::default();
         // In the next office, they would overtake the requests that were dropped.

@@ -33,6 +33,7 @@ pub(super) fn size(command: &Command) -> usize {
         Command::PrepareMessage(half) => half.topic.len() + half.payload.len(),
         Command::DropMessage(drop) => drop.notice.as_deref().map_or(0, message_size),
         Command::StartSaga(start) => start.steps.iter().map(step_size).sum(),
+        Command::AmendBranch(amend) => amend.payload.len(),
         Command::DoomBranch(doom) => doom.detail.len(),
         Command::RollBack(roll_back) => roll_back.detail.len(),
         Command::Repair(repair) => repair.by.len() + repair.reason.len(),

@@ -5,7 +5,7 @@ use sqlx::{MySqlPool, Row as _};
 use super::server::Server;
 use crate::{
     error::Error,
-    store::start_check::{self, failed, in_time, missing},
+    store::start_check::{self, failed, in_time, missing, wrong_type},
 };
 
 /// Every column that this library uses, its type, and whether it may be NULL.
@@ -74,10 +74,7 @@ async fn check_columns(
             return missing(format!("the table {table} has no column {column}"));
         };
         if row.2 != *expected {
-            return missing(format!(
-                "{table}.{column} has type {}, not {expected}",
-                row.2
-            ));
+            return wrong_type(table, column, &row.2, expected);
         }
         if row.3 != *nullable && *nullable == "NO" {
             return missing(format!("{table}.{column} is not declared NOT NULL"));

@@ -4,7 +4,7 @@ use sqlx::{AssertSqlSafe, PgPool, Row as _};
 
 use crate::{
     error::Error,
-    store::start_check::{check_version, failed, in_time, missing},
+    store::start_check::{check_version, failed, in_time, missing, wrong_type},
 };
 
 /// Every column that this library uses, and its type.
@@ -121,9 +121,7 @@ async fn check_columns(pool: &PgPool, columns: &[(&str, &str, &str)]) -> Result<
         };
         let actual: String = row.try_get(2).map_err(failed())?;
         if actual != *expected {
-            return missing(format!(
-                "{table}.{column} has type {actual}, not {expected}"
-            ));
+            return wrong_type(table, column, &actual, expected);
         }
         let not_null: bool = row.try_get(3).map_err(failed())?;
         if matches!(*column, "log_created" | "created") && !not_null {

@@ -373,6 +373,14 @@ fn golden() -> Vec<(Command, &'static str)> {
             "1befcdab8967452301070707070707070707070707070707070900000000000000",
         ),
         (
+            Command::AmendBranch(crate::AmendBranch {
+                xid,
+                branch,
+                payload: b"{}"[..].into(),
+            }),
+            "1cefcdab896745230102027b7d",
+        ),
+        (
             saga(),
             "13efcdab89674523018877665544332211ac0201020001610473686970027b7d00ac020303016209687474703a2f2f682f027b7d0100ac02",
         ),

@@ -1,0 +1,175 @@
+//! The port for unmodified clients of Apache Seata. Each connection is an agent, and may begin and
+//! decide transactions, too.
+
+mod branches;
+mod connection;
+mod orders;
+mod transactions;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use accede_core::{Resource, Xid, limits::MAX_NAME_BYTES};
+use accede_seata::{Client, Failure, FailureCode, Reply, Request, names};
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+
+use super::own_worker::OwnWorker;
+use crate::{
+    Error, ServerConfig,
+    convert::{self, Checked},
+    hub::Hub,
+    limits::SEATA_RESOURCES,
+    listen, refusal,
+    sessions::BranchSession,
+    settings::setting,
+};
+
+pub(crate) async fn bind(config: &ServerConfig) -> Result<Option<TcpListener>, Error> {
+    let Some(address) = config.seata_listen else {
+        return Ok(None);
+    };
+    let failed = |error| {
+        setting(
+            "seata_listen",
+            &address,
+            format!("{error}; stop what listens there, or choose another address"),
+        )
+    };
+    TcpListener::bind(address).await.map(Some).map_err(failed)
+}
+
+/// Serves until the daemon ends.
+pub(crate) async fn accept(listener: TcpListener, hub: Arc<Hub>, worker: Arc<OwnWorker>) {
+    let serve =
+        |stream, peer| connection::serve(Arc::clone(&hub), Arc::clone(&worker), stream, peer);
+    listen::each_connection(Arc::new(listener), hub.end_sessions.cancelled(), serve).await;
+}
+
+/// The client of one connection.
+struct Peer {
+    hub: Arc<Hub>,
+    worker: Arc<OwnWorker>,
+    client: Client,
+    application: String,
+    /// For operators.
+    name: String,
+    session: Arc<BranchSession>,
+    /// What the client calls each resource. That may hold a password, and is kept nowhere else.
+    resources: Mutex<HashMap<Resource, String>>,
+    requests: AtomicU64,
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        self.hub.orders.detach(&self.session);
+    }
+}
+
+impl Peer {
+    /// `None`: the client must not get an answer.
+    async fn answer(&self, request: Request) -> Option<Reply> {
+        let reply = match request {
+            Request::GlobalBegin { timeout_ms, name } => Ok(Reply::GlobalBegin(
+                self.begin(timeout_ms, name).await.map_err(failure),
+            )),
+            Request::GlobalCommit(xid) => match self.commit(&xid).await.transpose() {
+                Some(status) => status.map(Reply::GlobalCommit),
+                None => return self.client.not_committed(),
+            },
+            Request::GlobalRollback(xid) => self.roll_back(&xid).await.map(Reply::GlobalRollback),
+            Request::GlobalStatus(xid) => self.status(&xid).await.map(Reply::GlobalStatus),
+            Request::GlobalReport => Err(no_state_machines()),
+            Request::BranchRegister(branch) => {
+                Ok(Reply::BranchRegister(self.register(branch).await))
+            }
+            Request::GlobalLockQuery(rows) => Ok(Reply::GlobalLockQuery(
+                self.are_free(&rows).await.map_err(failure),
+            )),
+            Request::BranchReport {
+                xid,
+                branch,
+                status,
+                data,
+            } => Ok(Reply::BranchReport(
+                self.report(&xid, branch, status, &data)
+                    .await
+                    .map_err(failure),
+            )),
+        };
+        reply.map_or_else(
+            |refusal| {
+                // The client will not show the text.
+                tracing::warn!(
+                    client = self.name,
+                    reason = refusal.message,
+                    "refused a request of a Seata client"
+                );
+                self.client.error(refusal.message)
+            },
+            Some,
+        )
+    }
+
+    /// From now on, the orders of this resource may come here.
+    async fn serve(&self, given: &str) -> Checked<Resource> {
+        let names::Resource { name, database } =
+            names::Resource::of(&self.application, given, MAX_NAME_BYTES);
+        let (hub, name) = (&self.hub, Resource::from(name));
+        match self.resources.lock() {
+            known if known.contains_key(&name) => return Ok(name),
+            known if known.len() >= SEATA_RESOURCES => {
+                return Err(refusal::too_large(
+                    "the list of resources",
+                    known.len() + 1,
+                    SEATA_RESOURCES,
+                )
+                .into());
+            }
+            _ => {}
+        }
+        let _names = hub.names.lock().await;
+        crate::names::know(hub, (self.session.agent, &self.name), &name, database).await?;
+        let mut known = self.resources.lock();
+        if known.is_empty() {
+            hub.orders.attach(&self.session, self.name.clone(), &[]);
+        }
+        if known.insert(Arc::clone(&name), given.to_owned()).is_none() {
+            hub.orders.serve(self.session.agent, &name);
+        }
+        Ok(name)
+    }
+}
+
+/// No other spelling is taken: the client would write it into its undo record, and no order would find that.
+fn xid(text: &str) -> Checked<Xid> {
+    let foreign = || {
+        refusal::invalid(format!(
+            "{text:.80} is not an XID that this coordinator gives to Seata's clients; all services of a \
+         transaction must use it, and those in Rust must send Xid::to_seata"
+        ))
+    };
+    convert::xid(
+        accede_proto::Xid::from_seata(text)
+            .ok_or_else(foreign)?
+            .as_u64(),
+    )
+}
+
+fn xid_text(bits: u64) -> String {
+    accede_proto::Xid::from_u64(bits)
+        .map(accede_proto::Xid::to_seata)
+        .unwrap_or_default()
+}
+
+#[expect(clippy::boxed_local, reason = "it is given to `map_err`")]
+fn failure(refusal: Box<accede_proto::v1::Refusal>) -> Failure {
+    Failure(FailureCode::Other, refusal.message)
+}
+
+fn no_state_machines() -> Box<accede_proto::v1::Refusal> {
+    refusal::invalid("Seata's state machines are not served; use sagas by annotation, or TCC")
+        .into()
+}

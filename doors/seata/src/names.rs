@@ -1,0 +1,166 @@
+//! Seata's names for branches, resources and rows, and ours.
+
+use sha2::{Digest as _, Sha256};
+
+/// Begins the names of all resources of Seata's clients, so that no order of theirs goes to another agent.
+pub const PREFIX: &str = "seata:";
+
+const NUMBER_BITS: u32 = 11;
+
+/// Applications use it alone as a key, so it differs between transactions. It comes again after 12 days
+/// at the earliest.
+#[must_use]
+pub fn branch_id(xid: u64, number: u32) -> u64 {
+    (xid << NUMBER_BITS | u64::from(number)) & i64::MAX.unsigned_abs()
+}
+
+/// The number of a branch in its transaction; `None` if the id is one of another transaction.
+#[must_use]
+pub fn branch_number(xid: u64, id: u64) -> Option<u32> {
+    Some(id as u32 % (1 << NUMBER_BITS)).filter(|number| branch_id(xid, *number) == id)
+}
+
+/// A database or an action.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Resource {
+    /// Without users and passwords.
+    pub name: String,
+    /// The id of a database.
+    pub database: Option<[u8; 16]>,
+}
+
+impl Resource {
+    /// Applications share a database, but each has actions of its own. A name of more than `most_bytes`
+    /// ends in a hash.
+    #[must_use]
+    pub fn of(application: &str, given: &str, most_bytes: usize) -> Self {
+        let is_database = ["jdbc:", "://", "tcp(", "unix(", "@/", "password="]
+            .iter()
+            .any(|sign| given.contains(sign));
+        let mut name = match is_database {
+            true => format!("{PREFIX}{}", without_login(&without_password(given))),
+            false => format!("{PREFIX}{application}/{given}"),
+        };
+        let hash = Sha256::digest(&name);
+        if name.len() > most_bytes {
+            let end = format!("~{hash:.16x}");
+            name.truncate(name.floor_char_boundary(most_bytes - end.len()));
+            name += &end;
+        }
+        Self {
+            name,
+            database: hash.first_chunk().copied().filter(|_| is_database),
+        }
+    }
+}
+
+/// `…;password=secret;…`
+fn without_password(url: &str) -> String {
+    let (mut kept, mut from) = (String::new(), 0);
+    for (at, _) in url.to_ascii_lowercase().match_indices("password=") {
+        if at >= from {
+            kept += &url[from..at];
+            from = url[at..]
+                .find([';', '&', ')', '|', ' '])
+                .map_or(url.len(), |length| at + length);
+        }
+    }
+    kept + &url[from..]
+}
+
+/// `scheme://user:secret@host/…`, `user:secret@tcp(host)/…`, `…:user/secret@host`
+fn without_login(url: &str) -> String {
+    let after_login = |text: &str| text.rfind('@').map_or(0, |at| at + 1);
+    match url.split_once("://").filter(|_| !url.contains("@tcp(")) {
+        Some((scheme, rest)) => format!(
+            "{scheme}://{}",
+            &rest[after_login(rest.split('/').next().unwrap_or(rest))..]
+        ),
+        None => url[after_login(url)..].to_owned(),
+    }
+}
+
+/// The rows of `table:1,2;other:a_b`, each with the last part of its table's name, without quotes. The
+/// text has no escapes: a key with a separator in it is locked by its pieces.
+pub fn lock_keys(rows: &str) -> impl Iterator<Item = (&str, &str)> {
+    let mut last = "";
+    rows.split(';')
+        .filter(|part| !part.is_empty())
+        .flat_map(move |part| {
+            let mut keys = part;
+            if let Some((table, rest)) = part.split_once(':') {
+                (last, keys) = (
+                    table
+                        .rsplit('.')
+                        .next()
+                        .unwrap_or(table)
+                        .trim_matches(['`', '"', '[', ']']),
+                    rest,
+                );
+            }
+            keys.split(',').map(move |key| (last, key))
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_has_a_password_and_all_tell_databases_apart() {
+        for (given, name) in [
+            (
+                "jdbc:postgresql://db:5432/a@b?currentSchema=x",
+                "jdbc:postgresql://db:5432/a@b?currentSchema=x",
+            ),
+            ("jdbc:mysql://ann:s@cret@db/shop", "jdbc:mysql://db/shop"),
+            ("ann:s@c://r/et@tcp(db:3306)/shop", "tcp(db:3306)/shop"),
+            ("jdbc:oracle:thin:ann/secret@db:1521:x", "db:1521:x"),
+            (
+                "jdbc:sqlserver://db;Password=s@cret;databaseName=a",
+                "jdbc:sqlserver://db;;databaseName=a",
+            ),
+            ("host=db password=secret dbname=a", "host=db  dbname=a"),
+            ("stock:freeze", "app/stock:freeze"),
+        ] {
+            assert_eq!(
+                Resource::of("app", given, 128).name,
+                format!("seata:{name}")
+            );
+        }
+        let [a, b] = ["a", "b"].map(|end| {
+            Resource::of(
+                "app",
+                &format!("jdbc:mysql://{}/{end}", "ü".repeat(99)),
+                128,
+            )
+        });
+        assert!(a.name.len() <= 128 && a.name != b.name && a.database != b.database);
+    }
+
+    #[test]
+    fn a_separator_in_a_key_hides_no_other_row() {
+        let keys: Vec<_> = lock_keys("public.\"t\":a;b,c;`u`:12:30,;").collect();
+        assert_eq!(
+            keys,
+            [
+                ("t", "a"),
+                ("t", "b"),
+                ("t", "c"),
+                ("u", "12:30"),
+                ("u", "")
+            ]
+        );
+    }
+
+    #[test]
+    fn a_branch_id_is_positive_and_belongs_to_its_transaction() {
+        let xid = u64::MAX >> 1;
+        let id = branch_id(xid, 1024);
+        assert!(id.cast_signed() > 0);
+        assert_eq!(
+            (branch_number(xid, id), branch_number(xid - 1, id)),
+            (Some(1024), None)
+        );
+    }
+}

@@ -1,0 +1,157 @@
+//! What clients are sent.
+
+use bytes::BufMut as _;
+
+use crate::BranchType;
+
+/// From 2.6.0 on, newer clients would send messages that are not known here.
+const SERVER_VERSION: &str = "2.5.0";
+
+/// The message of one frame.
+#[derive(Debug)]
+pub enum Outgoing {
+    /// The echo.
+    Heartbeat,
+    /// To one request.
+    Reply(Reply),
+    /// To merged requests, in their order.
+    Merged(Vec<Reply>),
+    /// Phase two.
+    Order(Order),
+}
+
+/// The answer to the request of the same name.
+#[derive(Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "Seata's own names")]
+pub enum Reply {
+    RegisterTm,
+    RegisterRm,
+    GlobalBegin(Result<String, Failure>),
+    GlobalCommit(GlobalStatus),
+    GlobalRollback(GlobalStatus),
+    GlobalStatus(GlobalStatus),
+    BranchRegister(Result<u64, Failure>),
+    BranchReport(Result<(), Failure>),
+    GlobalLockQuery(Result<bool, Failure>),
+}
+
+/// Becomes an exception with this code and text.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Failure(pub FailureCode, pub String);
+
+/// Only those that clients act on. The numbers of most others differ between versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureCode {
+    /// The text says what it is.
+    Other = 0,
+    /// The client asks again, as often as it was set up to.
+    LockConflict = 2,
+    /// The client rolls its local transaction back at once.
+    FailFast = 20,
+    /// The same before 2.0.
+    FailFastInVersion1 = 19,
+}
+
+/// Where a transaction stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "Seata's own names")]
+pub enum GlobalStatus {
+    Begin = 1,
+    Committing = 2,
+    Rollbacking = 4,
+    TimeoutRollbacking = 6,
+    Committed = 9,
+    CommitFailed = 10,
+    Rollbacked = 11,
+    RollbackFailed = 12,
+    TimeoutRollbacked = 13,
+    TimeoutRollbackFailed = 14,
+    /// It is not known.
+    Finished = 15,
+}
+
+/// Finish a branch. All texts must be those that it was registered with.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "as in `Branch`")]
+pub struct Order {
+    pub commits: bool,
+    pub xid: String,
+    pub branch: u64,
+    pub kind: BranchType,
+    pub resource: String,
+    pub data: Vec<u8>,
+}
+
+impl Outgoing {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match self {
+            Self::Heartbeat => {}
+            Self::Reply(reply) => reply.put(&mut bytes),
+            Self::Merged(replies) => {
+                let mut all = Vec::from((replies.len() as u16).to_be_bytes());
+                replies.iter().for_each(|reply| reply.put(&mut all));
+                bytes.put_u16(60);
+                put_long(&mut bytes, &all);
+            }
+            Self::Order(order) => {
+                bytes.put_u16(if order.commits { 3 } else { 5 });
+                put_text(&mut bytes, &order.xid);
+                bytes.put_u64(order.branch);
+                bytes.put_u8(order.kind as u8);
+                put_text(&mut bytes, &order.resource);
+                put_long(&mut bytes, &order.data);
+            }
+        }
+        bytes
+    }
+}
+
+impl Reply {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        match self {
+            Self::RegisterTm | Self::RegisterRm => {
+                bytes.put_u16(if *self == Self::RegisterTm { 102 } else { 104 });
+                bytes.put_u8(1);
+                put_text(bytes, SERVER_VERSION);
+            }
+            Self::GlobalBegin(xid) => {
+                put_text(head(bytes, 2, xid), xid.as_deref().unwrap_or_default());
+                put_text(bytes, "");
+            }
+            Self::GlobalCommit(status) => head(bytes, 8, &Ok(())).put_u8(*status as u8),
+            Self::GlobalRollback(status) => head(bytes, 10, &Ok(())).put_u8(*status as u8),
+            Self::GlobalStatus(status) => head(bytes, 16, &Ok(())).put_u8(*status as u8),
+            Self::BranchRegister(id) => head(bytes, 12, id).put_u64(*id.as_ref().unwrap_or(&0)),
+            Self::BranchReport(result) => _ = head(bytes, 14, result),
+            Self::GlobalLockQuery(free) => {
+                head(bytes, 22, free).put_u16((*free == Ok(true)).into())
+            }
+        }
+    }
+}
+
+fn head<'a, T>(bytes: &'a mut Vec<u8>, code: u16, result: &Result<T, Failure>) -> &'a mut Vec<u8> {
+    bytes.put_u16(code);
+    match result {
+        Ok(_) => bytes.put_slice(&[1, 0]),
+        Err(Failure(code, text)) => {
+            bytes.put_u8(0);
+            put_text(bytes, text);
+            bytes.put_u8(*code as u8);
+        }
+    }
+    bytes
+}
+
+/// Java reads the length with a sign.
+fn put_text(bytes: &mut Vec<u8>, text: &str) {
+    let length = text.floor_char_boundary(i16::MAX as usize);
+    bytes.put_u16(length as u16);
+    bytes.put_slice(&text.as_bytes()[..length]);
+}
+
+fn put_long(bytes: &mut Vec<u8>, content: &[u8]) {
+    bytes.put_u32(content.len() as u32);
+    bytes.put_slice(content);
+}

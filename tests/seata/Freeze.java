@@ -1,0 +1,31 @@
+import java.sql.SQLException;
+import org.apache.seata.rm.tcc.api.*;
+
+/** A TCC action whose try learns something that phase two needs. */
+public class Freeze implements FreezeAction {
+    public void start(String amount) throws SQLException {
+        ((FreezeAction) Service.spring.getBean("Freeze")).freeze(null, amount);
+    }
+
+    public boolean freeze(BusinessActionContext context, @BusinessActionContextParameter(paramName = "amount") String amount) {
+        try {
+            context.getClass().getMethod("addActionContext", String.class, Object.class).invoke(context, "receipt", "r7");
+        } catch (ReflectiveOperationException missing) {
+            // Version 1.4 cannot do this.
+        }
+        return true;
+    }
+
+    public boolean commit(BusinessActionContext context) throws SQLException {
+        return finish("confirm", context);
+    }
+
+    public boolean rollback(BusinessActionContext context) throws SQLException {
+        return finish("cancel", context);
+    }
+
+    static boolean finish(String how, BusinessActionContext context) throws SQLException {
+        Service.note(how + " " + context.getActionContext("amount") + " " + context.getActionContext("receipt"));
+        return true;
+    }
+}

@@ -1,0 +1,26 @@
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>accede</groupId><artifactId>seata-service</artifactId><version>1</version>
+  <dependencies>
+    <dependency><groupId>com.fasterxml.jackson.datatype</groupId><artifactId>jackson-datatype-jsr310</artifactId><version>2.18.2</version></dependency>
+    <dependency><groupId>org.postgresql</groupId><artifactId>postgresql</artifactId><version>42.7.4</version></dependency>
+    <dependency><groupId>mysql</groupId><artifactId>mysql-connector-java</artifactId><version>5.1.49</version></dependency>
+  </dependencies>
+  <profiles>
+    <profile><id>library</id><dependencies>
+      <dependency>
+        <groupId>${seata.group}</groupId><artifactId>seata-all</artifactId><version>${seata.version}</version>
+        <!-- Version 1.6.1 would bring parts of an older one. -->
+        <exclusions><exclusion><groupId>io.seata</groupId><artifactId>*</artifactId></exclusion></exclusions>
+      </dependency>
+      <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
+      <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-api</artifactId><version>1.7.36</version></dependency>
+    </dependencies></profile>
+    <profile><id>starter</id><dependencies>
+      <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-aop</artifactId><version>3.3.5</version></dependency>
+      <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>6.1.14</version></dependency>
+      <dependency><groupId>org.springframework</groupId><artifactId>spring-tx</artifactId><version>6.1.14</version></dependency>
+      <dependency><groupId>${seata.group}</groupId><artifactId>seata-spring-boot-starter</artifactId><version>${seata.version}</version></dependency>
+    </dependencies></profile>
+  </profiles>
+</project>
