@@ -9,6 +9,9 @@ use crate::{
     report::{Sample, median, progress},
 };
 
+/// The two loads take turns so often, because a shared machine changes its pace within seconds.
+const TURN: Duration = Duration::from_millis(250);
+
 /// A row for each number of tasks.
 ///
 /// # Errors
@@ -23,14 +26,13 @@ pub(super) async fn rows(
     for &tasks in &options.concurrency {
         let (mut with, mut without) = (Vec::new(), Vec::new());
         for round in 1..=options.rounds {
-            for (tells, samples) in [(false, &mut without), (true, &mut with)] {
-                let noisy = gate.wait().await?;
-                let value = measure(&place, options, tasks, tells).await?;
-                progress(format!(
-                    "publish, {tasks} at once, round {round} of {}, {}: {value:.0}/s",
-                    options.rounds,
-                    if tells { "with a message" } else { "without" }
-                ));
+            let noisy = gate.wait().await?;
+            let [plain, telling] = measure(&place, options, tasks).await?;
+            progress(format!(
+                "publish, {tasks} at once, round {round} of {}: {telling:.0}/s with a message, {plain:.0}/s without",
+                options.rounds,
+            ));
+            for (samples, value) in [(&mut without, plain), (&mut with, telling)] {
                 samples.push(Sample { value, noisy });
             }
         }
@@ -47,17 +49,18 @@ pub(super) async fn rows(
     Ok(rows)
 }
 
-/// Local transactions per second.
-async fn measure(
-    place: &Arc<Place>,
-    options: &Options,
-    tasks: u32,
-    tells: bool,
-) -> anyhow::Result<f64> {
+/// Local transactions per second, without a message and with one.
+async fn measure(place: &Arc<Place>, options: &Options, tasks: u32) -> anyhow::Result<[f64; 2]> {
     let tidy = "TRUNCATE accede_outbox; VACUUM stock; CHECKPOINT";
     place.run(tidy).await?;
-    load(place, WARM_UP, tasks, tells).await?;
-    load(place, options.time(), tasks, tells).await
+    load(place, WARM_UP, tasks, true).await?;
+    let (turns, mut means) = (options.time().div_duration_f64(TURN), [0.0; 2]);
+    for _ in 0..turns as u32 {
+        for (mean, tells) in means.iter_mut().zip([false, true]) {
+            *mean += load(place, TURN, tasks, tells).await? / turns;
+        }
+    }
+    Ok(means)
 }
 
 async fn load(place: &Arc<Place>, time: Duration, tasks: u32, tells: bool) -> anyhow::Result<f64> {

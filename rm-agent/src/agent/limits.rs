@@ -164,6 +164,13 @@ pub(super) const RELAY_IDLE_SHARE: u32 = 10;
 /// How long the agent sends no messages of a topic after the coordinator has refused one, unless the
 /// coordinator names a time.
 pub(super) const RELAY_CLOSED: Duration = Duration::from_secs(2);
+/// How long the agent reads messages only together with their global decisions, after a cheaper read was
+/// not enough.
+pub(super) const RELAY_THOROUGH: Duration = Duration::from_secs(1);
+/// How often the agent deletes the rows of messages that it has sent, while they keep coming.
+pub(super) const RELAY_DELETE_AFTER: Duration = Duration::from_millis(40);
+/// So many rows of sent messages are deleted without a wait for that time.
+pub(super) const RELAY_LEAVING: usize = 128;
 /// Pause between two looks for the table of messages where there is none.
 pub(super) const RELAY_NO_TABLE: Duration = Duration::from_secs(5);
 /// Pause after the database, the coordinator or the broker could not do what was asked for messages.

@@ -18,8 +18,9 @@ use tokio_util::sync::CancellationToken;
 use super::{Trouble, lease::Lease};
 use crate::{
     agent::limits::{
-        RELAY_BATCH, RELAY_BATCH_BYTES, RELAY_CLOSED, RELAY_IDLE_FIRST, RELAY_IDLE_LONGEST,
-        RELAY_IDLE_SHARE, RELAY_NO_TABLE, RELAY_PAUSE, RELAY_QUICK_LOOK,
+        RELAY_BATCH, RELAY_BATCH_BYTES, RELAY_CLOSED, RELAY_DELETE_AFTER, RELAY_IDLE_FIRST,
+        RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_LEAVING, RELAY_NO_TABLE, RELAY_PAUSE,
+        RELAY_QUICK_LOOK, RELAY_THOROUGH,
     },
     clock, message,
     store::messages::{
@@ -56,6 +57,11 @@ pub(super) struct Relay {
     lease: Lease,
     /// Topics whose messages are not taken, and when to ask again.
     closed: HashMap<String, Instant>,
+    /// Until when a glance is not tried, because the last one was not enough.
+    thorough_until: Instant,
+    /// Rows of earlier passes that are not deleted yet. One DELETE for many passes costs far less.
+    leaving: Vec<i64>,
+    deleted_at: Instant,
 }
 
 /// What one pass through the table came to.
@@ -92,12 +98,17 @@ impl Relay {
             transport,
             lease,
             closed: HashMap::new(),
+            thorough_until: clock::now(),
+            leaving: Vec::new(),
+            deleted_at: clock::now(),
         }
     }
 
     /// Sends what there is, until it is stopped.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(self.keep_sending()).await;
+        // Otherwise the next agent sends them again, which does no harm.
+        let _ = timeout(RELAY_PAUSE, self.delete_leaving()).await;
         self.lease.hand_over().await;
     }
 
@@ -135,6 +146,8 @@ impl Relay {
                 }
                 Err(reason) => {
                     tracing::warn!(resource = %self.database, %reason, "could not send messages; will try again");
+                    // The database may come back as a replica, whose rows have other ids.
+                    self.leaving.clear();
                     // The trouble may be this agent's alone.
                     self.lease.hand_over().await;
                     sleep(RELAY_PAUSE).await;
@@ -159,7 +172,7 @@ impl Relay {
             ..Pass::default()
         };
         let tables = Arc::clone(&self.tables);
-        let mut page = tables.read(i64::MIN, RELAY_BATCH, &pass.closed).await?;
+        let mut page = self.first_page(&pass.closed).await?;
         let end = page.first().map_or(0, |first| first.newest);
         let mut passed = Passed::Nothing;
         while let Some(last) = page.last().map(|last| last.id) {
@@ -185,8 +198,36 @@ impl Relay {
                 passed = Passed::Moved;
             }
         }
-        tables.delete(&pass.gone).await?;
+        self.leaving.extend(pass.gone);
+        let is_due = self.leaving.len() >= RELAY_LEAVING
+            || clock::now() - self.deleted_at >= RELAY_DELETE_AFTER;
+        if is_due || passed == Passed::NotMine {
+            self.delete_leaving().await?;
+        }
         Ok(passed)
+    }
+
+    async fn first_page(&mut self, closed: &[String]) -> Result<Vec<Waiting>, Trouble> {
+        if clock::now() >= self.thorough_until {
+            let page = self
+                .tables
+                .glance(RELAY_BATCH, closed, &self.leaving)
+                .await?;
+            if page.len() < RELAY_BATCH && page.iter().all(|waiting| waiting.fate == Fate::Send) {
+                return Ok(page);
+            }
+            self.thorough_until = clock::now() + RELAY_THOROUGH;
+        }
+        self.delete_leaving().await?;
+        Ok(self.tables.read(i64::MIN, RELAY_BATCH, closed).await?)
+    }
+
+    async fn delete_leaving(&mut self) -> Result<(), Trouble> {
+        self.deleted_at = clock::now();
+        Ok(self
+            .tables
+            .delete(&std::mem::take(&mut self.leaving))
+            .await?)
     }
 
     /// Sends what can be sent, in requests of a sensible size.

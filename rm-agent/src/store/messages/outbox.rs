@@ -62,6 +62,10 @@ pub(crate) trait Outbox: Send + Sync + 'static {
     /// Messages behind this place, at most `limit`, in their order. Those of closed topics are left out.
     async fn read(&self, after: i64, limit: usize, closed: &[String]) -> Done<Vec<Waiting>>;
 
+    /// The same from the beginning, without these rows. It costs a third, because it looks at no undo
+    /// records and fences: all messages of global transactions wait. `newest` is not known.
+    async fn glance(&self, limit: usize, closed: &[String], without: &[i64]) -> Done<Vec<Waiting>>;
+
     /// Deletes messages that were sent or dropped.
     async fn delete(&self, ids: &[i64]) -> Done;
 
@@ -169,27 +173,27 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
     }
 
     async fn read(&self, after: i64, limit: usize, closed: &[String]) -> Done<Vec<Waiting>> {
-        let closed: Vec<String> = closed.iter().map(|topic| DB::text(topic)).collect();
-        let open = if closed.is_empty() {
-            String::new()
-        } else {
-            format!("AND topic NOT IN ({}) ", closed.join(", "))
-        };
-        let ask = format!(
-            "SELECT {}, id, CASE WHEN problem IS NULL THEN {} ELSE 1 END, (SELECT MAX(id) FROM accede_outbox) \
-             FROM accede_outbox WHERE id > {after} {open}ORDER BY id LIMIT {limit}",
-            columns::<DB>("problem IS NULL"),
-            fate(),
-        );
-        let read = |row: &DB::Row| {
-            Ok(Waiting {
-                message: message::<DB>(row)?,
-                id: DB::read_int(row, COLUMNS)?,
-                fate: Fate::read(DB::read_int(row, COLUMNS + 1)?),
-                newest: DB::read_int(row, COLUMNS + 2)?,
-            })
-        };
-        select(self, ask, read).await
+        let newest = "(SELECT MAX(id) FROM accede_outbox)";
+        page(
+            self,
+            (&fate(), newest),
+            &format!("id > {after}"),
+            limit,
+            closed,
+        )
+        .await
+    }
+
+    async fn glance(&self, limit: usize, closed: &[String], without: &[i64]) -> Done<Vec<Waiting>> {
+        let fate = "CASE WHEN xid IS NULL THEN 0 ELSE 1 END";
+        page(
+            self,
+            (fate, &i64::MAX.to_string()),
+            &other_than(without),
+            limit,
+            closed,
+        )
+        .await
     }
 
     async fn delete(&self, ids: &[i64]) -> Done {
@@ -207,6 +211,55 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
         )
         .await
     }
+}
+
+/// A condition for all other rows. Ids mostly follow each other, so it is short.
+fn other_than(ids: &[i64]) -> String {
+    let mut ids = ids.to_vec();
+    ids.sort_unstable();
+    let runs = ids.chunk_by(|one, next| next.abs_diff(*one) == 1);
+    // One expression, so that the database does not plan a search of its index for each run.
+    let runs = runs.map(|run| {
+        format!(
+            "WHEN id BETWEEN {} AND {} THEN 0 ",
+            run[0],
+            run[run.len() - 1]
+        )
+    });
+    match ids.is_empty() {
+        true => "TRUE".to_owned(),
+        false => format!("CASE {}ELSE 1 END = 1", String::from_iter(runs)),
+    }
+}
+
+/// `fate` and `newest` are the SQL for those fields, `rows` is a condition.
+async fn page<DB: OwnTables>(
+    pool: &AtPool<DB>,
+    (fate, newest): (&str, &str),
+    rows: &str,
+    limit: usize,
+    closed: &[String],
+) -> Done<Vec<Waiting>> {
+    let closed: Vec<String> = closed.iter().map(|topic| DB::text(topic)).collect();
+    let open = if closed.is_empty() {
+        String::new()
+    } else {
+        format!("AND topic NOT IN ({}) ", closed.join(", "))
+    };
+    let ask = format!(
+        "SELECT {}, id, CASE WHEN problem IS NULL THEN {fate} ELSE 1 END, {newest} \
+         FROM accede_outbox WHERE {rows} {open}ORDER BY id LIMIT {limit}",
+        columns::<DB>("problem IS NULL"),
+    );
+    let read = |row: &DB::Row| {
+        Ok(Waiting {
+            message: message::<DB>(row)?,
+            id: DB::read_int(row, COLUMNS)?,
+            fate: Fate::read(DB::read_int(row, COLUMNS + 1)?),
+            newest: DB::read_int(row, COLUMNS + 2)?,
+        })
+    };
+    select(pool, ask, read).await
 }
 
 /// How many [`columns`] there are.

@@ -86,6 +86,24 @@ pub(super) async fn a_message_of_a_branch_waits_for_the_global_decision<DB: Test
     assert_eq!(f.stock().await, ["1,0,a", "2,20,b", "3,30,"]);
 }
 
+pub(super) async fn a_glance_misses_no_row_between_sent_ones_and_sends_no_branch<DB: Tested>() {
+    let f = Fixture::<DB>::new("").await;
+    for number in 1..=6 {
+        let mut tx = match number {
+            6 => f.pool.begin_in(xid(1)).await.expect("begins"),
+            _ => f.pool.begin_plain().await.expect("begins"),
+        };
+        tx.publish(placed(number)).await.expect("written");
+        tx.commit().await.expect("commits");
+    }
+    f.roll_back(xid(1), 1).await.expect("undone");
+    let all = f.pool.glance(10, &[], &[]).await.expect("readable");
+    let sent = [4, 0, 1, 3].map(|at| all[at].id);
+    let left = f.pool.glance(10, &[], &sent).await.expect("readable");
+    let left: Vec<_> = left.iter().map(|row| (row.id, row.fate)).collect();
+    assert_eq!(left, [(all[2].id, Fate::Send), (all[5].id, Fate::Wait)]);
+}
+
 /// Its undo record tells what becomes of the message, so it has one although it changed no row.
 pub(super) async fn a_branch_that_only_publishes_is_one<DB: Tested>() {
     let f = Fixture::<DB>::new("").await;

@@ -95,6 +95,7 @@ macro_rules! everywhere {
             messages {
                 a_message_of_a_branch_waits_for_the_global_decision,
                 a_branch_that_only_publishes_is_one,
+                a_glance_misses_no_row_between_sent_ones_and_sends_no_branch,
                 messages_go_with_their_local_transaction_and_savepoint,
                 a_message_of_a_step_waits_for_nothing,
                 a_message_of_a_try_waits_for_its_confirm,
