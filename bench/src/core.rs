@@ -109,10 +109,7 @@ fn measure(open: u64, rounds: u32) -> anyhow::Result<Figures> {
         let began = clock::now();
         world.apply_all(commands)?;
         let seconds = (clock::now() - began).as_secs_f64();
-        samples.push(Sample {
-            value: ROUND as f64 / seconds,
-            noisy: false,
-        });
+        samples.push(Sample::quiet(ROUND as f64 / seconds));
     }
     let transactions_per_s = median(samples);
     progress(format!(

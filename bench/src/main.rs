@@ -6,6 +6,7 @@ mod child;
 mod clock;
 mod coordinator;
 mod core;
+mod doors;
 mod messages;
 mod modes;
 mod quiet;
@@ -50,6 +51,8 @@ enum What {
     Console(tc::console::Options),
     /// Messages: written in a database, sent, and delivered through the coordinator.
     Messages(messages::Options),
+    /// The ports for clients of Seata and DTM, beside those servers themselves.
+    Doors(doors::Options),
     /// AT branches beside plain and hand-made transactions on a throw-away database.
     At(at::Options),
     /// All modes on an order over two databases, beside plain transactions and two-phase commit by
@@ -68,9 +71,12 @@ fn main() -> ExitCode {
     let mut runtime = match arguments.what {
         // The load and the echo server have one thread, as the daemon has: they shall not take
         // more of the machine than they need.
-        What::Core(_) | What::Tc(_) | What::Cluster(_) | What::Console(_) | What::Echo { .. } => {
-            tokio::runtime::Builder::new_current_thread()
-        }
+        What::Core(_)
+        | What::Tc(_)
+        | What::Cluster(_)
+        | What::Console(_)
+        | What::Doors(_)
+        | What::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
         // Services have as many as there are cores.
         What::At(_) | What::Modes(_) | What::Messages(_) => {
             tokio::runtime::Builder::new_multi_thread()
@@ -107,6 +113,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         What::Messages(options) => {
             messages::run(options, &accede(arguments)?, arguments.json).await
         }
+        What::Doors(options) => doors::run(options, &accede(arguments)?, arguments.json).await,
         What::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
         What::Modes(options) => modes::run(options, &accede(arguments)?, arguments.json).await,
         What::Echo { address } => tc::echo(*address).await,

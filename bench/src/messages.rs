@@ -164,11 +164,8 @@ impl Figures {
 
     /// The medians of these rounds.
     fn of(workload: Workload, at_once: u64, rounds: &[Round]) -> Self {
-        let of = |value: fn(&Round) -> f64| {
-            let noisy = false;
-            let samples = rounds.iter().map(value);
-            rounded(median(samples.map(|value| Sample { value, noisy })))
-        };
+        let of =
+            |value: fn(&Round) -> f64| rounded(median(rounds.iter().map(value).map(Sample::quiet)));
         Self {
             p50_us: Some(of(|round| round.latency.value_at_quantile(0.50) as f64)),
             p99_us: Some(of(|round| round.latency.value_at_quantile(0.99) as f64)),

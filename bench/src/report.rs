@@ -59,6 +59,16 @@ pub(crate) struct Sample {
     pub(crate) noisy: bool,
 }
 
+impl Sample {
+    /// Of a round before which nobody has looked at the disk.
+    pub(crate) fn quiet(value: f64) -> Self {
+        Self {
+            value,
+            noisy: false,
+        }
+    }
+}
+
 /// The median of the quiet rounds, of all rounds if none was quiet; 0 without rounds.
 pub(crate) fn median(samples: impl IntoIterator<Item = Sample>) -> f64 {
     let (noisy, quiet): (Vec<_>, Vec<_>) = samples.into_iter().partition(|sample| sample.noisy);

@@ -23,7 +23,7 @@ pub(crate) use self::{
     message::{Message, Relay, Which},
     subscription::{Remove, Subscription},
 };
-use crate::{client::Target, console, text, view};
+use crate::{client::Target, console, text, tx::Named, view};
 
 /// Where the coordinator is unless told otherwise.
 pub(crate) const DEFAULT_COORDINATOR: &str = "http://127.0.0.1:7700";
@@ -205,14 +205,14 @@ Examples:
     /// Show one transaction with its branches.
     #[command(after_help = "Example:\n  accede tx show 000c1f40a2e00001")]
     Show {
-        /// The transaction's id: 16 hex digits.
-        xid: Xid,
+        /// The transaction's id: 16 hex digits, or dtm: and its gid.
+        xid: Named,
     },
     /// Say what one transaction waits for, and what can be done.
     #[command(after_help = "Example:\n  accede tx why 000c1f40a2e00001")]
     Why {
-        /// The transaction's id: 16 hex digits.
-        xid: Xid,
+        /// The transaction's id: 16 hex digits, or dtm: and its gid.
+        xid: Named,
     },
     /// Act on the stuck branches of a transaction. It is recorded who did it, and why.
     #[command(after_help = "\

@@ -4,10 +4,11 @@ use accede_proto::{
     Xid,
     v1::{
         GetStatusRequest, GetTransactionRequest, ListTransactionsRequest, RepairRequest,
-        RepairVerb, TransactionDetail,
+        RepairVerb, Search, TransactionDetail, insight_client::InsightClient,
     },
 };
 use serde::Serialize;
+use tonic::Status;
 
 use crate::{
     args::{List, Repair, Tx},
@@ -19,6 +20,25 @@ use crate::{
     view::{self, DetailView, ListView, StatusView},
     why::why,
 };
+
+/// How an operator names a transaction.
+#[derive(Clone, Debug)]
+pub(crate) enum Named {
+    Xid(Xid),
+    /// With `dtm:` before it.
+    Gid(String),
+}
+
+impl std::str::FromStr for Named {
+    type Err = accede_proto::ParseXidError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.starts_with("dtm:") {
+            true => Ok(Self::Gid(text.to_owned())),
+            false => text.parse().map(Self::Xid),
+        }
+    }
+}
 
 /// What `accede tx repair --json` prints.
 #[derive(Serialize)]
@@ -74,8 +94,29 @@ async fn list(what: &List, mut from: Coordinator, output: Output) -> Result<(), 
     output.write(&view, &view.to_text(output))
 }
 
-async fn detail(xid: Xid, from: &mut Coordinator) -> Result<TransactionDetail, Failure> {
-    let request = GetTransactionRequest { xid: xid.as_u64() };
+async fn with_gid(name: String, from: &Coordinator) -> Result<u64, Status> {
+    let unknown = format!("{name} is not known; it may have ended and been forgotten");
+    let search = Search {
+        name,
+        limit: 1,
+        ..Search::default()
+    };
+    let mut found = InsightClient::new(from.connection.clone())
+        .list_matches(search)
+        .await?
+        .into_inner();
+    let summary = found.transactions.pop().and_then(|one| one.summary);
+    Ok(summary.ok_or_else(|| Status::not_found(unknown))?.xid)
+}
+
+async fn detail(named: Named, from: &mut Coordinator) -> Result<TransactionDetail, Failure> {
+    let xid = match named {
+        Named::Xid(xid) => xid.as_u64(),
+        Named::Gid(name) => with_gid(name, from)
+            .await
+            .map_err(|status| from.failure(&status))?,
+    };
+    let request = GetTransactionRequest { xid };
     let answer = from.operator.get_transaction(request).await;
     Ok(answer.map_err(|status| from.failure(&status))?.into_inner())
 }

@@ -7,6 +7,7 @@ pub mod clock;
 pub mod daemon;
 pub mod load;
 pub mod order;
+pub mod seata;
 pub mod service;
 
 use std::time::Duration;

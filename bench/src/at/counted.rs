@@ -78,13 +78,6 @@ pub(super) async fn count(database: &Database, work: Work) -> anyhow::Result<Cou
     })
 }
 
-fn exact(value: f64) -> Sample {
-    Sample {
-        value,
-        noisy: false,
-    }
-}
-
 struct Counter {
     proxy: Proxy,
     /// To ask for the database's own count.
@@ -109,9 +102,9 @@ impl Counter {
         for number in WARM_UP..WARM_UP + counted {
             one(number).await?;
             let after = (self.proxy.trips(), self.statements().await?);
-            trips.push(exact((after.0 - before.0) as f64));
+            trips.push(Sample::quiet((after.0 - before.0) as f64));
             let both = after.1.zip(before.1);
-            statements.extend(both.map(|(after, before)| exact((after - before) as f64)));
+            statements.extend(both.map(|(after, before)| Sample::quiet((after - before) as f64)));
             before = after;
         }
         let counts_statements = !statements.is_empty();

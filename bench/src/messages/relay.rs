@@ -29,12 +29,12 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
         let mut subscriber = Session::subscriber(&place.coordinator.address).await?;
         place.fill(MESSAGES).await?;
         let sent = tokio::try_join!(claim(&place), receive(&mut subscriber))?.1;
-        by_hand.push(sample(sent));
+        by_hand.push(Sample::quiet(sent));
         place.fill(MESSAGES).await?;
         place.release().await?;
         let relayed = receive(&mut subscriber).await?;
         place.drained().await?;
-        agent.push(sample(relayed));
+        agent.push(Sample::quiet(relayed));
         progress(format!(
             "relay, round {round} of {}: {relayed:.0}/s, by hand {sent:.0}/s",
             options.rounds
@@ -48,13 +48,6 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
         median(agent),
         median(by_hand),
     )])
-}
-
-fn sample(value: f64) -> Sample {
-    Sample {
-        value,
-        noisy: false,
-    }
 }
 
 /// Messages per second from the first one on.

@@ -112,10 +112,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
 }
 
 pub(super) fn middle(values: impl IntoIterator<Item = f64>) -> f64 {
-    rounded(median(values.into_iter().map(|value| Sample {
-        value,
-        noisy: false,
-    })))
+    rounded(median(values.into_iter().map(Sample::quiet)))
 }
 
 async fn compare(

@@ -65,6 +65,8 @@ impl State {
             Command::SubscribeUrl(c) => cx.subscribe_url(&c),
             Command::PrepareMessage(c) => cx.prepare_message(c),
             Command::AmendBranch(c) => cx.amend_branch(c),
+            Command::BeginKeyed(c) => cx.begin_keyed(*c),
+            Command::AddBranch(c) => cx.add_branch(c),
             Command::Trace(c) => cx.trace(&c),
             Command::DropMessage(c) => cx.drop_message(c),
         }

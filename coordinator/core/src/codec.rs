@@ -8,9 +8,12 @@
 //! readable.
 
 mod command;
+mod keyed;
 mod lock;
 mod message;
+mod request;
 mod saga;
+mod tag;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -40,7 +43,7 @@ pub const BATCH_VERSION: u8 = 1;
 
 /// Members of a cluster compare this number. Raise it with every new version of a batch or a snapshot,
 /// every new tag, and every change of what an entry does.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 
 /// What one log entry holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

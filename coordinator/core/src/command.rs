@@ -7,6 +7,7 @@ use crate::{
         Attempt, BranchId, DatabaseId, Epoch, LockKey, ProcessId, RequestId, Resource, Timestamp,
         WallTime, WorkerId, Xid,
     },
+    keyed::{AddBranch, BeginKeyed},
     lock_mode::RowLock,
     mode::Mode,
     payload::Payload,
@@ -85,6 +86,10 @@ pub enum Command {
     Trace(Trace),
     /// A branch gets another payload.
     AmendBranch(AmendBranch),
+    /// A transaction with a key comes in as a whole.
+    BeginKeyed(Box<BeginKeyed>),
+    /// Such a transaction gets one more branch.
+    AddBranch(AddBranch),
 }
 
 impl Command {
@@ -107,6 +112,8 @@ impl Command {
             Self::StartSaga(c) => Some(c.xid),
             Self::Trace(c) => Some(c.xid),
             Self::AmendBranch(c) => Some(c.xid),
+            Self::BeginKeyed(c) => Some(c.xid),
+            Self::AddBranch(c) => Some(c.xid),
             Self::TakeOffice(_)
             | Self::LeaseWorker(_)
             | Self::EndLease(_)

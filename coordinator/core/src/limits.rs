@@ -11,6 +11,8 @@ pub const MAX_PROBLEM_BYTES: usize = 8_192;
 /// Longest time-out of a transaction, in milliseconds: one day. An undecided transaction keeps its
 /// row locks for that long.
 pub const MAX_TIMEOUT_MS: u32 = 86_400_000;
+/// The time-out of a DTM transaction that has none, in milliseconds: 100 years.
+pub const NO_TIMEOUT_MS: u64 = 3_153_600_000_000;
 /// Maximum number of row locks of one branch: four for each of 10,000 rows. At 50 bytes each, they
 /// fill [`MAX_LOCK_BYTES_PER_BRANCH`].
 pub const MAX_LOCKS_PER_BRANCH: usize = 40_000;

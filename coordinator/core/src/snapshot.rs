@@ -18,6 +18,7 @@ use crate::{
     codec::{DecodeError, Reader, Writer, get_worker, get_xid, put_xid},
     deadline::Timer,
     id::{Epoch, Resource, Timestamp},
+    keyed::Keyed,
     mode::Mode,
     retention::{Retention, get_retention, put_retention},
     state::State,
@@ -27,8 +28,8 @@ use crate::{
 
 /// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
 /// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
-/// 7 timelines and traces.
-const SNAPSHOT_VERSION: u8 = 7;
+/// 7 timelines and traces, 8 the keys of transactions.
+const SNAPSHOT_VERSION: u8 = 8;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -39,6 +40,7 @@ const WITH_SAGAS: u8 = 4;
 const WITH_MESSAGES: u8 = 5;
 const WITH_URLS: u8 = 6;
 const WITH_TIMELINES: u8 = 7;
+const WITH_KEYS: u8 = 8;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -77,6 +79,7 @@ impl State {
         for transaction in self.transactions.after(None) {
             put_transaction(&mut w, transaction);
             put_timeline(&mut w, transaction);
+            w.option(transaction.keyed(), Keyed::put);
         }
         w.varint(self.locks.next_ticket());
         let tickets: Vec<_> = self.locks.tickets().collect();
@@ -134,6 +137,16 @@ impl State {
             let mut transaction = get_transaction(&mut r, version)?;
             if version >= WITH_TIMELINES {
                 timeline::get(&mut r, &mut transaction)?;
+            }
+            if version >= WITH_KEYS
+                && let Some(keyed) = r.option(Keyed::get)?
+            {
+                sound(
+                    state.transaction_by_key(&keyed.key).is_none(),
+                    "key of a transaction",
+                )?;
+                state.payload_bytes += keyed.options.len() as u64;
+                transaction.keyed = Some(keyed.into());
             }
             sound(
                 !state.transactions.contains(transaction.xid),

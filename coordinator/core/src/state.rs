@@ -229,6 +229,12 @@ impl State {
         self.transactions.get(xid)
     }
 
+    /// The known transaction that its caller has given this key.
+    #[must_use]
+    pub fn transaction_by_key(&self, key: &str) -> Option<&Transaction> {
+        self.transactions.with_key(key)
+    }
+
     /// All known transactions above `after`, in ascending order.
     pub fn transactions_after(&self, after: Option<Xid>) -> impl Iterator<Item = &Transaction> {
         self.transactions.after(after)

@@ -6,6 +6,7 @@ use crate::{
     command::{Problem, RepairVerb},
     effect::{Action, Order},
     id::{Attempt, BranchId, Epoch, ProcessId, RequestId, Resource, Timestamp, WallTime, Xid},
+    keyed::Keyed,
     lock_mode::RowLock,
     mode::Mode,
     payload::Payload,
@@ -45,6 +46,7 @@ pub struct Transaction {
     pub(crate) message_key: Option<Arc<str>>,
     pub(crate) decided: Option<After>,
     pub(crate) trace: Option<Box<TraceParent>>,
+    pub(crate) keyed: Option<Box<Keyed>>,
 }
 
 /// What became of a register or check, kept so that a repeat gets the same answer.
@@ -109,6 +111,7 @@ impl Transaction {
             message_key: None,
             decided: None,
             trace: None,
+            keyed: None,
         }
     }
 
@@ -197,6 +200,19 @@ impl Transaction {
     #[must_use]
     pub fn saga(&self) -> Option<&Saga> {
         self.saga.as_deref()
+    }
+
+    /// Its key and what goes with that, if its caller has given it one.
+    #[must_use]
+    pub fn keyed(&self) -> Option<&Keyed> {
+        self.keyed.as_deref()
+    }
+
+    /// Whether the commit of a branch waits for those before it.
+    pub(crate) fn commits_in_turn(&self, branch: &Branch) -> bool {
+        self.keyed().is_some_and(|keyed| keyed.in_turn)
+            && branch.agent == ProcessId(0)
+            && !self.is_step(branch.id)
     }
 
     /// Whether it delivers a message.
@@ -391,8 +407,7 @@ impl Branch {
     pub fn mode(&self) -> Mode {
         self.mode
     }
-    /// The agent that registered it; 0 for a step of a saga and for a message, which any agent of
-    /// the action gets.
+    /// The agent that registered it; 0 for a step of a saga, a message and a branch that is called.
     #[must_use]
     pub fn agent(&self) -> ProcessId {
         self.agent

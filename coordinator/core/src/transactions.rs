@@ -1,6 +1,11 @@
 //! The known transactions: found by XID at once, looked through in order.
 
-use alloc::{boxed::Box, collections::BTreeSet, vec::Vec};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    vec::Vec,
+};
 use core::ops::Bound;
 
 use crate::{hash::HashMap, id::Xid, reply::Decision, status::Status, transaction::Transaction};
@@ -14,6 +19,8 @@ pub(crate) struct Transactions {
     by_xid: HashMap<Xid, Box<Transaction>>,
     /// Apart, so that a list of the few that are stuck costs what it finds.
     by_status: [BTreeSet<Xid>; Status::ALL.len()],
+    /// A tree, because callers choose the keys and the hasher is fixed.
+    by_key: BTreeMap<Arc<str>, Xid>,
 }
 
 impl Transactions {
@@ -29,6 +36,10 @@ impl Transactions {
         self.by_xid.get(&xid).map(Box::as_ref)
     }
 
+    pub(crate) fn with_key(&self, key: &str) -> Option<&Transaction> {
+        self.get(*self.by_key.get(key)?)
+    }
+
     pub(crate) fn get_mut(&mut self, xid: Xid) -> Option<&mut Transaction> {
         self.by_xid.get_mut(&xid).map(Box::as_mut)
     }
@@ -40,6 +51,9 @@ impl Transactions {
     pub(crate) fn insert(&mut self, transaction: Transaction) {
         let xid = transaction.xid;
         self.by_status[slot(transaction.status)].insert(xid);
+        if let Some(keyed) = transaction.keyed() {
+            self.by_key.insert(Arc::clone(&keyed.key), xid);
+        }
         self.by_xid.insert(xid, Box::new(transaction));
     }
 
@@ -52,6 +66,9 @@ impl Transactions {
     pub(crate) fn remove(&mut self, xid: Xid) -> Option<Box<Transaction>> {
         let transaction = self.by_xid.remove(&xid)?;
         self.by_status[slot(transaction.status)].remove(&xid);
+        if let Some(keyed) = transaction.keyed() {
+            self.by_key.remove(&keyed.key);
+        }
         Some(transaction)
     }
 

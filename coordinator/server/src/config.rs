@@ -216,6 +216,15 @@ pub fn load(inputs: &Inputs) -> Result<Settings, ConfigError> {
     for (place, name, raw) in collect(inputs)? {
         settings.take(&place, &name, &raw)?;
     }
+    // DTM's callers choose their gids, and may send one again after a long time.
+    let serves_dtm = settings
+        .server
+        .dtm_listen
+        .or(settings.server.dtm_grpc_listen)
+        .is_some();
+    if serves_dtm && settings.place_of("retention") == Place::Default {
+        settings.take(&Place::Default, "retention", &Raw::Text("30d".to_owned()))?;
+    }
     settings
         .server
         .check()
@@ -358,6 +367,8 @@ impl Settings {
         match key {
             "listen" => server.listen = address(value)?,
             "peer_listen" => server.peer_listen = given.map(address).transpose()?,
+            "dtm_listen" => server.dtm_listen = given.map(address).transpose()?,
+            "dtm_grpc_listen" => server.dtm_grpc_listen = given.map(address).transpose()?,
             "seata_listen" => server.seata_listen = given.map(address).transpose()?,
             "members" => {
                 let names = value.split([' ', ',']).filter(|name| !name.is_empty());

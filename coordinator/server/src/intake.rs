@@ -275,13 +275,15 @@ fn is_finish(command: &Command) -> bool {
 /// would roll back.
 fn shed_from(command: &Command) -> Option<usize> {
     match command {
-        Command::Begin(_) | Command::PrepareMessage(_) | Command::Publish(_) => {
-            Some(QUEUE_FOR_NEW_WORK)
-        }
+        Command::BeginKeyed(_)
+        | Command::Begin(_)
+        | Command::PrepareMessage(_)
+        | Command::Publish(_) => Some(QUEUE_FOR_NEW_WORK),
         Command::LeaseWorker(lease) => lease.worker.is_none().then_some(QUEUE_FOR_NEW_WORK),
-        Command::RegisterBranch(_) | Command::CheckLocks(_) | Command::StartSaga(_) => {
-            Some(QUEUE_FOR_BRANCHES)
-        }
+        Command::AddBranch(_)
+        | Command::RegisterBranch(_)
+        | Command::CheckLocks(_)
+        | Command::StartSaga(_) => Some(QUEUE_FOR_BRANCHES),
         Command::TakeOffice(_)
         | Command::EndLease(_)
         | Command::BindResource(_)

@@ -99,6 +99,18 @@ pub const SEATA_REQUESTS: usize = 4_096;
 pub const SEATA_ORDERS: usize = 256;
 /// Databases and actions of one of its connections.
 pub const SEATA_RESOURCES: usize = 1_024;
+/// Largest request of a DTM client, and largest answer of its services, in bytes.
+pub const DTM_BYTES: usize = 2_097_152;
+/// How long `wait_result` waits, in addition to the request time-outs of the transaction's branches.
+pub const DTM_END_WAIT: Duration = Duration::from_secs(2);
+/// Pause before a DTM service is told once more to commit a branch of XA.
+pub const DTM_XA_AGAIN: Duration = Duration::from_millis(200);
+/// URLs of DTM's branches that are remembered as allowed.
+pub const DTM_URLS_KNOWN: usize = 1_024;
+/// Transactions that one page of DTM's `all` looks at.
+pub const DTM_PAGE: usize = 10_000;
+/// How often a follower that passes a Seata or DTM client on looks whether the leader has changed.
+pub const PASSED_ON_LOOK: Duration = Duration::from_millis(250);
 
 /// Maximum number of messages in one request to publish them.
 pub const MESSAGES_PER_PUBLISH: usize = 1024;
@@ -215,7 +227,7 @@ pub const CALLBACK_UNDER_WAY: Duration = Duration::from_secs(300);
 /// How long it may take to connect to the host of a callback.
 pub const CALLBACK_CONNECT: Duration = Duration::from_secs(5);
 /// Maximum number of idle connections that are kept to one host for callbacks.
-pub const CALLBACK_IDLE_PER_HOST: usize = 8;
+pub const CALLBACK_IDLE_PER_HOST: usize = 64;
 /// Pause before the daemon tries again to log the outcome of a callback.
 pub const TELL_AGAIN: Duration = Duration::from_millis(200);
 

@@ -1,7 +1,8 @@
 //! The accept loop: one task for each connection, HTTP/1 and HTTP/2 told apart by the first bytes.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{future::pending, net::SocketAddr, sync::Arc};
 
+use accede_log::cluster::Connection;
 use axum::{Extension, Router};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -18,7 +19,7 @@ use tower::Layer as _;
 
 use crate::{
     Error,
-    access::Access,
+    access::{Access, Shown},
     limits::{
         ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, CONNECTIONS, FIRST_BYTES, KEEP_ALIVE_INTERVAL,
         KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS,
@@ -129,10 +130,22 @@ async fn serve(
     let Some((stream, shown)) = accepted.await.flatten() else {
         return;
     };
+    converse(routes, (stream, shown), peer, &ending, pending()).await;
+}
+
+/// Answers the requests of one connection. After `leave`, it takes no new ones.
+pub(crate) async fn converse(
+    routes: Router,
+    (stream, shown): (Box<dyn Connection>, Shown),
+    peer: SocketAddr,
+    ending: &Ending,
+    leave: impl Future<Output = ()>,
+) {
+    let leave = ending.graceful.run_until_cancelled(leave);
     let service = TowerToHyperService::new(Extension(shown).layer(routes));
     let builder = builder();
     let connection = builder.serve_connection(TokioIo::new(stream), service);
-    tokio::pin!(connection);
+    tokio::pin!(connection, leave);
     let mut leaving = false;
     loop {
         tokio::select! {
@@ -142,7 +155,7 @@ async fn serve(
                 }
                 return;
             }
-            () = ending.graceful.cancelled(), if !leaving => {
+            _ = &mut leave, if !leaving => {
                 leaving = true;
                 connection.as_mut().graceful_shutdown();
             }

@@ -32,7 +32,7 @@ use table::{
 pub use table::{Kind, Metric, TABLE};
 
 /// The verbs of commands, in the order of [`verb`].
-const VERBS: [&str; 27] = [
+const VERBS: [&str; 29] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -60,6 +60,8 @@ const VERBS: [&str; 27] = [
     "drop_message",
     "trace",
     "amend_branch",
+    "begin_keyed",
+    "add_branch",
 ];
 
 fn verb(command: &Command) -> usize {
@@ -91,6 +93,8 @@ fn verb(command: &Command) -> usize {
         Command::DropMessage(_) => 24,
         Command::Trace(_) => 25,
         Command::AmendBranch(_) => 26,
+        Command::BeginKeyed(_) => 27,
+        Command::AddBranch(_) => 28,
     }
 }
 

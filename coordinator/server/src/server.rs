@@ -17,7 +17,7 @@ use crate::{
     Error, ServerConfig,
     access::Access,
     cluster,
-    doors::{own_worker::OwnWorker, seata},
+    doors::{own_worker::OwnWorker, port::Port},
     driver::Driver,
     http,
     hub::Hub,
@@ -104,7 +104,7 @@ impl Server {
         }
         let access = Access::watch(&config)?;
         let (listener, addr) = listen::bind(config.listen).await?;
-        let seata_port = seata::bind(&config).await?;
+        let ports = Port::bind_all(&config).await?;
         let member = cluster::start(&config, &access, addr).await?;
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
@@ -129,12 +129,12 @@ impl Server {
         let driver = Driver::new(Arc::clone(&hub));
         let idle = driver.idle();
         let worker = OwnWorker::new(Arc::clone(&hub));
-        if let Some(port) = seata_port {
-            tokio::spawn(seata::accept(port, Arc::clone(&hub), Arc::clone(&worker)));
+        let ending = Ending::default();
+        for port in ports {
+            tokio::spawn(port.accept(Arc::clone(&hub), Arc::clone(&worker), ending.clone()));
         }
         let (routes, health) = http::routes(&hub, worker, console).await?;
         History::keep(&hub);
-        let ending = Ending::default();
         let stop_driver = CancellationToken::new();
         let driver_ended = CancellationToken::new();
         let told = driver_ended.clone().drop_guard();

@@ -17,6 +17,7 @@ use crate::{
     access::Access,
     archive::ArchiveConfig,
     callbacks::{Allowed, Trust},
+    doors::port::Protocol,
     limits,
     traces::Collector,
 };
@@ -81,6 +82,10 @@ pub struct ServerConfig {
     pub saga_callback_ca: Option<PathBuf>,
     /// Where to listen for clients of Seata; `None`: nowhere.
     pub seata_listen: Option<SocketAddr>,
+    /// Where to listen for DTM's SDKs by HTTP; `None`: nowhere. Choose a long `retention` with it.
+    pub dtm_listen: Option<SocketAddr>,
+    /// The same by gRPC.
+    pub dtm_grpc_listen: Option<SocketAddr>,
     /// Whether the console is served; `None`: on loopback, and with TLS and a file of clients.
     pub console: Option<bool>,
     /// The collector that spans are sent to; `None`: nothing is traced.
@@ -124,6 +129,8 @@ impl ServerConfig {
             saga_callbacks_strict: Vec::new(),
             saga_callback_ca: None,
             seata_listen: None,
+            dtm_listen: None,
+            dtm_grpc_listen: None,
             console: None,
             trace_endpoint: None,
             trace_url: None,
@@ -197,7 +204,7 @@ impl ServerConfig {
         }
         self.trust()?;
         self.collector()?;
-        self.check_seata()?;
+        self.check_doors()?;
         self.check_cluster()?;
         Access::read(self)?;
         if self.name.is_empty() || self.name.len() > accede_core::limits::MAX_NAME_BYTES {
@@ -208,19 +215,26 @@ impl ServerConfig {
         Ok(())
     }
 
-    fn check_seata(&self) -> Result<(), Error> {
-        let (at, reason) = match self.seata_listen {
-            Some(at) if !self.insecure && !at.ip().is_loopback() => (
-                at,
-                "Seata's clients have neither TLS nor logins; keep others away from the port, and set insecure",
-            ),
-            Some(at) if !self.members.is_empty() => (
-                at,
-                "only a coordinator that runs alone serves Seata's clients; leave members empty",
-            ),
-            _ => return Ok(()),
-        };
-        Err(setting("seata_listen", &at, reason.to_owned()))
+    /// The ports for clients of other coordinators, with their settings.
+    pub(crate) fn doors(&self) -> impl Iterator<Item = (&'static str, Protocol, SocketAddr)> {
+        let all = [
+            ("seata_listen", Protocol::Seata, self.seata_listen),
+            ("dtm_listen", Protocol::Dtm, self.dtm_listen),
+            ("dtm_grpc_listen", Protocol::Dtm, self.dtm_grpc_listen),
+        ];
+        all.into_iter()
+            .filter_map(|(key, protocol, at)| Some((key, protocol, at?)))
+    }
+
+    fn check_doors(&self) -> Result<(), Error> {
+        let reason = "its clients have neither TLS nor logins; keep others away from the port, and set insecure";
+        match self
+            .doors()
+            .find(|(.., at)| !self.insecure && !at.ip().is_loopback())
+        {
+            Some((key, _, at)) => Err(setting(key, &at, reason.to_owned())),
+            None => Ok(()),
+        }
     }
 
     fn is_protected(&self) -> bool {

@@ -10,7 +10,7 @@ use clap::{
 use shop_api::{database::DatabaseKind, mode::ShopMode};
 use sqlx::{mysql::MySqlConnectOptions, postgres::PgConnectOptions, sqlite::SqliteConnectOptions};
 
-use crate::scenarios;
+use crate::{clients::Clients, scenarios};
 
 /// Runs the example shop and shows that its orders are all or nothing, also when
 /// something is killed in the middle.
@@ -28,6 +28,9 @@ pub(crate) struct Args {
     /// How the services take part in transactions.
     #[arg(long, value_name = "MODE", default_value = "at", value_parser = mode_names())]
     mode: ShopMode,
+    /// Run services that were written for another coordinator, on PostgreSQL.
+    #[arg(long, value_name = "OF", conflicts_with_all = ["database", "mode", "cluster", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
+    clients: Option<Clients>,
     /// Run three coordinators, and let their leader fail while customers order.
     #[arg(long, conflicts_with_all = ["keep", "stop"])]
     cluster: bool,
@@ -71,6 +74,7 @@ pub(crate) struct DatabaseUrls {
 pub(crate) struct Chosen {
     pub(crate) kind: DatabaseKind,
     pub(crate) mode: ShopMode,
+    pub(crate) clients: Option<Clients>,
     pub(crate) cluster: bool,
     /// The user's own databases, if they were given.
     pub(crate) own: Option<DatabaseUrls>,
@@ -187,7 +191,8 @@ impl Args {
             self.mode.check(kind).map_err(wrong)?;
             return Ok(Chosen {
                 kind,
-                mode: self.mode,
+                mode: self.clients.map_or(self.mode, Clients::mode),
+                clients: self.clients,
                 cluster: self.cluster,
                 own: None,
             });
@@ -224,6 +229,7 @@ impl Args {
         Ok(Chosen {
             kind,
             mode: self.mode,
+            clients: None,
             cluster: self.cluster,
             own,
         })
@@ -257,7 +263,8 @@ mod tests {
         };
         let three = own("postgres://h/a", "postgres://h/b", "postgres://h/c");
         let mismatch = [&["--database", "mariadb"][..], &three].concat();
-        let cases: [(&[&str], &str); 15] = [
+        let cases: [(&[&str], &str); 16] = [
+            (&["--clients", "dtm", "--mode", "at"], "cannot be used with"),
             (&["--mode", "nonsense"], "at, xa, tcc, saga, 3pc, mixed"),
             (
                 &["--mode", "xa", "--database", "sqlite"],

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use shop_api::mode::ShopMode;
+use shop_api::{database::DatabaseKind, mode::ShopMode};
 use sqlx::Row as _;
 
 use crate::{
@@ -31,6 +31,17 @@ const TABLES: [&str; 16] = [
     "accede_parked",
     "accede_dropped",
     "accede_answer",
+];
+
+/// Rows that are there only while something is under way. What is over leaves marks with other statuses.
+const LEFT_OVER: [(&str, &str, &str); 6] = [
+    ("accede_outbox", "TRUE", "unsent messages"),
+    ("accede_parked", "TRUE", "parked messages"),
+    ("undo_log", "log_status = 0", "undo records"),
+    // 0: tried or promised, 4: pre-committed.
+    ("accede_fence", "status IN (0, 4)", "tries or promises"),
+    ("stock", "frozen <> 0", "frozen goods"),
+    ("accounts", "frozen <> 0", "frozen sums"),
 ];
 
 /// Reference, user, paid, and one of its products with its count.
@@ -90,6 +101,14 @@ impl Databases {
                 let sql = format!("DROP TABLE IF EXISTS {table}");
                 pool.execute(sql).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// For services that do not make their own: the shop's tables, and that of their library.
+    pub(crate) async fn create_tables(&self, kind: DatabaseKind, library: &str) -> Result<()> {
+        for ((_, pool), own) in self.each().into_iter().zip(migrations(kind)) {
+            pool.execute(format!("{own}{library}")).await?;
         }
         Ok(())
     }
@@ -179,48 +198,22 @@ impl Databases {
     /// Fails while some branch's undo record, try or promise is left over, or one is prepared, or
     /// goods or money are frozen, or a message waits.
     pub(crate) async fn nothing_left(&self) -> Result<()> {
-        let left = self.messages().await?;
-        ensure!(left == 0, "{left} messages are left in the databases");
         for (name, pool) in self.each() {
-            // 0: can still be undone. Marks of undone branches stay for a while.
-            let left: Vec<(i64,)> = pool
-                .rows("SELECT count(*) FROM undo_log WHERE log_status = 0")
-                .await?;
-            let left: i64 = left.iter().map(|(count,)| count).sum();
-            ensure!(
-                left == 0,
-                "{left} undo records are left in the {name} database"
-            );
-            // 0: tried or promised, 4: pre-committed. What is over stays for a while.
-            let left: Vec<(i64,)> = pool
-                .rows("SELECT count(*) FROM accede_fence WHERE status IN (0, 4)")
-                .await?;
-            let left: i64 = left.iter().map(|(count,)| count).sum();
-            ensure!(
-                left == 0,
-                "{left} tries or promises are left in the {name} database"
-            );
+            let tables = pool.tables().await?;
+            for (table, condition, what) in LEFT_OVER {
+                if tables.iter().any(|known| known == table) {
+                    let rows: Vec<(i64,)> = pool
+                        .rows(&format!("SELECT count(*) FROM {table} WHERE {condition}"))
+                        .await?;
+                    let left: i64 = rows.iter().map(|(count,)| count).sum();
+                    ensure!(left == 0, "{left} {what} are left in the {name} database");
+                }
+            }
             let left = prepared(pool).await?;
             ensure!(
                 left == 0,
                 "{left} prepared transactions are left in the {name} database"
             );
-        }
-        for (pool, what, sql) in [
-            (
-                &self.stock,
-                "goods",
-                "SELECT count(*) FROM stock WHERE frozen <> 0",
-            ),
-            (
-                &self.account,
-                "money",
-                "SELECT count(*) FROM accounts WHERE frozen <> 0",
-            ),
-        ] {
-            let left: Vec<(i64,)> = pool.rows(sql).await?;
-            let left: i64 = left.iter().map(|(count,)| count).sum();
-            ensure!(left == 0, "{what} are frozen in {left} places");
         }
         Ok(())
     }
@@ -229,6 +222,27 @@ impl Databases {
         for (_, pool) in self.each() {
             pool.close().await;
         }
+    }
+}
+
+/// What the three services run when they start.
+fn migrations(kind: DatabaseKind) -> [&'static str; 3] {
+    match kind {
+        DatabaseKind::Postgres => [
+            include_str!("../../order/migrations/postgres/0001_orders.sql"),
+            include_str!("../../stock/migrations/postgres/0001_stock.sql"),
+            include_str!("../../account/migrations/postgres/0001_accounts.sql"),
+        ],
+        DatabaseKind::MariaDb | DatabaseKind::MySql => [
+            include_str!("../../order/migrations/mariadb/0001_orders.sql"),
+            include_str!("../../stock/migrations/mariadb/0001_stock.sql"),
+            include_str!("../../account/migrations/mariadb/0001_accounts.sql"),
+        ],
+        DatabaseKind::Sqlite => [
+            include_str!("../../order/migrations/sqlite/0001_orders.sql"),
+            include_str!("../../stock/migrations/sqlite/0001_stock.sql"),
+            include_str!("../../account/migrations/sqlite/0001_accounts.sql"),
+        ],
     }
 }
 
@@ -264,31 +278,9 @@ mod tests {
     use std::process::Command;
 
     use rustix::process::Signal;
-    use shop_api::database::DatabaseKind;
 
     use super::*;
     use crate::books::tests::{full, items};
-
-    /// What the three services run when they start.
-    fn migrations(kind: DatabaseKind) -> [&'static str; 3] {
-        match kind {
-            DatabaseKind::Postgres => [
-                include_str!("../../order/migrations/postgres/0001_orders.sql"),
-                include_str!("../../stock/migrations/postgres/0001_stock.sql"),
-                include_str!("../../account/migrations/postgres/0001_accounts.sql"),
-            ],
-            DatabaseKind::MariaDb | DatabaseKind::MySql => [
-                include_str!("../../order/migrations/mariadb/0001_orders.sql"),
-                include_str!("../../stock/migrations/mariadb/0001_stock.sql"),
-                include_str!("../../account/migrations/mariadb/0001_accounts.sql"),
-            ],
-            DatabaseKind::Sqlite => [
-                include_str!("../../order/migrations/sqlite/0001_orders.sql"),
-                include_str!("../../stock/migrations/sqlite/0001_stock.sql"),
-                include_str!("../../account/migrations/sqlite/0001_accounts.sql"),
-            ],
-        }
-    }
 
     async fn are_read_from_real_databases(kind: DatabaseKind) {
         let home = tempfile::tempdir().expect("a folder");

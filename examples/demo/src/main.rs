@@ -3,9 +3,11 @@
 mod args;
 mod books;
 mod broker;
+mod clients;
 mod clock;
 mod cluster;
 mod databases;
+mod front;
 mod keep;
 mod observer;
 mod operator;

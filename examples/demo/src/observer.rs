@@ -15,6 +15,7 @@ use accede_proto::v1::{
     step_call::Direction,
 };
 use anyhow::{Context as _, Result, bail};
+use axum::{Json, routing::post};
 use shop_api::{
     steps::Seen,
     v1::{
@@ -27,8 +28,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
 };
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Request, Response, Status, transport::Server};
+use tonic::{Request, Response, Status, service::Routes};
 
 /// How long the next step of an order may take.
 const STEP_LIMIT: Duration = Duration::from_secs(30);
@@ -66,14 +66,16 @@ impl Observers {
         let service = Service {
             watched: Arc::clone(&watched),
         };
+        let routes = Routes::new(ObserverServer::new(service.clone()))
+            .add_service(SagaStepServer::new(service.clone()))
+            .into_axum_router()
+            .route(
+                "/reached",
+                post(async move |Json(step)| service.hold(step).await),
+            );
         let server = tokio::spawn(async move {
-            let incoming = TcpListenerStream::new(listener);
             // It ends with the demo; the steps that then fail say so.
-            let _ = Server::builder()
-                .add_service(ObserverServer::new(service.clone()))
-                .add_service(SagaStepServer::new(service))
-                .serve_with_incoming(incoming)
-                .await;
+            let _ = axum::serve(listener, routes).await;
         });
         Ok(Self {
             watched,

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use accede_proto::v1::{
-    BranchDetail, ClusterMember, CoordinatorStatus, Decision, Empty, GetStatusRequest,
-    GetTransactionRequest, ListTransactionsRequest, Status as Stand, TransactionDetail,
-    cluster_client::ClusterClient, operator_client::OperatorClient,
+use accede_proto::{
+    Xid,
+    v1::{
+        BranchDetail, ClusterMember, CoordinatorStatus, Decision, Empty, GetStatusRequest,
+        GetTransactionRequest, ListTransactionsRequest, Search, Status as Stand, TransactionDetail,
+        cluster_client::ClusterClient, insight_client::InsightClient,
+        operator_client::OperatorClient,
+    },
 };
 use anyhow::{Context as _, Result, bail, ensure};
 use tonic::transport::{Channel, Endpoint};
@@ -13,13 +17,14 @@ use tonic::transport::{Channel, Endpoint};
 use crate::wait::{InVain, until};
 
 /// How long a transaction may take to get where it must: longer than its
-/// time-out and the coordinator's grace period after a restart.
-const STAND_LIMIT: Duration = Duration::from_secs(60);
+/// time-out and the coordinator's grace period after a restart. Seata's clients may
+/// take over a minute to connect again.
+const STAND_LIMIT: Duration = Duration::from_secs(120);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// Whether it is a step of a service that the coordinator calls by its URL.
-fn is_callback(branch: &BranchDetail) -> bool {
-    branch.resource.contains("://")
+/// Whether it is a step of a saga that only tells the observer.
+pub(crate) fn is_observers(branch: &BranchDetail) -> bool {
+    branch.resource.starts_with("grpc://")
 }
 
 /// The coordinator's operator interface.
@@ -27,6 +32,7 @@ fn is_callback(branch: &BranchDetail) -> bool {
 pub(crate) struct Operator {
     client: OperatorClient<Channel>,
     cluster: ClusterClient<Channel>,
+    insight: InsightClient<Channel>,
 }
 
 impl Operator {
@@ -34,6 +40,7 @@ impl Operator {
         let endpoint = Endpoint::from_shared(url)?.timeout(ANSWER_LIMIT);
         Ok(Self {
             client: OperatorClient::new(endpoint.connect_lazy()),
+            insight: InsightClient::new(endpoint.connect_lazy()),
             cluster: ClusterClient::new(endpoint.connect_lazy()),
         })
     }
@@ -48,9 +55,31 @@ impl Operator {
         Ok(answer.context("the members")?.into_inner().members)
     }
 
+    /// A front for DTM knows only the gid.
+    async fn number(&self, xid: &str) -> Result<u64> {
+        if let Ok(xid) = xid.parse::<Xid>() {
+            return Ok(xid.as_u64());
+        }
+        let search = Search {
+            name: format!("dtm:{xid}"),
+            limit: 1,
+            ..Search::default()
+        };
+        let mut found = self
+            .insight
+            .clone()
+            .list_matches(search)
+            .await?
+            .into_inner();
+        let summary = found.transactions.pop().and_then(|one| one.summary);
+        Ok(summary
+            .with_context(|| format!("gid {xid} is not known"))?
+            .xid)
+    }
+
     pub(crate) async fn transaction(&self, xid: &str) -> Result<TransactionDetail> {
         let request = GetTransactionRequest {
-            xid: u64::from_str_radix(xid, 16)?,
+            xid: self.number(xid).await?,
         };
         let answer = self.client.clone().get_transaction(request).await;
         let detail = answer
@@ -106,7 +135,7 @@ impl Operator {
                 let done = detail
                     .branches
                     .iter()
-                    .filter(|branch| branch.status == "done" && !is_callback(branch));
+                    .filter(|branch| branch.status == "done" && !is_observers(branch));
                 let done = done.count();
                 ensure!(done == branches as usize, "{done} are");
                 Ok(())

@@ -11,6 +11,7 @@ use shop_api::mode::ShopMode;
 
 use crate::{
     args::DatabaseUrls,
+    clients::Clients,
     cluster::Cluster,
     process::{Process, Start},
     shop::Part,
@@ -22,6 +23,10 @@ pub(crate) struct Plan {
     pub(crate) programs: PathBuf,
     pub(crate) databases: DatabaseUrls,
     pub(crate) mode: ShopMode,
+    /// `None`: the services are those in Rust.
+    pub(crate) clients: Option<Clients>,
+    /// The coordinator's port for those clients.
+    pub(crate) door: u16,
     pub(crate) ports: [u16; Part::ALL.len()],
     /// `None`: there is one coordinator.
     pub(crate) cluster: Option<Cluster>,
@@ -70,55 +75,71 @@ impl Plan {
         Ok(())
     }
 
+    fn coordinator(&self, part: Part) -> Command {
+        let mut command = Command::new(self.programs.join("accede"));
+        // Orders in the mode saga have steps that tell how far they are.
+        let mut callbacks = vec![self.observers.clone()];
+        command.arg("serve");
+        if let Some(clients) = self.clients {
+            command.args([clients.flag(), &self.door()]);
+            callbacks.extend(Part::SERVICES.map(|part| self.url(part)));
+        }
+        command
+            .args(["--listen", &self.listen(part)])
+            .args(["--saga-callbacks", &callbacks.join(" "), "--data-dir"])
+            .arg(self.home.join(part.name()))
+            .args(self.cluster.iter().flat_map(|cluster| cluster.flags(part)));
+        command
+    }
+
+    fn door(&self) -> String {
+        format!("127.0.0.1:{}", self.door)
+    }
+
+    fn service(&self, part: Part) -> Command {
+        let mut command;
+        if let Some(clients) = self.clients {
+            command = clients.command(&self.programs);
+            command
+                .args([part.name(), &self.listen(part)])
+                .env("COORDINATOR", self.door());
+        } else {
+            command = Command::new(self.programs.join(format!("shop-{}", part.name())));
+            command
+                .args(["--listen", &self.listen(part)])
+                .args(["--coordinator", &self.coordinators()])
+                .args((part == Part::Front).then_some("--allow-observers"))
+                .env("SHOP_MODE", self.mode.name())
+                .env_remove("SHOP_BROKER")
+                .envs(self.broker.iter().map(|url| ("SHOP_BROKER", url)));
+        }
+        let DatabaseUrls {
+            order,
+            stock,
+            account,
+        } = &self.databases;
+        for (service, database) in Part::SERVICES.into_iter().zip([stock, account, order]) {
+            let name = service.name().to_uppercase();
+            // A URL may hold a password: not where others can list it.
+            if part == service {
+                command.env(format!("{name}_DATABASE_URL"), database);
+            } else if part == Part::Front {
+                command.env(format!("{name}_URL"), self.url(service));
+            }
+        }
+        command
+    }
+
     pub(crate) fn start(&self, part: Part) -> Result<Process> {
-        let program = match part {
-            Part::Coordinator | Part::Second | Part::Third => "accede",
-            Part::Stock => "shop-stock",
-            Part::Account => "shop-account",
-            Part::Order => "shop-order",
-            Part::Front => "shop-front",
+        let mut command = match part.is_coordinator() {
+            true => self.coordinator(part),
+            false => self.service(part),
         };
-        let mut command = Command::new(self.programs.join(program));
         command.current_dir(&self.home);
         // The shop's daemon has its defaults, whatever is set for one of the user's own.
         for (name, _) in std::env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"ACCEDE_") {
                 command.env_remove(name);
-            }
-        }
-        if part.is_coordinator() {
-            command
-                .args(["serve", "--listen", &self.listen(part)])
-                // Orders in the mode saga have steps that tell how far they are.
-                .args(["--saga-callbacks", &self.observers, "--data-dir"])
-                .arg(self.home.join(part.name()))
-                .args(self.cluster.iter().flat_map(|cluster| cluster.flags(part)));
-        } else {
-            command
-                .args(["--listen", &self.listen(part)])
-                .args(["--coordinator", &self.coordinators()])
-                .env("SHOP_MODE", self.mode.name())
-                .env_remove("SHOP_BROKER")
-                .envs(self.broker.iter().map(|url| ("SHOP_BROKER", url)));
-        }
-        match part {
-            Part::Coordinator | Part::Second | Part::Third => {}
-            // A URL may hold a password: not where others can list it.
-            Part::Stock => {
-                command.env("STOCK_DATABASE_URL", &self.databases.stock);
-            }
-            Part::Account => {
-                command.env("ACCOUNT_DATABASE_URL", &self.databases.account);
-            }
-            Part::Order => {
-                command.env("ORDER_DATABASE_URL", &self.databases.order);
-            }
-            Part::Front => {
-                command
-                    .args(["--stock", &self.url(Part::Stock)])
-                    .args(["--account", &self.url(Part::Account)])
-                    .args(["--orders", &self.url(Part::Order)])
-                    .arg("--allow-observers");
             }
         }
         Process::start(Start {
@@ -138,7 +159,7 @@ fn log_of(home: &Path, name: &str) -> PathBuf {
 }
 
 /// The folder of this program; the others were built into the same one.
-pub(crate) fn programs() -> Result<PathBuf> {
+pub(crate) fn programs(clients: Option<Clients>) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let folder = own.parent().context("this program is in no folder")?;
     for program in [
@@ -147,7 +168,10 @@ pub(crate) fn programs() -> Result<PathBuf> {
         "shop-account",
         "shop-order",
         "shop-front",
-    ] {
+    ]
+    .into_iter()
+    .chain(clients.map(Clients::folder))
+    {
         ensure!(
             folder.join(program).exists(),
             "{program} is not in {}; run ./dev demo, which builds it",

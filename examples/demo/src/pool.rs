@@ -77,7 +77,8 @@ impl Pool {
         Ok(())
     }
 
-    pub(crate) async fn rows<T: Row>(&self, sql: &'static str) -> Result<Vec<T>> {
+    pub(crate) async fn rows<T: Row>(&self, sql: &str) -> Result<Vec<T>> {
+        let sql = AssertSqlSafe(sql);
         Ok(match self {
             Self::Postgres(pool) => sqlx::query_as(sql).fetch_all(pool).await?,
             Self::MariaDb(pool) => sqlx::query_as(sql).fetch_all(pool).await?,

@@ -10,17 +10,19 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::Signal;
-use shop_api::{database::DatabaseKind, mode::ShopMode, v1::front_client::FrontClient};
+use shop_api::{database::DatabaseKind, mode::ShopMode};
 use tempfile::TempDir;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
 use crate::{
     args::Chosen,
+    clients::Clients,
     cluster::Cluster,
     databases::Databases,
+    front::{self, Front},
     observer::Observers,
     operator::Operator,
     plan::{Plan, programs},
@@ -32,8 +34,6 @@ use crate::{
 
 /// How long a process may take until it is ready.
 const READY_LIMIT: Duration = Duration::from_secs(60);
-/// Longer than any order may take.
-const ORDER_LIMIT: Duration = Duration::from_secs(90);
 
 /// How long the user's databases may take to be tidied when the user leaves.
 const ABANDON_LIMIT: Duration = Duration::from_secs(5);
@@ -89,10 +89,11 @@ pub(crate) struct Shop {
     processes: Vec<Option<Process>>,
     pub(crate) databases: Databases,
     pub(crate) operator: Operator,
-    pub(crate) front: FrontClient<Channel>,
+    pub(crate) front: Front,
     pub(crate) observers: Observers,
     pub(crate) kind: DatabaseKind,
     pub(crate) mode: ShopMode,
+    pub(crate) clients: Option<Clients>,
     own_databases: bool,
     // Fields drop in this order: the server after its clients, the files last.
     server: Option<Process>,
@@ -113,7 +114,7 @@ impl Shop {
         choices: Choices,
         progress: &Progress,
     ) -> Result<Self> {
-        let programs = programs()?;
+        let programs = programs(chosen.clients)?;
         let home = tempfile::Builder::new().prefix("accede-demo-").tempdir()?;
         // The server runs as another user and must reach its folder in here.
         fs::set_permissions(home.path(), fs::Permissions::from_mode(0o711))?;
@@ -134,6 +135,8 @@ impl Shop {
             programs,
             databases,
             mode: chosen.mode,
+            clients: chosen.clients,
+            door: free_port()?,
             ports: free_ports()?,
             cluster: match chosen.cluster {
                 true => Some(Cluster::start().await?),
@@ -149,14 +152,14 @@ impl Shop {
         } else {
             databases.refuse_used().await?;
         }
-        let endpoint = Endpoint::from_shared(plan.url(Part::Front))?.timeout(ORDER_LIMIT);
         let mut shop = Self {
             operator: Operator::new(plan.url(Part::Coordinator))?,
-            front: FrontClient::new(endpoint.connect_lazy()),
+            front: Front::new(plan.url(Part::Front), plan.clients.is_some())?,
             observers,
             processes: Part::ALL.iter().map(|_| None).collect(),
             kind: chosen.kind,
             mode: chosen.mode,
+            clients: chosen.clients,
             own_databases,
             databases,
             server,
@@ -173,8 +176,14 @@ impl Shop {
     async fn open(&mut self, progress: &Progress) -> Result<()> {
         progress.doing("creating the schemas");
         let databases = &self.plan.databases;
-        for url in [&databases.order, &databases.stock, &databases.account] {
-            self.plan.create_schema(url).await?;
+        if let Some(clients) = self.clients {
+            self.databases
+                .create_tables(self.kind, clients.table())
+                .await?;
+        } else {
+            for url in [&databases.order, &databases.stock, &databases.account] {
+                self.plan.create_schema(url).await?;
+            }
         }
         // The services need not wait for the coordinator, so all start at once.
         progress.doing("starting the coordinator and the services");
@@ -196,7 +205,7 @@ impl Shop {
     /// Waits until it serves.
     pub(crate) async fn ready(&mut self, part: Part) -> Result<()> {
         let url = self.plan.url(part);
-        let operator = self.operator.clone();
+        let (operator, speaks_json) = (self.operator.clone(), self.clients.is_some());
         let process = self.process(part)?;
         until(
             format_args!("{} is ready", part.name()),
@@ -206,6 +215,14 @@ impl Shop {
                 if part.is_coordinator() {
                     ensure!(operator.status().await?.leader, "it does not lead yet");
                     return Ok(());
+                }
+                if speaks_json {
+                    let answer = front::http()
+                        .build()?
+                        .get(format!("{url}/health"))
+                        .send()
+                        .await?;
+                    return Ok(answer.error_for_status().map(drop)?);
                 }
                 let channel = Endpoint::from_shared(url.clone())?.connect().await?;
                 let answer = HealthClient::new(channel)

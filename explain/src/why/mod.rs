@@ -14,6 +14,9 @@ use serde::Serialize;
 pub use self::branch::{repair_command, repairs};
 use crate::{text, words};
 
+/// Fifty years. A transaction of DTM without a time-out has more than this left.
+const NO_TIME_OUT_MS: u64 = 50 * 365 * 86_400_000;
+
 /// The answer.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Why {
@@ -93,6 +96,7 @@ impl Why {
         let age = text::duration(summary.age_ms);
         let end = match summary.remaining_ms {
             0 => "its time-out has passed, so it is about to be rolled back".to_owned(),
+            NO_TIME_OUT_MS.. => "it has no time-out".to_owned(),
             left => format!(
                 "unless it is decided before, it is rolled back in {}",
                 text::duration(left)

@@ -2,6 +2,7 @@
 //! `fuzz/` and the replay in `tests/replay.rs` call the same functions.
 
 pub mod directory;
+mod dtm;
 mod input;
 mod mutate;
 mod random;
@@ -10,6 +11,7 @@ mod state;
 pub mod wire;
 pub mod workload;
 
+pub use dtm::check_dtm;
 pub use mutate::mutate;
 pub use random::Random;
 pub use seata::check_seata;
@@ -29,7 +31,13 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 6] = [
+pub const TARGETS: [Target; 7] = [
+    Target {
+        name: "dtm",
+        check: check_dtm,
+        make: mutate,
+        memory: 1 << 16,
+    },
     Target {
         name: "seata",
         check: check_seata,

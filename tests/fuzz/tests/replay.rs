@@ -105,6 +105,16 @@ fn wire() {
 }
 
 #[test]
+fn seata() {
+    replay("seata");
+}
+
+#[test]
+fn dtm() {
+    replay("dtm");
+}
+
+#[test]
 fn the_corpus_stays_small() {
     let all = TARGETS.iter().flat_map(|target| kept(target.name));
     let bytes: usize = all.map(|(_, input)| input.len()).sum();

@@ -31,6 +31,8 @@ pub(crate) struct World {
     /// The members in the settings, from the next start on.
     pub(crate) listed: Vec<u8>,
     pub(crate) snapshot_entries: u64,
+    /// Lines for the file of settings; `IP` stands for the member's address.
+    pub(crate) more_settings: String,
     has_tls: bool,
 }
 
@@ -54,6 +56,7 @@ impl World {
             network: [127, rand::random_range(1..255), rand::random()],
             listed: vec![0, 1, 2],
             snapshot_entries: 100,
+            more_settings: String::new(),
             has_tls: false,
         })
     }
@@ -110,6 +113,7 @@ impl World {
              snapshot_entries = {}\nsegment_bytes = '8MiB'\n",
             self.snapshot_entries
         );
+        settings += &self.more_settings.replace("IP", &ip.to_string());
         if !self.listed.is_empty() {
             let members: Vec<_> = self.listed.iter().map(|one| self.name(*one)).collect();
             settings += &format!("members = {members:?}\n");

@@ -2,76 +2,28 @@
 
 use super::{
     DecodeError, Reader, Writer,
-    lock::{get_lock_mode, put_lock_mode},
     message::{
         get_drop_message, get_prepare_message, get_publish, get_remove_subscription, get_subscribe,
         get_subscribe_url, put_drop_message, put_prepare_message, put_publish,
         put_remove_subscription, put_subscribe, put_subscribe_url,
     },
+    request::{get_check_locks, get_register_branch, put_check_locks, put_register_branch},
     saga::{get_start_saga, put_start_saga},
+    tag,
 };
 use crate::{
     command::{
-        AmendBranch, Begin, BindResource, Blocked, BranchDone, CheckLocks, Command, Commit,
-        DoomBranch, EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome,
-        Problem, RegisterBranch, Repair, RepairVerb, RollBack, TakeOffice, Trace, WithdrawBranch,
+        AmendBranch, Begin, BindResource, Blocked, BranchDone, Command, Commit, DoomBranch,
+        EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem, Repair,
+        RepairVerb, RollBack, TakeOffice, Trace, WithdrawBranch,
     },
     id::{Attempt, BranchId, Epoch, ProcessId, RequestId, WorkerId, Xid},
-    lock_mode::{LockMode, RowLock},
+    keyed::{AddBranch, BeginKeyed},
     mode::Mode,
     payload::Payload,
     retention::{Retention, get_retention, put_retention},
     timeline::TraceParent,
 };
-
-/// Never renumbered, never reused.
-mod tag {
-    /// Read only: from before the leader's settings stood in it.
-    pub(super) const TAKE_OFFICE_BARE: u8 = 1;
-    pub(super) const LEASE_WORKER: u8 = 2;
-    pub(super) const END_LEASE: u8 = 3;
-    pub(super) const BEGIN: u8 = 4;
-    pub(super) const BIND_RESOURCE: u8 = 5;
-    pub(super) const REGISTER_BRANCH: u8 = 6;
-    pub(super) const CHECK_LOCKS: u8 = 7;
-    pub(super) const BRANCH_DONE: u8 = 8;
-    pub(super) const WITHDRAW_BRANCH: u8 = 9;
-    pub(super) const DOOM_BRANCH: u8 = 10;
-    pub(super) const COMMIT: u8 = 11;
-    pub(super) const ROLL_BACK: u8 = 12;
-    pub(super) const FINISH_BRANCH: u8 = 13;
-    pub(super) const EXPIRE: u8 = 14;
-    pub(super) const REPAIR: u8 = 15;
-    pub(super) const BLOCKED: u8 = 16;
-    pub(super) const TAKE_OFFICE: u8 = 17;
-    pub(super) const NAME_ACTION: u8 = 18;
-    pub(super) const START_SAGA: u8 = 19;
-    pub(super) const FORGET_RESOURCE: u8 = 20;
-    pub(super) const SUBSCRIBE: u8 = 21;
-    pub(super) const PUBLISH: u8 = 22;
-    pub(super) const REMOVE_SUBSCRIPTION: u8 = 23;
-    pub(super) const SUBSCRIBE_URL: u8 = 24;
-    pub(super) const PREPARE_MESSAGE: u8 = 25;
-    pub(super) const DROP_MESSAGE: u8 = 26;
-    pub(super) const TRACE: u8 = 27;
-    pub(super) const AMEND_BRANCH: u8 = 28;
-}
-
-/// The agent is the process that asks: its id is not written twice.
-const AGENT_ASKS: u8 = 1;
-/// The caller holds local locks.
-const HOLDS_LOCAL_LOCKS: u8 = 2;
-/// The keys are followed by the modes. Without it all locks are exclusive.
-const HAS_MODES: u8 = 4;
-/// The payload comes last.
-const HAS_PAYLOAD: u8 = 8;
-/// The caller can keep its local transaction open.
-const CAN_KEEP_OPEN: u8 = 16;
-
-/// A check's caller holds local locks.
-const CHECK_HOLDS_LOCAL_LOCKS: u8 = 1;
-/// A check passes shared locks.
-const CHECK_SHARED: u8 = 2;
 
 pub(crate) fn put_command(w: &mut Writer, command: &Command) {
     match command {
@@ -205,6 +157,14 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.u8(tag::PREPARE_MESSAGE);
             put_prepare_message(w, prepare);
         }
+        Command::BeginKeyed(begin) => {
+            w.u8(tag::BEGIN_KEYED);
+            BeginKeyed::put(w, begin);
+        }
+        Command::AddBranch(add) => {
+            w.u8(tag::ADD_BRANCH);
+            AddBranch::put(w, add);
+        }
         Command::AmendBranch(amend) => {
             w.u8(tag::AMEND_BRANCH);
             put_xid(w, amend.xid);
@@ -252,6 +212,8 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             timeout_ms: r.small("time-out in milliseconds")?,
             parent: r.option(get_xid)?,
         }),
+        tag::BEGIN_KEYED => Command::BeginKeyed(BeginKeyed::get(r)?.into()),
+        tag::ADD_BRANCH => Command::AddBranch(AddBranch::get(r)?),
         tag::AMEND_BRANCH => Command::AmendBranch(AmendBranch {
             xid: get_xid(r)?,
             branch: get_branch_id(r)?,
@@ -324,83 +286,6 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
     })
 }
 
-fn put_register_branch(w: &mut Writer, register: &RegisterBranch) {
-    let RegisterBranch {
-        xid,
-        request,
-        agent,
-        resource,
-        mode,
-        locks,
-        payload,
-        wait_limit_ms,
-        holds_local_locks,
-        can_keep_open,
-    } = register;
-    let agent_asks = *agent == request.process;
-    w.u8(tag::REGISTER_BRANCH);
-    put_xid(w, *xid);
-    put_request(w, *request);
-    let has_modes = locks.iter().any(|lock| lock.mode != LockMode::Exclusive);
-    w.u8(flags([
-        (agent_asks, AGENT_ASKS),
-        (*holds_local_locks, HOLDS_LOCAL_LOCKS),
-        (has_modes, HAS_MODES),
-        (!payload.is_empty(), HAS_PAYLOAD),
-        (*can_keep_open, CAN_KEEP_OPEN),
-    ]));
-    if !agent_asks {
-        w.fixed(agent.0);
-    }
-    w.str(resource);
-    put_mode(w, *mode);
-    w.list(locks, |w, lock| w.bytes(&lock.key));
-    if has_modes {
-        locks.iter().for_each(|lock| put_lock_mode(w, &lock.mode));
-    }
-    w.varint((*wait_limit_ms).into());
-    if !payload.is_empty() {
-        w.bytes(payload);
-    }
-}
-
-fn get_register_branch(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
-    let xid = get_xid(r)?;
-    let request = get_request(r)?;
-    let known = AGENT_ASKS | HOLDS_LOCAL_LOCKS | HAS_MODES | HAS_PAYLOAD | CAN_KEEP_OPEN;
-    let flags = get_flags(r, "set of register flags", known)?;
-    let agent = if flags & AGENT_ASKS != 0 {
-        request.process
-    } else {
-        get_process(r)?
-    };
-    let resource = r.shared_str()?;
-    let mode = get_mode(r)?;
-    let mut locks = r.list(|r| r.shared_bytes().map(RowLock::from))?;
-    if flags & HAS_MODES != 0 {
-        for lock in &mut locks {
-            lock.mode = get_lock_mode(r)?;
-        }
-    }
-    let wait_limit_ms = r.small("wait limit in milliseconds")?;
-    let payload = match flags & HAS_PAYLOAD {
-        0 => Payload::default(),
-        _ => Payload::from(r.bytes()?),
-    };
-    Ok(Command::RegisterBranch(RegisterBranch {
-        xid,
-        request,
-        agent,
-        resource,
-        mode,
-        locks,
-        payload,
-        wait_limit_ms,
-        holds_local_locks: flags & HOLDS_LOCAL_LOCKS != 0,
-        can_keep_open: flags & CAN_KEEP_OPEN != 0,
-    }))
-}
-
 pub(crate) fn put_mode(w: &mut Writer, mode: Mode) {
     w.u8(match mode {
         Mode::At => 1,
@@ -422,44 +307,6 @@ pub(crate) fn get_mode(r: &mut Reader<'_>) -> Result<Mode, DecodeError> {
         6 => Mode::Message,
         tag => return Err(DecodeError::UnknownTag { what: "mode", tag }),
     })
-}
-
-fn put_check_locks(w: &mut Writer, check: &CheckLocks) {
-    let CheckLocks {
-        xid,
-        request,
-        resource,
-        locks,
-        shared,
-        wait_limit_ms,
-        holds_local_locks,
-    } = check;
-    w.u8(tag::CHECK_LOCKS);
-    put_xid(w, *xid);
-    put_request(w, *request);
-    w.u8(flags([
-        (*holds_local_locks, CHECK_HOLDS_LOCAL_LOCKS),
-        (*shared, CHECK_SHARED),
-    ]));
-    w.str(resource);
-    w.list(locks, |w, key| w.bytes(key));
-    w.varint((*wait_limit_ms).into());
-}
-
-fn get_check_locks(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
-    let xid = get_asker(r)?;
-    let request = get_request(r)?;
-    let known = CHECK_HOLDS_LOCAL_LOCKS | CHECK_SHARED;
-    let flags = get_flags(r, "set of check flags", known)?;
-    Ok(Command::CheckLocks(CheckLocks {
-        xid,
-        request,
-        resource: r.shared_str()?,
-        locks: r.list(Reader::shared_bytes)?,
-        shared: flags & CHECK_SHARED != 0,
-        wait_limit_ms: r.small("wait limit in milliseconds")?,
-        holds_local_locks: flags & CHECK_HOLDS_LOCAL_LOCKS != 0,
-    }))
 }
 
 pub(super) fn flags<const N: usize>(flags: [(bool, u8); N]) -> u8 {

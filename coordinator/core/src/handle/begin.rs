@@ -1,6 +1,6 @@
 //! The announcement of a transaction.
 
-use alloc::sync::Arc;
+use alloc::{boxed::Box, sync::Arc};
 
 use super::size;
 use crate::{
@@ -9,6 +9,7 @@ use crate::{
     effect::Effect,
     handle::Context,
     id::Xid,
+    keyed::Keyed,
     limits::{MAX_OPEN_TRANSACTIONS, MAX_TIMEOUT_MS},
     reply::{Rejection, Reply, Waiter, Whereabouts},
     transaction::Transaction,
@@ -16,13 +17,19 @@ use crate::{
 
 impl Context<'_> {
     pub(crate) fn begin(&mut self, command: &Begin) -> Reply {
-        match self.try_begin(command) {
-            Ok(()) => Reply::Ok,
+        match self.admit_begin(command) {
+            Ok(true) => {
+                self.open(command, command.timeout_ms.into(), None);
+                self.unpark(command.xid);
+                Reply::Ok
+            }
+            Ok(false) => Reply::Ok,
             Err(rejection) => Reply::Refused(rejection),
         }
     }
 
-    fn try_begin(&mut self, command: &Begin) -> Result<(), Rejection> {
+    /// Takes the XID for a transaction; false if it is known already.
+    pub(super) fn admit_begin(&mut self, command: &Begin) -> Result<bool, Rejection> {
         let xid = command.xid;
         size::name("a transaction's name", &command.name)?;
         size::check(
@@ -40,7 +47,7 @@ impl Context<'_> {
         }
         match self.state.whereabouts(xid) {
             // Sent again after a reconnect.
-            Whereabouts::Known => return Ok(()),
+            Whereabouts::Known => return Ok(false),
             Whereabouts::Forgotten => return Err(Rejection::Forgotten),
             Whereabouts::NotBegun => {}
         }
@@ -58,9 +65,7 @@ impl Context<'_> {
             self.unpark(xid);
             return Err(rejection);
         }
-        self.open(command);
-        self.unpark(xid);
-        Ok(())
+        Ok(true)
     }
 
     pub(super) fn has_room_for_transaction(&self) -> Result<(), Rejection> {
@@ -78,13 +83,14 @@ impl Context<'_> {
         Ok(())
     }
 
-    fn open(&mut self, command: &Begin) {
+    pub(super) fn open(&mut self, command: &Begin, timeout_ms: u64, keyed: Option<Box<Keyed>>) {
         let state = &mut *self.state;
-        let deadline = state.now.plus(u64::from(command.timeout_ms));
+        let deadline = state.now.plus(timeout_ms);
         let name = Arc::clone(&command.name);
         let transaction = Transaction {
             parent: command.parent,
             deadline,
+            keyed,
             ..Transaction::new(command.xid, name, state.now, self.wall)
         };
         state.transactions.insert(transaction);
@@ -98,7 +104,7 @@ impl Context<'_> {
     }
 
     /// Requests that came before the begin take their turn.
-    fn unpark(&mut self, xid: Xid) {
+    pub(super) fn unpark(&mut self, xid: Xid) {
         let Some(parked) = self.state.parked.remove(&xid) else {
             return;
         };

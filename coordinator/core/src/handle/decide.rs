@@ -38,11 +38,16 @@ impl Context<'_> {
         let mut freed = BTreeSet::new();
         for (id, pre_commits) in done {
             freed.extend(self.take_locks_of(xid, id));
-            let is_step = self.indexed(xid).is_step(id);
+            let transaction = self.indexed(xid);
+            let is_step = transaction.is_step(id);
+            let in_turn = transaction
+                .branch(id)
+                .is_some_and(|branch| transaction.commits_in_turn(branch));
             match pre_commits {
                 true => self.order_pre_commit(xid, id),
                 // It was done for good.
                 false if is_step => self.close_branch(xid, id, BranchEvent::Finish),
+                false if in_turn => self.commit_next_in_turn(xid),
                 false => self.order(xid, id),
             }
         }

@@ -1,7 +1,9 @@
 //! One command, one file: the rules of each verb.
 
+mod add_branch;
 mod amend_branch;
 mod begin;
+mod begin_keyed;
 mod bind_resource;
 mod blocked;
 mod branch_done;

@@ -139,8 +139,24 @@ impl Context<'_> {
                 self.effects.pop();
                 self.branch_is_finished(xid, id);
             }
+        } else if transaction.keyed.is_some() && transaction.decision().is_some() {
+            self.commit_next_in_turn(xid);
         }
         self.end_if_over(xid);
+    }
+
+    pub(super) fn commit_next_in_turn(&mut self, xid: Xid) {
+        let transaction = &*self.indexed(xid);
+        let next = transaction
+            .branches
+            .iter()
+            .find(|b| !b.status.is_over() && transaction.commits_in_turn(b));
+        if let Some(id) = next
+            .filter(|b| b.status == BranchStatus::Done)
+            .map(|b| b.id)
+        {
+            self.order(xid, id);
+        }
     }
 
     /// A branch is durably finished, by whatever attempt.
@@ -215,6 +231,13 @@ impl Context<'_> {
             return self.forget(xid);
         }
         transaction.ended_at = Some(now);
+        if let Some(options) = transaction
+            .keyed
+            .as_mut()
+            .map(|keyed| core::mem::take(&mut keyed.options))
+        {
+            self.state.payload_bytes -= options.len() as u64;
+        }
         self.turn(xid, Event::End);
         self.state.ended.insert((now, xid));
         self.effects.push(Effect::Ended { xid, decision });

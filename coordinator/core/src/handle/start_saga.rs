@@ -119,7 +119,7 @@ fn repeated(transaction: &Transaction, command: &StartSaga, content: u64) -> Opt
 }
 
 /// What a plan must be like whatever the state is, in order of precedence.
-fn fits(steps: &[StepPlan]) -> Result<(), Rejection> {
+pub(super) fn fits(steps: &[StepPlan]) -> Result<(), Rejection> {
     size::check("the number of a saga's steps", steps.len(), MAX_STEPS)?;
     for step in steps {
         size::name("a step's name", &step.name)?;

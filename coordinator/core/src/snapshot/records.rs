@@ -91,6 +91,7 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
         lease_ended: r.bool()?,
         decided: None,
         trace: None,
+        keyed: None,
         ended_at: r.option(|r| r.varint().map(Timestamp))?,
         branches: r.list(|r| get_branch(r, version))?,
         requests: r.list(get_request_record)?,

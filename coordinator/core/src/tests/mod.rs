@@ -6,6 +6,7 @@
 mod blocked;
 mod commit;
 mod half_messages;
+pub(crate) mod keyed;
 mod locks;
 mod messages;
 mod modes;
@@ -354,6 +355,9 @@ pub(super) fn check_always(state: &State) {
     let mut payloads: u64 = state.parked.values().map(|p| p.payload_bytes()).sum();
     for transaction in state.transactions_after(None) {
         payloads += transaction.saga().map_or(0, |saga| saga.payload_bytes());
+        payloads += transaction
+            .keyed()
+            .map_or(0, |keyed| keyed.options.len() as u64);
         let decided_commit = transaction.decision() == Some(Decision::Commit);
         for branch in transaction.branches() {
             if decided_commit || branch.status().is_over() {

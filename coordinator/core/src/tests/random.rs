@@ -13,6 +13,13 @@ enum Step {
         timeout: u32,
         nested: bool,
     },
+    BeginKeyed {
+        shape: u8,
+        timeout: u32,
+    },
+    AddBranch {
+        of: usize,
+    },
     Register {
         of: usize,
         resource: bool,
@@ -89,6 +96,8 @@ fn step() -> impl Strategy<Value = Step> {
     let of = 0..6_usize;
     prop_oneof![
         4 => (1..5_000_u32, any::<bool>()).prop_map(|(timeout, nested)| Step::Begin { timeout, nested }),
+        3 => (any::<u8>(), 1..5_000_u32).prop_map(|(shape, timeout)| Step::BeginKeyed { shape, timeout }),
+        2 => of.clone().prop_map(|of| Step::AddBranch { of }),
         8 => (of.clone(), any::<bool>(), (0..16_u8, any::<u8>()), 0..400_u32, any::<bool>(), 0..9_u8).prop_map(
             |(of, resource, (keys, modes), wait, local, known)| Step::Register { of, resource, keys, modes, wait, local, known: known > 0 }),
         5 => (of.clone(), prop::sample::select(&Mode::ALL[..]), prop::sample::select(vec!["freeze", "ship", "a", "never-named"]), 0..9_u8).prop_map(
@@ -134,6 +143,16 @@ impl Run {
                 let xid = self.world.next_xid();
                 self.xids.push(xid);
                 self.world.begin_reply(xid, timeout, parent);
+            }
+            Step::BeginKeyed { shape, timeout } => self.begin_keyed(shape, timeout),
+            Step::AddBranch { of } => {
+                let (xid, request, branch) =
+                    (self.pick(of), self.world.request(), keyed::called("c"));
+                self.world.apply(Command::AddBranch(AddBranch {
+                    xid,
+                    request,
+                    branch,
+                }));
             }
             Step::Register {
                 of,
@@ -294,6 +313,23 @@ impl Run {
             Step::Renew => drop(self.world.renew()),
             Step::TakeOffice => drop(self.world.apply(Command::TakeOffice(TakeOffice::default()))),
         }
+    }
+
+    /// With one of eight keys: as TCC, as a message, or as a prepared one.
+    fn begin_keyed(&mut self, shape: u8, timeout: u32) {
+        let mut begin = keyed::whole(
+            self.world.next_xid(),
+            CLIENT,
+            &std::format!("{}", shape & 7),
+        );
+        (begin.timeout_ms, begin.keyed.in_turn) = (timeout.into(), shape & 8 != 0);
+        match shape >> 4 & 3 {
+            0 => begin.plan = None,
+            1 => begin.plan = Some(vec![]),
+            _ => {}
+        }
+        self.xids.push(begin.xid);
+        self.world.apply(Command::BeginKeyed(begin.into()));
     }
 
     /// Up to four messages, of two keys or none.

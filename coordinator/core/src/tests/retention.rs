@@ -244,12 +244,21 @@ fn a_snapshot_of_version_6_is_read() {
 fn a_snapshot_of_version_7_is_read() {
     let mut w = as_in_version_6();
     super::timeline::eventful(&mut w);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v7.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v7.bin");
+    assert_eq!(old[0], 7);
+    assert_eq!(State::from_snapshot(old), Ok(w.state));
+}
+
+#[test]
+fn a_snapshot_of_version_8_is_read() {
+    let mut w = as_in_version_6();
+    w.prepared("order-17");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v8.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 7);
+    assert_eq!(old[0], 8);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

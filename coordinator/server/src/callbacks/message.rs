@@ -17,21 +17,20 @@ use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
 };
-use tonic::{Code, metadata::MetadataMap, transport::Channel};
+use tonic::{Code, metadata::MetadataMap};
 use url::Url;
 
-use super::{Callbacks, grpc, http::retry_after, place, problem, trust::reason};
+use super::{Callbacks, http::retry_after, place, problem, trust::reason};
 use crate::{
     hub::Hub,
     limits::{URL_DELIVERIES_AT_ONCE, URL_DELIVERY, URL_DELIVERY_PAUSE},
 };
 
-/// What deliveries share. As many entries as operators have named subscriptions and URLs.
+/// What deliveries share. As many entries as operators have named subscriptions.
 #[derive(Default)]
 pub(super) struct Subscribers {
     /// Apart from the room of sagas: a backlog must not use up the time of their steps.
     rooms: Mutex<HashMap<Resource, Arc<Semaphore>>>,
-    channels: Mutex<HashMap<Url, Channel>>,
 }
 
 /// Why a message was not delivered.
@@ -149,18 +148,7 @@ impl Callbacks {
         headers: HeaderMap,
         message: MessageDelivery,
     ) -> Result<(), Missed> {
-        // Pings find a connection whose other end has vanished.
-        let endpoint = grpc::endpoint(url)
-            .map_err(never)?
-            .http2_keep_alive_interval(URL_DELIVERY / 2);
-        let connect = || endpoint.connect_with_connector_lazy(self.trust.grpc());
-        let channel = self
-            .subscribers
-            .channels
-            .lock()
-            .entry(url.clone())
-            .or_insert_with(connect)
-            .clone();
+        let channel = self.channel(url).map_err(never)?;
         let mut request = tonic::Request::new(message);
         *request.metadata_mut() = MetadataMap::from_headers(headers);
         let Err(status) = SubscriberClient::new(channel).deliver(request).await else {

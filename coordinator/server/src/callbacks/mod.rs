@@ -4,17 +4,15 @@
 //! answer does. Nothing here is lost by a crash, as the next leader's state says what is owed.
 
 mod allowed;
+mod dtm;
 mod earlier;
 pub(crate) mod grpc;
 pub(crate) mod http;
 mod message;
+mod raw_grpc;
 pub(crate) mod trust;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use ::http::{HeaderMap, HeaderName};
 use accede_core::{
@@ -27,10 +25,11 @@ use accede_proto::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     task::AbortHandle,
     time::{Instant, sleep},
 };
+use tonic::transport::Channel;
 use url::Url;
 
 use self::earlier::Earlier;
@@ -38,7 +37,7 @@ pub(crate) use self::{allowed::Allowed, trust::Trust};
 use crate::{
     convert,
     hub::Hub,
-    limits::{CALLBACKS_AT_ONCE, CALLBACKS_PER_HOST, TELL_AGAIN},
+    limits::{CALLBACKS_AT_ONCE, CALLBACKS_PER_HOST, TELL_AGAIN, URL_DELIVERY},
     trouble::Trouble,
 };
 
@@ -53,6 +52,10 @@ pub(crate) struct Callbacks {
     hosts: Mutex<HashMap<String, Arc<Semaphore>>>,
     /// At most the steps and deliveries that are on order, as the state bounds them.
     open: Mutex<HashMap<Key, Open>>,
+    /// At most one for each allowed prefix.
+    channels: Mutex<HashMap<Url, Channel>>,
+    /// URLs of DTM's branches that were found to be allowed.
+    dtm_urls: Mutex<HashMap<String, Url>>,
     earlier: Earlier,
     subscribers: message::Subscribers,
 }
@@ -61,14 +64,12 @@ struct Open {
     attempt: Attempt,
     epoch: Epoch,
     host: String,
-    task: OnceLock<AbortHandle>,
+    task: AbortHandle,
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
-        if let Some(task) = self.task.get() {
-            task.abort();
-        }
+        self.task.abort();
     }
 }
 
@@ -192,6 +193,8 @@ impl Callbacks {
             room: Semaphore::new(CALLBACKS_AT_ONCE),
             hosts: Mutex::default(),
             open: Mutex::default(),
+            channels: Mutex::default(),
+            dtm_urls: Mutex::default(),
             earlier: Earlier::default(),
             subscribers: message::Subscribers::default(),
         }
@@ -204,40 +207,68 @@ impl Callbacks {
 
     /// Carries an order out; takes the place of an earlier one for the same branch.
     pub(crate) fn open(&self, hub: &Arc<Hub>, order: Order) {
-        let key = (order.xid, order.branch);
         let url = match order.mode {
             Mode::Message => self.url_of(hub, &order),
             _ => self.allowed.check(&order.resource),
         };
-        let host = match &url {
-            Ok(url) => place(url),
-            Err(_) => String::new(),
-        };
-        let open = Open {
-            attempt: order.attempt,
-            epoch: order.epoch,
-            host: host.clone(),
-            task: OnceLock::new(),
-        };
-        let room = Arc::clone(
-            self.hosts
-                .lock()
-                .entry(host)
-                .or_insert_with(|| Arc::new(Semaphore::new(CALLBACKS_PER_HOST))),
-        );
-        let mut table = self.open.lock();
-        let hub = Arc::clone(hub);
-        let task = tokio::spawn(async move {
-            let outcome = match order.mode {
+        let host = url.as_ref().map(place).unwrap_or_default();
+        self.start(hub, order, host, |hub, order| async move {
+            match order.mode {
                 Mode::Message => hub.callbacks.deliver(&hub, &order).await,
                 // Boxed, so that the many messages that wait for their turn stay small.
-                _ => Box::pin(hub.callbacks.call(&order, hub.span_of(&order), url, &room)).await,
-            };
+                _ => Box::pin(hub.callbacks.call(&order, hub.span_of(&order), url)).await,
+            }
+        });
+    }
+
+    fn start<F>(
+        &self,
+        hub: &Arc<Hub>,
+        order: Order,
+        host: String,
+        call: impl FnOnce(Arc<Hub>, Arc<Order>) -> F + Send + 'static,
+    ) where
+        F: Future<Output = Outcome> + Send,
+    {
+        let (key, attempt, epoch) = ((order.xid, order.branch), order.attempt, order.epoch);
+        let (hub, order, mut table) = (Arc::clone(hub), Arc::new(order), self.open.lock());
+        let task = tokio::spawn(async move {
+            let outcome = call(Arc::clone(&hub), Arc::clone(&order)).await;
             tell(&hub, &order, outcome).await;
             hub.callbacks.is_over(&order);
         });
-        let _ = open.task.set(task.abort_handle());
-        table.insert(key, open);
+        table.insert(
+            key,
+            Open {
+                attempt,
+                epoch,
+                host,
+                task: task.abort_handle(),
+            },
+        );
+    }
+
+    /// Waits for room. First for that of the host: one that is slow must not fill the room for all.
+    async fn turn(&self, url: &Url) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
+        let new = || Arc::new(Semaphore::new(CALLBACKS_PER_HOST));
+        let host = Arc::clone(self.hosts.lock().entry(place(url)).or_insert_with(new));
+        host.acquire_owned()
+            .await
+            .ok()
+            .zip(self.room.acquire().await.ok())
+    }
+
+    /// The connection to a service of gRPC.
+    fn channel(&self, url: &Url) -> Result<Channel, tonic::transport::Error> {
+        // Pings find a connection whose other end has vanished.
+        let endpoint = grpc::endpoint(url)?.http2_keep_alive_interval(URL_DELIVERY / 2);
+        let connect = || endpoint.connect_with_connector_lazy(self.trust.grpc());
+        Ok(self
+            .channels
+            .lock()
+            .entry(url.clone())
+            .or_insert_with(connect)
+            .clone())
     }
 
     async fn call(
@@ -245,7 +276,6 @@ impl Callbacks {
         order: &Order,
         span: Option<TraceContext>,
         url: Result<Url, String>,
-        room: &Semaphore,
     ) -> Outcome {
         let Some(step) = order.step.as_deref() else {
             return Outcome::Stuck(problem("the order is for no step of a saga".to_owned()));
@@ -263,10 +293,7 @@ impl Callbacks {
             }
         };
         self.earlier.end_of_pause(order).await;
-        // First the host's: one that is slow must not fill the room for all. Never closed.
-        let (Ok(_host), Ok(_all)) = (room.acquire().await, self.room.acquire().await) else {
-            return Outcome::Unavailable(problem("the coordinator shuts down".to_owned()));
-        };
+        let _turn = self.turn(&url).await;
         let call = Call {
             order,
             step,

@@ -37,7 +37,7 @@ impl Router {
     }
 }
 
-enum Leader {
+pub(crate) enum Leader {
     Here,
     At(String),
     Nobody,
@@ -113,7 +113,7 @@ pub(crate) async fn route(
 }
 
 /// Waits for the end of an election, so that clients need not ask again and again.
-async fn await_leader(hub: &Hub, member: &Member) -> Leader {
+pub(crate) async fn await_leader(hub: &Hub, member: &Member) -> Leader {
     let until = clock::now() + AWAIT_LEADER;
     loop {
         if hub.office().is_some() {

@@ -126,7 +126,7 @@ fn bare(text: &str) -> &str {
 }
 
 /// Everything that can be set.
-pub static SETTINGS: [Setting; 29] = [
+pub static SETTINGS: [Setting; 31] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -313,6 +313,20 @@ pub static SETTINGS: [Setting; 29] = [
         flag: "seata-listen",
         allowed: "an IP address and a port, such as 127.0.0.1:8091; empty: none",
         about: "Where clients of Apache Seata connect. Whoever reaches it can decide any transaction.",
+        kind: Kind::Text,
+    },
+    Setting {
+        key: "dtm_listen",
+        flag: "dtm-listen",
+        allowed: "an IP address and a port, such as 127.0.0.1:36789; empty: none",
+        about: "Where DTM's SDKs connect by HTTP. With this or dtm_grpc_listen, retention is 30d unless it is set.",
+        kind: Kind::Text,
+    },
+    Setting {
+        key: "dtm_grpc_listen",
+        flag: "dtm-grpc-listen",
+        allowed: "an IP address and a port, such as 127.0.0.1:36790; empty: none",
+        about: "Where DTM's SDKs connect by gRPC.",
         kind: Kind::Text,
     },
     Setting {

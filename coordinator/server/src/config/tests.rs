@@ -90,6 +90,22 @@ fn flags_win_over_variables_over_the_file() {
 }
 
 #[test]
+fn gids_of_dtm_are_known_for_long_unless_the_retention_is_set() {
+    let flags = [("dtm-listen", "127.0.0.1:1"), ("retention", "1h")];
+    let seconds = |flags| {
+        loaded(None, &[], flags)
+            .expect("sound")
+            .server
+            .retention
+            .as_secs()
+    };
+    assert_eq!(
+        [seconds(&flags[..1]), seconds(&flags)],
+        [30 * 86_400, 3_600]
+    );
+}
+
+#[test]
 fn every_key_takes_effect() {
     let id = "00112233445566778899aabbccddeeff";
     let flags = [

@@ -4,13 +4,15 @@
 pub(crate) mod branches;
 mod branches_session;
 pub(crate) mod cluster;
+pub(crate) mod dtm;
 mod insight;
 mod messages;
 pub(crate) mod operator;
 pub(crate) mod own_worker;
+pub(crate) mod port;
 mod resources;
 mod scan;
-pub(crate) mod seata;
+mod seata;
 mod situation;
 mod subscriptions;
 pub(crate) mod transactions;

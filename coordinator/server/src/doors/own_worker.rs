@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    clock, convert,
+    clock,
+    convert::{self, Checked},
     hub::{Hub, gone},
     intake::Job,
     refusal,
@@ -44,6 +45,14 @@ struct Held {
 }
 
 impl Held {
+    /// `None`: a lease is needed first.
+    fn next_xid(&mut self, office: Option<Epoch>) -> Option<Xid> {
+        let (lease, _) = self
+            .lease_in(office)
+            .filter(|(_, since)| clock::now() - *since < USABLE)?;
+        self.maker.make(&lease, clock::wall())
+    }
+
     /// Between two offices of this daemon, another leader may have made ids under the lease.
     fn lease_in(&self, office: Option<Epoch>) -> Option<(Lease, Instant)> {
         self.lease.clone().filter(|_| self.office == office)
@@ -63,13 +72,34 @@ impl OwnWorker {
 
     /// Begins a transaction and waits until that is logged.
     pub(crate) async fn begin(self: &Arc<Self>, wire: BeginRequest) -> Result<Xid, Box<Refusal>> {
-        let (xid, answer) = match self.queue(&wire)? {
-            Some(queued) => queued,
-            None => {
-                self.renew().await?;
-                self.queue(&wire)?
-                    .ok_or_else(|| Box::new(refusal::of_trouble(&Trouble::Overloaded)))?
+        let begin = |process, xid| {
+            convert::begin_parts(xid, wire.name, wire.timeout_ms, wire.parent, process)
+                .map(Command::Begin)
+        };
+        self.begin_by(begin).await
+    }
+
+    /// The same by any command that begins one.
+    pub(crate) async fn begin_by(
+        self: &Arc<Self>,
+        command: impl FnOnce(ProcessId, Xid) -> Checked<Command>,
+    ) -> Checked<Xid> {
+        let ((once, answer), mut is_renewed) = (oneshot::channel(), false);
+        let xid = loop {
+            {
+                // The id is made and its begin queued in one step: begins stand in the order of their ids.
+                let mut held = self.held.lock();
+                if let Some(xid) = held.next_xid(self.hub.office()) {
+                    self.hub
+                        .intake
+                        .submit([Job::Command(command(PROCESS, xid)?, ReplyTo::Once(once))]);
+                    break xid;
+                }
             }
+            if std::mem::replace(&mut is_renewed, true) {
+                return Err(refusal::of_trouble(&Trouble::Overloaded).into());
+            }
+            self.renew().await?;
         };
         let answer = answer.await.unwrap_or_else(|_| Err(gone()));
         match answer {
@@ -83,38 +113,6 @@ impl OwnWorker {
                 Err(Box::new(refusal))
             }
         }
-    }
-
-    /// Makes an id and queues its begin in one step: begins stand in the order of their ids.
-    /// `None`: a lease is needed first.
-    fn queue(
-        &self,
-        wire: &BeginRequest,
-    ) -> Result<Option<(Xid, oneshot::Receiver<crate::trouble::Answer>)>, Box<Refusal>> {
-        let now = clock::now();
-        let wall = clock::wall();
-        let mut held = self.held.lock();
-        let Some((lease, since)) = held.lease_in(self.hub.office()) else {
-            return Ok(None);
-        };
-        if now.duration_since(since) >= USABLE {
-            return Ok(None);
-        }
-        let Some(xid) = held.maker.make(&lease, wall) else {
-            return Ok(None);
-        };
-        let begin = convert::begin_parts(
-            xid,
-            wire.name.clone(),
-            wire.timeout_ms,
-            wire.parent,
-            PROCESS,
-        )?;
-        let (once, answer) = oneshot::channel();
-        let job = Job::Command(Command::Begin(begin), ReplyTo::Once(once));
-        self.hub.intake.submit([job]);
-        drop(held);
-        Ok(Some((xid, answer)))
     }
 
     /// Takes a lease or renews it.

@@ -19,6 +19,12 @@ use crate::{
 
 impl OperatorDoor {
     pub(super) async fn search(&self, wanted: &Search) -> Matches {
+        if let Some(gid) = wanted.name.strip_prefix("dtm:") {
+            return Matches {
+                transactions: Vec::from_iter(self.with_gid(gid)),
+                ..Matches::default()
+            };
+        }
         let mut statuses = statuses(&wanted.statuses);
         statuses
             .retain(|status| wanted.waits_for() == WaitsFor::Unspecified || !status.has_ended());
@@ -56,6 +62,15 @@ impl OperatorDoor {
         )
         .await;
         found
+    }
+
+    fn with_gid(&self, gid: &str) -> Option<Situation> {
+        let state = self.hub.state.read();
+        Some(self.situation(
+            &state,
+            state.transaction_by_key(gid)?,
+            self.hub.clock.moment(),
+        ))
     }
 
     fn matches(

@@ -8,6 +8,9 @@ impl Driver {
     /// Carries one effect out; never waits. It may have been carried out before.
     pub(super) fn carry_out(&mut self, effect: Effect) {
         match effect {
+            Effect::Order(order) if self.is_of_dtm(&order) => {
+                self.hub.callbacks.open_dtm(&self.hub, order)
+            }
             Effect::Order(order) if self.goes_to_url(&order) => {
                 self.hub.callbacks.open(&self.hub, order);
             }
@@ -40,6 +43,17 @@ impl Driver {
             }
             Effect::Stuck { xid, branch } => self.stuck(xid, branch),
         }
+    }
+
+    fn is_of_dtm(&self, order: &Order) -> bool {
+        order.agent.0 == 0
+            && order.mode != Mode::Message
+            && self
+                .hub
+                .state
+                .read()
+                .transaction(order.xid)
+                .is_some_and(|known| known.keyed().is_some())
     }
 
     fn goes_to_url(&self, order: &Order) -> bool {

@@ -34,12 +34,28 @@ pub(super) fn size(command: &Command) -> usize {
         Command::DropMessage(drop) => drop.notice.as_deref().map_or(0, message_size),
         Command::StartSaga(start) => start.steps.iter().map(step_size).sum(),
         Command::AmendBranch(amend) => amend.payload.len(),
+        Command::BeginKeyed(begin) => {
+            let parts = begin
+                .branches
+                .iter()
+                .map(called_size)
+                .chain(begin.plan.iter().flatten().map(step_size));
+            begin.name.len()
+                + begin.keyed.key.len()
+                + begin.keyed.options.len()
+                + parts.sum::<usize>()
+        }
+        Command::AddBranch(add) => called_size(&add.branch),
         Command::DoomBranch(doom) => doom.detail.len(),
         Command::RollBack(roll_back) => roll_back.detail.len(),
         Command::Repair(repair) => repair.by.len() + repair.reason.len(),
         _ => 0,
     };
     FIXED + variable
+}
+
+fn called_size(branch: &accede_core::CalledBranch) -> usize {
+    branch.resource.len() + branch.payload.len() + 8
 }
 
 fn step_size(step: &accede_core::StepPlan) -> usize {

@@ -8,14 +8,15 @@ use std::{
 use accede_proto::v1::cluster_member::Role;
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::join_all;
-use shop_api::v1::{PlaceOrderRequest, front_client::FrontClient};
+use shop_api::v1::PlaceOrderRequest;
 use tokio::time::sleep;
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 
 use super::{SETTLE_LIMIT, Scenario, item, settled};
 use crate::{
     books::CUP,
     clock,
+    front::Front,
     shop::{Part, Shop},
     wait::until,
 };
@@ -145,7 +146,7 @@ async fn leader_of_three(shop: &Shop) -> Result<Part> {
 }
 
 impl Customers {
-    async fn keep_ordering(&self, mut front: FrontClient<Channel>, user: i64, fault: Fault) {
+    async fn keep_ordering(&self, front: Front, user: i64, fault: Fault) {
         for number in (1..).take_while(|_| !self.leave.get()) {
             let reference = format!("{fault:?}-{user}-{number}");
             let order = PlaceOrderRequest {
@@ -154,7 +155,7 @@ impl Customers {
                 items: vec![item(CUP, 1)],
                 ..PlaceOrderRequest::default()
             };
-            match front.place_order(order).await {
+            match front.clone().place_order(order).await {
                 Ok(_) => self.confirmed.borrow_mut().push((reference, clock::now())),
                 Err(status) => self.failed.borrow_mut().push((reference, status.code())),
             }

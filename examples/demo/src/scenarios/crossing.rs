@@ -9,6 +9,7 @@ use tonic::{Code, Status};
 use super::{Placing, item, rolled_back, settled, settled_as};
 use crate::{
     books::{CUP, TEAPOT},
+    clients::Clients,
     shop::Shop,
     wait::until,
 };
@@ -43,7 +44,9 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
 
     // The first one waits for the cup that the second one took …
     drop(first_held);
-    if shop.mode != ShopMode::Xa {
+    // Seata's clients do not wait: they ask again, for less than a second.
+    let asks_again = shop.clients == Some(Clients::Seata);
+    if shop.mode != ShopMode::Xa && !asks_again {
         let head_start = u64::try_from(HEAD_START.as_millis())?;
         until("the first order waits", WAITS_LIMIT, async || {
             let detail = shop.operator.transaction(&first_xid).await?;
@@ -65,7 +68,7 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         // other's way there as well; each gives in to the other. In XA they wait for each
         // other's rows in the database, which does not see that prepared ones wait, too.
         (Err(one), Err(other))
-            if shop.kind == DatabaseKind::Sqlite || shop.mode == ShopMode::Xa =>
+            if shop.kind == DatabaseKind::Sqlite || shop.mode == ShopMode::Xa || asks_again =>
         {
             told_to_try_again(&other)?;
             rolled_back(shop, &second_xid).await?;

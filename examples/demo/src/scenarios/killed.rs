@@ -8,6 +8,7 @@ use tonic::Code;
 use super::{Placing, item, last_step, rolled_back, settled, settled_as, written_down};
 use crate::{
     books::{Books, CUP, POOR_USER, SEAT, TEAPOT},
+    operator::is_observers,
     shop::{Part, Shop},
 };
 
@@ -34,9 +35,8 @@ pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     // Where money is frozen the account's branch is there before it refuses. An observer's are not
     // what this is about.
     let branches = detail.branches.iter();
-    let branches = branches.filter(|branch| {
-        !branch.resource.starts_with("account") && !branch.resource.contains("://")
-    });
+    let branches =
+        branches.filter(|branch| !branch.resource.contains("account") && !is_observers(branch));
     let branches = branches.count();
     ensure!(
         branches == done as usize,

@@ -179,7 +179,7 @@ fn rush(shop: &Shop, name: &str, items: &[Item]) -> JoinSet<Result<()>> {
         };
         let front = shop.front.clone();
         until("an order is written down", SETTLE_LIMIT, move || {
-            let (mut front, order) = (front.clone(), order.clone());
+            let (front, order) = (front.clone(), order.clone());
             async move {
                 match front.place_order(order).await {
                     Err(status) if status.code() != Code::AlreadyExists => Err(status.into()),

@@ -113,11 +113,7 @@ impl Placing {
             observer: shop.observers.url(),
             patience_ms,
         };
-        let mut front = shop.front.clone();
-        let answer = tokio::spawn(async move {
-            let placed = front.place_order(order).await?;
-            Ok(placed.into_inner())
-        });
+        let answer = tokio::spawn(shop.front.clone().place_order(order));
         Self {
             reference: reference.to_owned(),
             watch,

@@ -381,6 +381,18 @@ fn golden() -> Vec<(Command, &'static str)> {
             "1cefcdab896745230102027b7d",
         ),
         (
+            Command::BeginKeyed(crate::tests::keyed::whole(xid, ProcessId(1), "k").into()),
+            "1d0100000000000000efcdab8967452301016e80e0d489e45b016b0700000000000000016f010201610301610162030162010103017101750000e807",
+        ),
+        (
+            Command::AddBranch(crate::AddBranch {
+                xid,
+                request,
+                branch: crate::tests::keyed::called("a"),
+            }),
+            "1eefcdab89674523018877665544332211ac020161030161",
+        ),
+        (
             saga(),
             "13efcdab89674523018877665544332211ac0201020001610473686970027b7d00ac020303016209687474703a2f2f682f027b7d0100ac02",
         ),

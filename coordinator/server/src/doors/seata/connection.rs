@@ -30,14 +30,13 @@ type Wire = Framed<TcpStream, Frames>;
 /// An error ends the connection.
 type Answer<'a> = BoxFuture<'a, Result<Option<(u32, Outgoing)>, BoxError>>;
 
-pub(super) async fn serve(
+pub(in crate::doors) async fn serve(
     hub: Arc<Hub>,
     worker: Arc<OwnWorker>,
     stream: TcpStream,
     from: SocketAddr,
 ) {
     let served = async {
-        stream.set_nodelay(true)?;
         let mut wire = Framed::new(
             stream,
             Frames {
@@ -49,7 +48,6 @@ pub(super) async fn serve(
             Some(_) => return Err("it did not register first".into()),
             None => return Ok(()),
         };
-        timeout(FIRST_BYTES, hub.office_changes().wait_for(Option::is_some)).await??;
         let peer = Peer::new(&hub, worker, &hello, from);
         tracing::info!(client = peer.name, library = ?peer.client, "a Seata client connected");
         tokio::select! {

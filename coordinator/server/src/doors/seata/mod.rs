@@ -14,39 +14,16 @@ use std::{
 use accede_core::{Resource, Xid, limits::MAX_NAME_BYTES};
 use accede_seata::{Client, Failure, FailureCode, Reply, Request, names};
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 
+pub(super) use self::connection::serve;
 use super::own_worker::OwnWorker;
 use crate::{
-    Error, ServerConfig,
     convert::{self, Checked},
     hub::Hub,
     limits::SEATA_RESOURCES,
-    listen, refusal,
+    refusal,
     sessions::BranchSession,
-    settings::setting,
 };
-
-pub(crate) async fn bind(config: &ServerConfig) -> Result<Option<TcpListener>, Error> {
-    let Some(address) = config.seata_listen else {
-        return Ok(None);
-    };
-    let failed = |error| {
-        setting(
-            "seata_listen",
-            &address,
-            format!("{error}; stop what listens there, or choose another address"),
-        )
-    };
-    TcpListener::bind(address).await.map(Some).map_err(failed)
-}
-
-/// Serves until the daemon ends.
-pub(crate) async fn accept(listener: TcpListener, hub: Arc<Hub>, worker: Arc<OwnWorker>) {
-    let serve =
-        |stream, peer| connection::serve(Arc::clone(&hub), Arc::clone(&worker), stream, peer);
-    listen::each_connection(Arc::new(listener), hub.end_sessions.cancelled(), serve).await;
-}
 
 /// The client of one connection.
 struct Peer {

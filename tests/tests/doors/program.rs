@@ -1,6 +1,6 @@
-//! A process of the service in `tests/seata`.
+//! A service in another language, which does what the lines of its input say and answers each.
 
-use std::{fs, path::Path, process::Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::{
@@ -9,39 +9,41 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{SOON, ground::Ground};
+use crate::SOON;
 
-const FLAGS: &str = "-Xmx256m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --add-opens java.base/java.lang=ALL-UNNAMED \
+const JAVA_FLAGS: &str = "-Xmx256m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --add-opens java.base/java.lang=ALL-UNNAMED \
     -Dorg.slf4j.simpleLogger.defaultLogLevel=warn";
 
+/// Runs the script `build` of a folder of the tests. Returns where it has put this variant.
+pub(crate) async fn build(folder: &str, variant: &str) -> Result<String> {
+    let built = format!("{}/{folder}/{variant}", env!("CARGO_TARGET_TMPDIR"));
+    let status = Command::new(format!("{}/{folder}/build", env!("CARGO_MANIFEST_DIR")))
+        .args([variant, &built])
+        .status();
+    ensure!(
+        status.await?.success(),
+        "the service cannot be built: ./dev setup installs Java, Maven, Go and pip"
+    );
+    Ok(built)
+}
+
+pub(crate) fn java(built: &str, main: &str) -> Command {
+    let mut java = Command::new("java");
+    java.args(JAVA_FLAGS.split(' '))
+        .args(["-cp", &format!(".:{built}:{built}/jars/*"), main]);
+    java
+}
+
 /// Killed when dropped.
-pub(crate) struct Java {
+pub(crate) struct Program {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Java {
-    /// `databases`: the URLs of that for AT and that for XA.
-    pub(crate) async fn start(
-        version: &str,
-        ground: &Ground,
-        databases: &[String; 2],
-    ) -> Result<Self> {
-        let built = format!("{}/seata/{version}", env!("CARGO_TARGET_TMPDIR"));
-        let build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/seata/build"))
-            .args([version, &built])
-            .status();
-        ensure!(
-            build.await?.success(),
-            "the service cannot be built: ./dev setup installs Java and Maven"
-        );
-        let home = tempfile::tempdir_in(&ground.folder)?.keep();
-        let main = set_up(&home, version, &ground.door)?;
-        let mut process = Command::new("java")
-            .args(FLAGS.split(' '))
-            .args(["-cp", &format!(".:{built}:{built}/jars/*"), main])
-            .args(databases.iter().map(|url| jdbc(url)))
-            .current_dir(home)
+impl Program {
+    /// Waits for its first answer.
+    pub(crate) async fn start(command: &mut Command) -> Result<Self> {
+        let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -53,12 +55,16 @@ impl Java {
                 show(&line);
             }
         });
-        let mut java = Self {
+        let mut program = Self {
             lines: BufReader::new(process.stdout.take().unwrap()).lines(),
             process,
         };
-        java.answer().await?;
-        Ok(java)
+        program.answer().await?;
+        Ok(program)
+    }
+
+    pub(crate) async fn kill(&mut self) -> Result<()> {
+        Ok(self.process.kill().await?)
     }
 
     async fn answer(&mut self) -> Result<String> {
@@ -113,31 +119,11 @@ fn show(line: &str) {
     }
 }
 
-fn jdbc(url: &str) -> String {
+pub(crate) fn jdbc(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap();
     let (user, place) = rest.split_once('@').unwrap();
     format!(
         "jdbc:{}://{place}?user={user}&useSSL=false&characterEncoding=utf8",
         scheme.replace("postgres", "postgresql")
     )
-}
-
-/// Writes what docs/from-seata.md tells users to write. Returns the main class.
-fn set_up(home: &Path, version: &str, door: &str) -> Result<&'static str> {
-    if version.ends_with("starter") {
-        let lines = format!(
-            "seata.registry.type=file\nseata.service.vgroup-mapping.shop=default\nseata.service.grouplist.default={door}"
-        );
-        fs::write(home.join("application.properties"), lines)?;
-        return Ok("Boot");
-    }
-    fs::write(
-        home.join("registry.conf"),
-        "registry.type = file\nconfig { type = file, file.name = file.conf }",
-    )?;
-    fs::write(
-        home.join("file.conf"),
-        format!("service {{ vgroupMapping.shop = default, default.grouplist = {door:?} }}"),
-    )?;
-    Ok("Service")
 }

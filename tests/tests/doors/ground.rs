@@ -1,4 +1,6 @@
-//! A daemon with the port for Seata's clients.
+//! A daemon with the ports for clients of Seata and DTM.
+
+use std::time::Duration;
 
 use accede_tests::{
     daemon::{Daemon, binary, free_port, without_settings},
@@ -10,12 +12,22 @@ use tokio::process::Command;
 
 use crate::SOON;
 
+const LOOK: Duration = Duration::from_millis(50);
+
 pub(crate) struct Ground {
     pub(crate) daemon: Option<Daemon>,
     port: u16,
     /// Where Seata's clients connect.
     pub(crate) door: String,
+    /// Where DTM's SDKs connect, by HTTP and by gRPC.
+    pub(crate) dtm: [String; 2],
+    /// The only address that the daemon may call.
+    pub(crate) service: String,
     pub(crate) folder: TempDir,
+}
+
+fn free_address() -> String {
+    format!("127.0.0.1:{}", free_port())
 }
 
 impl Ground {
@@ -24,6 +36,8 @@ impl Ground {
             daemon: None,
             port: free_port(),
             door: String::new(),
+            dtm: [free_address(), free_address()],
+            service: free_address(),
             folder: tempfile::tempdir()?,
         };
         ground.move_door().await?;
@@ -37,13 +51,21 @@ impl Ground {
     /// Kills the daemon and starts it again.
     pub(crate) async fn crash(&mut self) -> Result<()> {
         self.daemon = None;
-        let flags = ["--segment-bytes", "8MiB", "--seata-listen", &self.door];
+        let (seata, [http, grpc], service) = (&self.door, &self.dtm, &self.service);
+        let callbacks = format!("http://{service} grpc://{service}");
+        let flags = [
+            ["--segment-bytes", "8MiB"],
+            ["--seata-listen", seata],
+            ["--dtm-listen", http],
+            ["--dtm-grpc-listen", grpc],
+            ["--saga-callbacks", &callbacks],
+        ];
         self.daemon = Some(
             Daemon::spawn_as(
                 binary(),
                 &self.folder.path().join("data"),
                 self.port,
-                &flags,
+                flags.as_flattened(),
             )?
             .serving(SOON)
             .await?,
@@ -51,9 +73,9 @@ impl Ground {
         Ok(())
     }
 
-    /// The same, with another address for the clients.
+    /// The same, with another address for Seata's clients.
     pub(crate) async fn move_door(&mut self) -> Result<()> {
-        self.door = format!("127.0.0.1:{}", free_port());
+        self.door = free_address();
         self.crash().await
     }
 
@@ -73,6 +95,8 @@ impl Ground {
     pub(crate) async fn until(&self, xid: &str, words: &str) -> Result<()> {
         let why = async || self.accede(&format!("tx why {xid}")).await;
         let found = eventually(words, SOON, async || {
+            // Each look starts a process.
+            tokio::time::sleep(LOOK).await;
             why().await.contains(words).then_some(())
         })
         .await;

@@ -1,5 +1,6 @@
 //! Frames written by hand: the ways of `seata-go`, rare answers, and what is refused.
 
+use accede_tests::seata::{ASK, Frame, frame, long, text, who};
 use anyhow::{Result, ensure};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -10,34 +11,10 @@ use tokio::{
 use crate::{SOON, ground::Ground};
 
 const DSN: &str = "ann:secret@tcp(db:3306)/shop";
-/// Kinds of frames, and types of branches.
-const ASK: u8 = 0;
-const ANSWER: u8 = 1;
+/// A kind of frames, and types of branches.
 const ONE_WAY: u8 = 2;
 const AT: u8 = 0;
 const XA: u8 = 3;
-
-fn text(text: &str) -> Vec<u8> {
-    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
-}
-
-fn long(text: &str) -> Vec<u8> {
-    [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat()
-}
-
-fn frame(kind: u8, id: u32, code: u8, fields: &[&[u8]]) -> Vec<u8> {
-    let body = fields.concat();
-    let length = (18 + body.len() as u32).to_be_bytes();
-    [
-        &[0xda, 0xda, 1][..],
-        &length,
-        &[0, 16, kind, 1, 0],
-        &id.to_be_bytes(),
-        &[0, code],
-        &body,
-    ]
-    .concat()
-}
 
 /// One connection for both roles.
 struct Go(TcpStream);
@@ -46,36 +23,27 @@ impl Go {
     /// One that says the name of its database gets orders.
     async fn connect(ground: &Ground, resources: &str) -> Result<Self> {
         let mut go = Self(TcpStream::connect(&ground.door).await?);
-        let who = ["1.5.2", "shop", "group", ""].map(text).concat();
+        let who = who("1.5.2");
         go.0.write_all(&frame(ONE_WAY, 1, 101, &[&who])).await?;
         go.read(102).await?;
         go.ask(103, &[&who, &long(resources)]).await?;
         Ok(go)
     }
 
-    async fn read(&mut self, code: u8) -> Result<(u32, Vec<u8>)> {
-        let mut head = [0; 18];
-        timeout(SOON, self.0.read_exact(&mut head)).await??;
-        let mut fields = vec![0; u32::from_be_bytes(head[3..7].try_into()?) as usize - 18];
-        self.0.read_exact(&mut fields).await?;
-        ensure!(
-            head[17] == code,
-            "type {} instead of {code}: {fields:?}",
-            head[17]
-        );
-        Ok((u32::from_be_bytes(head[12..16].try_into()?), fields))
+    async fn read(&mut self, code: u8) -> Result<Frame> {
+        let frame = timeout(SOON, Frame::read(&mut self.0)).await??;
+        ensure!(frame.code == code, "{frame:?} instead of type {code}");
+        Ok(frame)
     }
 
-    async fn ask(&mut self, code: u8, fields: &[&[u8]]) -> Result<Vec<u8>> {
+    async fn ask(&mut self, code: u8, fields: &[&[u8]]) -> Result<Frame> {
         self.0.write_all(&frame(ASK, 2, code, fields)).await?;
-        Ok(self.read(code + 1).await?.1)
+        self.read(code + 1).await
     }
 
     async fn begin(&mut self) -> Result<String> {
-        let answer = self
-            .ask(1, &[&i32::MAX.to_be_bytes(), &text(&"ü".repeat(200))])
-            .await?;
-        Ok(String::from_utf8(answer[4..answer.len() - 2].to_vec())?)
+        let name = text(&"ü".repeat(200));
+        Ok(self.ask(1, &[&i32::MAX.to_be_bytes(), &name]).await?.xid())
     }
 
     async fn register(&mut self, xid: &str, kind: u8, rows: &str) -> Result<Vec<u8>> {
@@ -84,19 +52,14 @@ impl Go {
             &[&text(xid), &[kind], &text(DSN), &long(rows), &long("{}")],
         )
         .await
+        .map(|answer| answer.fields)
     }
 
     /// Takes an order of this type. Returns the frame that answers it with this status.
     async fn order(&mut self, code: u8, status: u8) -> Result<Vec<u8>> {
-        let (id, fields) = self.read(code).await?;
-        ensure!(id >= 1 << 30 && String::from_utf8_lossy(&fields).contains(DSN));
-        let xid_and_branch = &fields[..2 + usize::from(fields[1]) + 8];
-        Ok(frame(
-            ANSWER,
-            id,
-            code + 1,
-            &[&[1, 0], xid_and_branch, &[status]],
-        ))
+        let order = self.read(code).await?;
+        ensure!(order.id >= 1 << 30 && String::from_utf8_lossy(&order.fields).contains(DSN));
+        Ok(order.answer(status))
     }
 
     async fn answer(&mut self, code: u8, status: u8) -> Result<()> {
@@ -121,7 +84,7 @@ async fn a_client_in_go_is_repaired_and_hears_of_no_false_commit() -> Result<()>
     ground.until(&xid, "is stuck").await?;
     go.0.write_all(&frame(ASK, 3, 7, &[&text(&xid), &text("")]))
         .await?;
-    ensure!(go.ask(15, &[&text(&xid), &text("")]).await? == [1, 0, 12]);
+    ensure!(go.ask(15, &[&text(&xid), &text("")]).await?.fields == [1, 0, 12]);
     ground.repair(&xid, "apply").await;
     ground.until(&xid, "cannot overwrite rows").await?;
     ground.repair(&xid, "accept").await;

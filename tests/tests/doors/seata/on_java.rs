@@ -8,9 +8,10 @@ use accede_tests::eventually;
 use accede_tm_client::{Options, TransactionClient};
 use anyhow::{Context as _, Result, ensure};
 use axum::http::HeaderMap;
-use sqlx::{Connection as _, MySqlConnection, PgConnection, Row as _, raw_sql};
+use sqlx::raw_sql;
 
-use crate::{SOON, ground::Ground, java::Java};
+use super::java;
+use crate::{SOON, ground::Ground, program::Program, sql::sql};
 
 const TABLES: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int); INSERT INTO stock VALUES (1, 0), (2, 0);
     CREATE TABLE note (what varchar(99));
@@ -20,34 +21,12 @@ const AT: &str = "at UPDATE stock SET n = n + 1 WHERE id = 1";
 const XA: &str = "xa UPDATE stock SET n = n + 1 WHERE id = 1";
 const FREE_ROW: &str = "locked UPDATE stock SET n = n + 1 WHERE id = 2";
 
-/// The first column of all rows, with commas between them.
-async fn sql(url: &str, text: &str) -> Result<String> {
-    let rows: Vec<String> = if url.starts_with("postgres") {
-        let text = sqlx::AssertSqlSafe(text.replace("BLOB", "bytea"));
-        raw_sql(text)
-            .fetch_all(&mut PgConnection::connect(url).await?)
-            .await?
-            .iter()
-            .map(|row| row.get_unchecked(0))
-            .collect()
-    } else {
-        let text = sqlx::AssertSqlSafe(text.to_owned());
-        raw_sql(text)
-            .fetch_all(&mut MySqlConnection::connect(url).await?)
-            .await?
-            .iter()
-            .map(|row| row.get_unchecked(0))
-            .collect()
-    };
-    Ok(rows.join(", "))
-}
-
 struct Shop<'a> {
     version: &'a str,
     ground: Ground,
     databases: [String; 2],
-    front: Java,
-    other: Java,
+    front: Program,
+    other: Program,
 }
 
 impl Shop<'_> {
@@ -228,7 +207,7 @@ impl Shop<'_> {
         self.ground.accede(&format!("tx commit {kept}")).await;
         self.ground.until(&undone, "waits for an agent").await?;
         self.ground.move_door().await?;
-        let _successor = Java::start(self.version, &self.ground, &self.databases).await?;
+        let _successor = java::start(self.version, &self.ground, &self.databases).await?;
         self.ground.until(&undone, "has rolled back").await?;
         self.ground.until(&kept, "has committed").await?;
         for (url, expected) in self.databases.iter().zip(["0", "1"]) {
@@ -248,7 +227,7 @@ async fn stories(version: &str, database: impl AsyncFn() -> String) -> Result<()
         for url in &databases {
             sql(url, TABLES).await?;
         }
-        let start = || Java::start(version, &ground, &databases);
+        let start = || java::start(version, &ground, &databases);
         let (front, other) = tokio::try_join!(start(), start())?;
         let (mut shop, of) = (
             Shop {

@@ -1,11 +1,12 @@
-//! Seata's own libraries at a real daemon. What counts is what the databases hold in the end.
+//! The libraries of Seata and DTM at a real daemon. What counts is what the databases hold in the end.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-mod frames;
+mod dtm;
 mod ground;
-mod java;
-mod on_java;
+mod program;
+mod seata;
+mod sql;
 
 use std::time::Duration;
 

@@ -1,0 +1,104 @@
+//! The servers that are compared. Their ports are fixed, because the network is this run's own.
+
+use std::{
+    path::{Path, absolute},
+    time::Duration,
+};
+
+use anyhow::{Context as _, ensure};
+use tempfile::TempDir;
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use super::dtm::BRANCHES;
+use crate::child::Running;
+
+const START: Duration = Duration::from_secs(120);
+const LOOK: Duration = Duration::from_millis(100);
+/// Seata's and DTM's own ports.
+const THEIRS: (u16, u16) = (8091, 36789);
+
+pub(super) struct Server {
+    pub(super) name: &'static str,
+    pub(super) running: Running,
+    /// The ports of the two protocols.
+    pub(super) seata: u16,
+    pub(super) dtm: u16,
+    pub(super) warm_up: Duration,
+}
+
+impl Server {
+    pub(super) async fn accede(program: &Path) -> anyhow::Result<Self> {
+        let (seata, dtm) = (18091, 16789);
+        let flags = format!(
+            "serve --data-dir data --seata-listen 127.0.0.1:{seata} --dtm-listen 127.0.0.1:{dtm} \
+             --saga-callbacks http://{BRANCHES}"
+        );
+        Self::start("Accede", &[&existing(program)?], &flags, (seata, dtm))?
+            .listening(dtm)
+            .await
+    }
+
+    pub(super) async fn seata(libraries: &Path) -> anyhow::Result<Self> {
+        let flags = "-Xmx2g -Dlog.home=. -Dlogging.level.root=warn -Dseata.store.file.flush-disk-mode=sync \
+                     -Dseata.store.file.flushDiskMode=sync io.seata.server.ServerApplication";
+        let java = ["java", "-cp", &format!("{}/*", existing(libraries)?)];
+        // Until Java has compiled it.
+        let server = Self {
+            warm_up: Duration::from_secs(20),
+            ..Self::start("Seata", &java, flags, THEIRS)?
+        };
+        server.listening(THEIRS.0).await
+    }
+
+    pub(super) async fn dtm(program: &Path) -> anyhow::Result<Self> {
+        Self::start("DTM", &["LOG_LEVEL=warn", &existing(program)?], "", THEIRS)?
+            .listening(THEIRS.1)
+            .await
+    }
+
+    fn start(
+        name: &'static str,
+        command: &[&str],
+        flags: &str,
+        (seata, dtm): (u16, u16),
+    ) -> anyhow::Result<Self> {
+        let folder = TempDir::with_prefix("accede-bench-")?;
+        let home = folder.path().display().to_string();
+        let words = ["env", "-C", &home]
+            .into_iter()
+            .chain(command.iter().copied())
+            .chain(flags.split_whitespace());
+        let running = Running::start(name, "KILL", folder, words)?;
+        Ok(Self {
+            name,
+            running,
+            seata,
+            dtm,
+            warm_up: Duration::from_secs(2),
+        })
+    }
+
+    async fn listening(self, port: u16) -> anyhow::Result<Self> {
+        let listens = async {
+            while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
+                sleep(LOOK).await;
+            }
+        };
+        timeout(START, listens)
+            .await
+            .with_context(|| format!("a server does not come up; {}", self.running.tail()))?;
+        Ok(self)
+    }
+}
+
+fn existing(path: &Path) -> anyhow::Result<String> {
+    ensure!(
+        path.exists(),
+        "there is no {}; --help says what it must be",
+        path.display()
+    );
+    Ok(absolute(path)?.display().to_string())
+}

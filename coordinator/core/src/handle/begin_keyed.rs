@@ -1,0 +1,122 @@
+//! A transaction with a key comes in as a whole: a crash leaves all of it or nothing.
+
+use alloc::{boxed::Box, format, vec::Vec};
+
+use super::{add_branch, size, start_saga};
+use crate::{
+    command::{Begin, Commit, StartSaga},
+    handle::Context,
+    id::{RequestId, Xid},
+    keyed::BeginKeyed,
+    limits::{MAX_BRANCHES, MAX_PAYLOAD_BYTES, MAX_PLAN_BYTES, MAX_TEXT_BYTES, NO_TIMEOUT_MS},
+    reply::{Rejection, Reply, RollBackReason},
+    saga::StepPlan,
+};
+
+impl Context<'_> {
+    pub(crate) fn begin_keyed(&mut self, command: BeginKeyed) -> Reply {
+        self.try_begin_keyed(command)
+            .map_or_else(Reply::Refused, |()| Reply::Ok)
+    }
+
+    fn try_begin_keyed(&mut self, command: BeginKeyed) -> Result<(), Rejection> {
+        if self.state.transaction_by_key(&command.keyed.key).is_some() {
+            return Ok(());
+        }
+        self.state.has_room_for(checked_bytes(&command)? as u64)?;
+        let BeginKeyed {
+            process,
+            xid,
+            name,
+            timeout_ms,
+            keyed,
+            branches,
+            plan,
+        } = command;
+        let begin = Begin {
+            process,
+            xid,
+            name,
+            timeout_ms: 1,
+            parent: None,
+        };
+        if !self.admit_begin(&begin)? {
+            return Err(Rejection::DifferentContent);
+        }
+        self.state.payload_bytes += keyed.options.len() as u64;
+        self.open(&begin, timeout_ms.min(NO_TIMEOUT_MS), Some(Box::new(keyed)));
+        for branch in branches {
+            self.push_called(xid, branch);
+        }
+        if let Some(steps) = plan {
+            self.commit_after(
+                xid,
+                RequestId {
+                    process,
+                    sequence: 0,
+                },
+                steps,
+            );
+        }
+        self.unpark(xid);
+        Ok(())
+    }
+
+    fn commit_after(&mut self, xid: Xid, request: RequestId, steps: Vec<StepPlan>) {
+        let reply = match steps.is_empty() {
+            true => self.commit(&Commit { xid }),
+            false => self.start_saga(StartSaga {
+                xid,
+                request,
+                steps,
+                commit_when_done: true,
+            }),
+        };
+        // All was checked before. Should that ever miss something, nothing may commit without its plan.
+        if let Reply::Refused(rejection) = reply {
+            self.decide_roll_back(xid, RollBackReason::Requested(format!("{rejection:?}")));
+        }
+    }
+}
+
+/// The bytes of all its payloads, if it keeps to the limits.
+fn checked_bytes(
+    BeginKeyed {
+        keyed,
+        branches,
+        plan,
+        ..
+    }: &BeginKeyed,
+) -> Result<usize, Rejection> {
+    let steps = plan.as_deref().unwrap_or_default();
+    size::check("a transaction's key", keyed.key.len(), MAX_TEXT_BYTES)?;
+    size::check(
+        "the headers of a transaction's calls",
+        keyed.options.len(),
+        MAX_PAYLOAD_BYTES,
+    )?;
+    size::check(
+        "the number of branches",
+        branches.len() + steps.len(),
+        MAX_BRANCHES,
+    )?;
+    branches.iter().try_for_each(add_branch::fits)?;
+    if !steps.is_empty() {
+        start_saga::fits(steps)?;
+    }
+    if steps.iter().any(|step| !step.callback) {
+        return Err(Rejection::Malformed(
+            "the steps of a transaction with a key must be callbacks",
+        ));
+    }
+    let payloads = branches.iter().map(|branch| branch.payload.len());
+    let bytes = payloads
+        .chain(steps.iter().map(|step| step.input.len()))
+        .sum();
+    size::check(
+        "all payloads of a transaction together",
+        bytes,
+        MAX_PLAN_BYTES,
+    )?;
+    Ok(bytes + keyed.options.len())
+}

@@ -1,0 +1,144 @@
+//! Transactions with keys, whose branches the leader calls.
+
+use alloc::vec;
+
+use super::*;
+
+pub(crate) fn called(name: &str) -> CalledBranch {
+    CalledBranch {
+        resource: name.into(),
+        mode: Mode::Tcc,
+        payload: name.as_bytes().into(),
+    }
+}
+
+/// Two branches that commit in turn when a question, branch 3, is answered.
+pub(crate) fn whole(xid: Xid, process: ProcessId, key: &str) -> BeginKeyed {
+    let question = StepPlan {
+        name: "q".into(),
+        resource: "u".into(),
+        callback: true,
+        input: Payload::default(),
+        after: vec![],
+        attempt_timeout_ms: 1_000,
+        on_trouble: OnTrouble::Forward,
+    };
+    BeginKeyed {
+        process,
+        xid,
+        name: "n".into(),
+        timeout_ms: limits::NO_TIMEOUT_MS,
+        keyed: Keyed {
+            key: key.into(),
+            content: 7,
+            options: b"o"[..].into(),
+            in_turn: true,
+        },
+        branches: vec![called("a"), called("b")],
+        plan: Some(vec![question]),
+    }
+}
+
+impl World {
+    fn begin_keyed(&mut self, key: &str, change: impl FnOnce(&mut BeginKeyed)) -> Reply {
+        let mut begin = whole(self.next_xid(), CLIENT, key);
+        change(&mut begin);
+        self.apply(Command::BeginKeyed(begin.into()))
+    }
+
+    pub(super) fn prepared(&mut self, key: &str) -> Xid {
+        assert_eq!(self.begin_keyed(key, |_| ()), Reply::Ok);
+        self.state
+            .transaction_by_key(key)
+            .expect("it is known")
+            .xid()
+    }
+}
+
+#[test]
+fn neither_time_nor_the_lease_decides_and_branches_commit_in_turn() {
+    let mut w = World::new();
+    let xid = w.prepared("k");
+    w.pass(400 * u64::from(limits::MAX_TIMEOUT_MS));
+    w.expire_now();
+    assert_eq!(
+        (w.status(xid), w.state.counts().workers),
+        (Status::Active, 0)
+    );
+    w.finish(xid, BranchId(3), Outcome::Ran(Payload::default()));
+    assert_eq!(w.orders(), [(xid, 1, Action::Commit, 1)]);
+    assert_eq!(orders(&w.state.resume()), w.orders());
+    assert_eq!(w.roll_back(xid), Reply::Decided(Decision::Commit, None));
+    w.finish(xid, BranchId(1), Outcome::Finished);
+    assert_eq!(w.orders(), [(xid, 2, Action::Commit, 1)]);
+    w.finish(xid, BranchId(2), Outcome::Finished);
+    assert_eq!(
+        (w.status(xid), w.state.counts().payload_bytes),
+        (Status::Committed, 0)
+    );
+}
+
+#[test]
+fn a_key_names_one_transaction_until_that_is_forgotten() {
+    let mut w = World::new();
+    w.begin_keyed("k", |begin| {
+        (begin.branches, begin.plan) = (vec![], Some(vec![]))
+    });
+    let xid = w.prepared("k");
+    assert_eq!((w.status(xid), w.orders()), (Status::Committed, vec![]));
+    w.pass(limits::RETENTION_MS + limits::GRACE_MS);
+    w.expire();
+    // The lease has ended, too.
+    w.lease.ceiling_ms = 0;
+    w.renew();
+    assert_ne!(w.prepared("k"), xid);
+}
+
+#[test]
+fn nothing_stays_of_a_transaction_that_is_refused_in_part() {
+    let changes: [fn(&mut BeginKeyed); 4] = [
+        |begin| begin.branches[1].mode = Mode::Message,
+        |begin| begin.branches[1].payload = vec![0; limits::MAX_PAYLOAD_BYTES + 1][..].into(),
+        |begin| {
+            begin
+                .plan
+                .iter_mut()
+                .flatten()
+                .for_each(|step| step.after = vec![0])
+        },
+        |begin| begin.process = ProcessId(0),
+    ];
+    for change in changes {
+        let mut w = World::new();
+        let before = w.state.clone();
+        assert!(matches!(w.begin_keyed("k", change), Reply::Refused(_)));
+        assert_eq!(w.state, before);
+    }
+}
+
+#[test]
+fn a_branch_is_added_once_and_only_before_the_decision() {
+    let mut w = World::new();
+    let (xid, request) = (w.prepared("k"), w.request());
+    let add = |name| {
+        Command::AddBranch(AddBranch {
+            xid,
+            request,
+            branch: called(name),
+        })
+    };
+    assert_eq!(
+        [w.apply(add("c")), w.apply(add("c"))],
+        [Reply::Ok, Reply::Ok]
+    );
+    assert_eq!(
+        w.apply(add("d")),
+        Reply::Refused(Rejection::DifferentContent)
+    );
+    w.roll_back(xid);
+    assert_eq!(w.orders().len(), 4);
+    assert_eq!(
+        w.apply(add("c")),
+        Reply::Refused(Rejection::AlreadyDecided(Decision::RollBack))
+    );
+}

@@ -1,0 +1,91 @@
+//! The ports for DTM's SDKs. A gid is the key of a transaction:
+//!
+//! | DTM | here |
+//! |---|---|
+//! | saga | a plan |
+//! | TCC, XA | called branches, added one by one; submit and abort decide |
+//! | message | called branches that commit in turn |
+//! | check-back | a plan of one step, the question. A submit answers it in place of the service |
+//! | workflow | the question resumes it and keeps its result; its progress is branches without URLs |
+
+mod begin;
+mod grpc;
+mod http;
+pub(crate) mod known;
+mod query;
+mod topics;
+mod verbs;
+
+use std::{net::IpAddr, sync::Arc};
+
+use accede_core::{Command, Reply};
+use accede_dtm::{Error, wire::dtm_server::DtmServer};
+use accede_proto::v1::{Refusal, refusal::Code};
+use axum::{Router, middleware::from_fn};
+use tonic::service::Routes;
+
+use self::known::Known;
+use super::own_worker::OwnWorker;
+use crate::{guard, hub::Hub, limits::DTM_BYTES};
+
+type Result<T = ()> = std::result::Result<T, Error>;
+
+#[derive(Clone)]
+struct Door {
+    hub: Arc<Hub>,
+    worker: Arc<OwnWorker>,
+}
+
+/// Either port has both HTTP and gRPC.
+pub(super) fn routes(hub: Arc<Hub>, worker: Arc<OwnWorker>, listen: IpAddr) -> Router {
+    let door = Door { hub, worker };
+    let grpc = Routes::new(DtmServer::new(door.clone()).max_decoding_message_size(DTM_BYTES));
+    let grpc = grpc
+        .into_axum_router()
+        .route_layer(from_fn(guard::only_grpc))
+        .reset_fallback();
+    guard::guarded(http::routes(door).merge(grpc), listen).with_state(())
+}
+
+impl Door {
+    /// The state holds only what is durable, and no decision is ever taken back: this needs no barrier.
+    fn look<T>(&self, gid: &str, look: impl FnOnce(&Known<'_>) -> Result<T>) -> Result<T> {
+        match self
+            .hub
+            .state
+            .read()
+            .transaction_by_key(gid)
+            .and_then(Known::of)
+        {
+            Some(known) => look(&known),
+            None => Err(Error::Unknown(format!(
+                "gid {gid} was never prepared here, or has ended and is forgotten; see the setting retention"
+            ))),
+        }
+    }
+
+    async fn log(&self, command: Command) -> Result {
+        let xid = command.xid();
+        let take = |reply| match reply {
+            Reply::Refused(_) => Err(reply),
+            _ => Ok(()),
+        };
+        self.hub
+            .ask_for(command, (xid, None), take)
+            .await
+            .map_err(|refusal| error(*refusal))
+    }
+}
+
+fn error(refusal: Refusal) -> Error {
+    match refusal.code() {
+        Code::AlreadyDecided => Error::Failure(refusal.message),
+        Code::DifferentContent => Error::Invalid("this branch_id was registered before with other URLs or data; give each branch an id of its own".to_owned()),
+        Code::Invalid | Code::TooLarge => Error::Invalid(refusal.message),
+        _ => Error::Unknown(refusal.message),
+    }
+}
+
+fn new_gid() -> String {
+    uuid::Uuid::new_v4().simple().to_string()
+}

@@ -1,0 +1,235 @@
+//! A request about a whole transaction: prepare, submit or abort.
+
+use std::collections::BTreeMap;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::{HeaderName, HeaderValue};
+use prost::Message as _;
+use serde::Deserialize;
+
+use crate::{
+    Error, Kind, Step, Target, digest, json,
+    kept::{Branch, Options},
+    steps::{self, Orders, Urls},
+    wire,
+};
+
+/// The `branch_id` of a check-back, and of the call that resumes a workflow.
+pub const QUESTION: &str = "00";
+
+/// DTM's defaults.
+const TIMEOUT_MS: u64 = 35_000;
+const REQUEST_TIMEOUT_MS: u64 = 3_000;
+const RESUME_MS: u64 = 10_000;
+/// The width of the barrier's columns. MySQL would cut longer names, so that two become one.
+const NAME_CHARACTERS: usize = 128;
+const MOST_HEADERS: usize = 256;
+/// These belong to one request. Services that pass on all headers of their own caller send them, too.
+const NOT_PASSED_ON: [&str; 10] = [
+    "accept-encoding",
+    "connection",
+    "content-length",
+    "expect",
+    "grpc-timeout",
+    "host",
+    "keep-alive",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// A request, checked and with its defaults.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Global {
+    /// The caller's name for the transaction.
+    pub gid: String,
+    /// Its kind.
+    pub kind: Kind,
+    /// Of a saga or a message.
+    pub steps: Vec<Step>,
+    /// Of a message: its steps do not wait for each other.
+    pub concurrent: bool,
+    /// Who is called if a prepared message or a workflow is not heard of again.
+    pub question: Option<Branch>,
+    /// How its branches are called.
+    pub options: Options,
+    /// When it rolls back undecided, if ever.
+    pub timeout_ms: Option<u64>,
+    /// The answer waits for its end.
+    pub wait_result: bool,
+    /// Of an abort.
+    pub rollback_reason: String,
+    /// Of a workflow that has ended: its result, or why it has failed.
+    pub ending: Option<Result<Vec<u8>, String>>,
+}
+
+#[derive(Default, Deserialize)]
+struct CustomData {
+    concurrent: Option<bool>,
+    orders: Option<Orders>,
+    delay: Option<i64>,
+    name: Option<String>,
+    data: Option<String>,
+}
+
+impl Global {
+    /// Reads a request of gRPC.
+    ///
+    /// # Errors
+    /// Says which field is wrong.
+    pub fn from_grpc(wire: wire::Global) -> Result<Self, Error> {
+        let urls = json::within("steps", &wire.steps)?;
+        Self::read(wire, urls, false)
+    }
+
+    pub(crate) fn read(
+        wire: wire::Global,
+        urls: Vec<Urls>,
+        concurrent: bool,
+    ) -> Result<Self, Error> {
+        let (gid, kind, given) = (
+            gid(&wire.gid)?,
+            wire.trans_type.parse()?,
+            wire.options.unwrap_or_default(),
+        );
+        let custom: CustomData = match kind {
+            Kind::Tcc | Kind::Xa => CustomData::default(),
+            _ => json::within("custom_data", &wire.custom_data)?,
+        };
+        let (timeout, interval) = (ms(given.timeout_to_fail), ms(given.retry_interval));
+        let retry_interval_ms =
+            interval.unwrap_or(if kind == Kind::Workflow { RESUME_MS } else { 0 });
+        let question = question(kind, wire.query_prepared, &custom)?;
+        let orders = (kind == Kind::Saga && custom.concurrent == Some(true))
+            .then(|| custom.orders.unwrap_or_default());
+        Ok(Self {
+            gid,
+            kind,
+            steps: steps::read(kind, urls, wire.payloads, orders.as_ref())?,
+            concurrent,
+            question,
+            options: Options {
+                headers: headers(given.branch_headers)?,
+                request_timeout_ms: ms(given.request_timeout).unwrap_or(REQUEST_TIMEOUT_MS),
+                retry_interval_ms,
+                retry_limit: if kind == Kind::Saga {
+                    given.retry_limit.try_into().unwrap_or(0)
+                } else {
+                    0
+                },
+                ask_after_ms: if kind == Kind::Workflow {
+                    retry_interval_ms
+                } else {
+                    timeout.unwrap_or(TIMEOUT_MS)
+                },
+                delay_ms: custom.delay.and_then(ms).unwrap_or(0),
+            },
+            timeout_ms: match kind {
+                Kind::Saga => timeout,
+                Kind::Tcc | Kind::Xa => timeout.or(Some(TIMEOUT_MS)),
+                Kind::Message | Kind::Workflow => None,
+            },
+            wait_result: given.wait_result,
+            rollback_reason: wire.rollback_reason,
+            ending: ending(wire.req_extra)?,
+        })
+    }
+
+    /// The same for requests with the same steps.
+    #[must_use]
+    pub fn content(&self) -> u64 {
+        digest(self.steps.iter().map(|step| step.branch.encode_to_vec()))
+    }
+}
+
+/// A gid without the characters that DTM and its SDKs drop.
+///
+/// # Errors
+/// If the barrier cannot hold it.
+pub fn gid(text: &str) -> Result<String, Error> {
+    name("gid", text.replace(['\r', '\n', ';'], ""))
+}
+
+pub(crate) fn name(field: &str, text: String) -> Result<String, Error> {
+    match text.chars().count() {
+        1..=NAME_CHARACTERS if !text.contains(char::is_control) => Ok(text),
+        _ => Err(Error::Invalid(format!(
+            "{field} must have 1 to {NAME_CHARACTERS} characters, and no control character"
+        ))),
+    }
+}
+
+fn ms(seconds: i64) -> Option<u64> {
+    (seconds > 0).then(|| seconds.unsigned_abs().min(u32::MAX.into()) * 1_000)
+}
+
+fn base64(field: &str, text: &str) -> Result<Vec<u8>, Error> {
+    BASE64_STANDARD
+        .decode(text)
+        .map_err(|error| Error::Invalid(format!("{field} is not base64: {error}")))
+}
+
+fn headers(mut given: BTreeMap<String, String>) -> Result<BTreeMap<String, String>, Error> {
+    given.retain(|name, _| {
+        !name.starts_with(':')
+            && !NOT_PASSED_ON
+                .iter()
+                .any(|own| name.eq_ignore_ascii_case(own))
+    });
+    if given.len() > MOST_HEADERS {
+        return Err(Error::Invalid(format!(
+            "branch_headers has more than {MOST_HEADERS} headers; send fewer"
+        )));
+    }
+    match given.iter().find(|(name, value)| {
+        name.parse::<HeaderName>().is_err() || value.parse::<HeaderValue>().is_err()
+    }) {
+        Some((name, _)) => Err(Error::Invalid(format!(
+            "'{name:.80}' in branch_headers has characters that a header cannot have"
+        ))),
+        None => Ok(given),
+    }
+}
+
+fn question(kind: Kind, url: String, custom: &CustomData) -> Result<Option<Branch>, Error> {
+    let (op, payload) = match kind {
+        Kind::Message if !url.is_empty() => ("msg".to_owned(), Vec::new()),
+        Kind::Workflow if custom.name.is_some() => {
+            let input = base64(
+                "the data of the workflow",
+                custom.data.as_deref().unwrap_or_default(),
+            )?;
+            // By gRPC, the input is field 1 of a message.
+            let is_grpc = matches!(Target::of(&url), Ok(Target::Grpc { .. }));
+            let op = name(
+                "the name of the workflow",
+                custom.name.clone().unwrap_or_default(),
+            )?;
+            (
+                op,
+                if is_grpc {
+                    input.encode_to_vec()
+                } else {
+                    input
+                },
+            )
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(Branch {
+        id: QUESTION.to_owned(),
+        forward: url,
+        payload: payload.into(),
+        op,
+        ..Branch::default()
+    }))
+}
+
+fn ending(mut extra: BTreeMap<String, String>) -> Result<Option<Result<Vec<u8>, String>>, Error> {
+    let mut take = |field: &str| extra.remove(field).unwrap_or_default();
+    Ok(match &*take("status") {
+        "succeed" => Some(Ok(base64("the result of the workflow", &take("result"))?)),
+        "failed" => Some(Err(take("rollback_reason"))),
+        _ => None,
+    })
+}

@@ -1,0 +1,38 @@
+//! The protocol of DTM's SDKs: their requests, how branches are called, and what answers mean.
+//! Nothing here knows the coordinator.
+
+mod global;
+mod json;
+mod kind;
+mod registration;
+mod result;
+mod steps;
+mod target;
+#[cfg(test)]
+mod tests;
+
+pub use global::{Global, QUESTION, gid};
+pub use kind::Kind;
+pub use registration::Registration;
+pub use result::{Error, Verdict};
+pub use steps::{Step, digest};
+pub use target::{TOPIC, Target};
+
+/// The messages and the service of gRPC.
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    unused_qualifications,
+    clippy::all,
+    clippy::pedantic,
+    reason = "generated"
+)]
+pub mod wire {
+    tonic::include_proto!("dtmgimp");
+}
+
+/// What stands in the coordinator's log.
+#[allow(missing_docs, clippy::pedantic, reason = "generated")]
+pub mod kept {
+    tonic::include_proto!("kept");
+}

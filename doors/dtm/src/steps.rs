@@ -1,0 +1,118 @@
+//! The steps of a saga or a message, and their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+
+use crate::{Error, Kind, kept::Branch};
+
+/// Bounds the work of sorting. The coordinator has lower limits of its own.
+const MOST: usize = 1_024;
+
+/// A step, behind all that it waits for.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Step {
+    /// What is called.
+    pub branch: Branch,
+    /// The places of the steps that must be done first; sorted.
+    pub after: Vec<u16>,
+}
+
+/// A step on the wire.
+#[derive(Deserialize)]
+pub(crate) struct Urls {
+    action: Option<String>,
+    compensate: Option<String>,
+    /// Where older SDKs put the payload.
+    data: Option<String>,
+}
+
+/// For each step, those that it waits for.
+pub(crate) type Orders = BTreeMap<usize, Option<BTreeSet<usize>>>;
+
+/// Without `orders`, each step waits for the one before it.
+pub(crate) fn read(
+    kind: Kind,
+    urls: Vec<Urls>,
+    payloads: Vec<Bytes>,
+    orders: Option<&Orders>,
+) -> Result<Vec<Step>, Error> {
+    let (count, given) = (urls.len(), payloads.len());
+    if count > MOST {
+        return Err(Error::Invalid(format!(
+            "{count} steps are more than {MOST}; split the transaction"
+        )));
+    }
+    if given != 0 && given != count {
+        return Err(Error::Invalid(format!(
+            "there are {count} steps and {given} payloads; send one for each step"
+        )));
+    }
+    let mut payloads = payloads.into_iter();
+    let steps = (0_u16..).zip(urls).map(|(at, urls)| Step {
+        branch: Branch {
+            id: format!("{:02}", at + 1),
+            forward: urls.action.unwrap_or_default(),
+            backward: kind.backward().and(urls.compensate).unwrap_or_default(),
+            payload: payloads
+                .next()
+                .or(urls.data.map(Bytes::from))
+                .unwrap_or_default(),
+            op: kind.forward().to_owned(),
+            status: String::new(),
+        },
+        after: at.checked_sub(1).into_iter().collect(),
+    });
+    match orders {
+        Some(orders) => sorted(&steps.collect::<Vec<_>>(), orders),
+        None => Ok(steps.collect()),
+    }
+}
+
+fn sorted(steps: &[Step], orders: &Orders) -> Result<Vec<Step>, Error> {
+    let invalid = |step| {
+        Error::Invalid(format!(
+            "the order of step {step} (counted from 0) has a cycle, or names a step that is not there; correct orders"
+        ))
+    };
+    if let Some((step, _)) = orders.range(steps.len()..).next() {
+        return Err(invalid(*step));
+    }
+    let before = |step| orders.get(&step).into_iter().flatten().flatten();
+    let mut missing: BTreeMap<usize, BTreeSet<usize>> = (0..steps.len())
+        .map(|step| (step, before(step).copied().collect()))
+        .collect();
+    let (mut sorted, mut places) = (Vec::new(), vec![0; steps.len()]);
+    while let Some(&first) = missing.keys().next() {
+        let (&next, _) = missing
+            .iter()
+            .find(|(_, others)| others.is_empty())
+            .ok_or_else(|| invalid(first))?;
+        missing.remove(&next);
+        for others in missing.values_mut() {
+            others.remove(&next);
+        }
+        places[next] = sorted.len() as u16;
+        let mut after: Vec<u16> = before(next).map(|step| places[*step]).collect();
+        after.sort_unstable();
+        sorted.push(Step {
+            branch: steps[next].branch.clone(),
+            after,
+        });
+    }
+    Ok(sorted)
+}
+
+/// The same for the same parts, in every version.
+pub fn digest(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> u64 {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update((part.as_ref().len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hash.finalize()[..8]
+        .iter()
+        .fold(0, |all, byte| all << 8 | u64::from(*byte))
+}

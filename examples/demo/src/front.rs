@@ -1,0 +1,63 @@
+//! How customers reach the front: by gRPC, or by JSON where it is not written in Rust.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use reqwest::StatusCode;
+use shop_api::v1::{PlaceOrderRequest, PlaceOrderResponse, front_client::FrontClient};
+use tonic::{
+    Code, Status,
+    transport::{Channel, Endpoint},
+};
+
+/// Longer than any order may take.
+const ORDER_LIMIT: Duration = Duration::from_secs(90);
+
+#[derive(Clone)]
+pub(crate) enum Front {
+    Grpc(FrontClient<Channel>),
+    Json(reqwest::Client, String),
+}
+
+impl Front {
+    pub(crate) fn new(url: String, speaks_json: bool) -> Result<Self> {
+        Ok(match speaks_json {
+            true => Self::Json(http().timeout(ORDER_LIMIT).build()?, url + "/place"),
+            false => Self::Grpc(FrontClient::new(
+                Endpoint::from_shared(url)?
+                    .timeout(ORDER_LIMIT)
+                    .connect_lazy(),
+            )),
+        })
+    }
+
+    pub(crate) async fn place_order(
+        self,
+        order: PlaceOrderRequest,
+    ) -> Result<PlaceOrderResponse, Status> {
+        let (http, url) = match self {
+            Self::Grpc(mut front) => return Ok(front.place_order(order).await?.into_inner()),
+            Self::Json(http, url) => (http, url),
+        };
+        let unknown = |error: reqwest::Error| Status::unknown(error.to_string());
+        let answer = http.post(url).json(&order).send().await.map_err(unknown)?;
+        let code = match answer.status() {
+            StatusCode::OK => return answer.json().await.map_err(unknown),
+            StatusCode::CONFLICT => Code::AlreadyExists,
+            StatusCode::UNPROCESSABLE_ENTITY => Code::FailedPrecondition,
+            StatusCode::SERVICE_UNAVAILABLE => Code::Aborted,
+            _ => Code::Unknown,
+        };
+        Err(Status::new(
+            code,
+            answer.text().await.map_err(unknown)?.trim(),
+        ))
+    }
+}
+
+/// For the shop's own processes, which are killed now and then.
+pub(crate) fn http() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .no_proxy()
+        .pool_max_idle_per_host(0)
+}

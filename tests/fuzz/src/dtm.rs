@@ -1,0 +1,37 @@
+//! What DTM's SDKs send.
+
+use accede_dtm::{Global, Registration, Target, Verdict, wire};
+use prost::Message as _;
+
+/// In a request that is accepted, each step stands behind those that it waits for. No refusal reads as
+/// a success, as a failure of the transaction, or as "ongoing".
+///
+/// # Panics
+/// If not.
+pub fn check_dtm(input: &[u8]) {
+    let by_grpc = wire::Global::decode(input).ok().map(Global::from_grpc);
+    let globals = [Global::from_json(input)]
+        .into_iter()
+        .chain(by_grpc)
+        .map(|global| {
+            for (at, step) in (0..).zip(global?.steps) {
+                assert!(step.after.iter().all(|earlier| *earlier < at));
+                Target::of(&step.branch.forward)?;
+            }
+            Ok(())
+        });
+    let by_grpc = wire::Registration::decode(input)
+        .ok()
+        .map(Registration::from_grpc);
+    let registrations = [Registration::from_json(input)].into_iter().chain(by_grpc);
+    for error in globals
+        .chain(registrations.map(|read| read.map(drop)))
+        .filter_map(Result::err)
+    {
+        let (status, body) = error.to_http();
+        assert_eq!(
+            Verdict::of_http(status, &body.to_string()),
+            Verdict::Unknown
+        );
+    }
+}

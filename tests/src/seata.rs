@@ -1,0 +1,93 @@
+//! The frames of a Seata client, written by hand and apart from the coordinator's own codec.
+
+use anyhow::{Context as _, Result};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+/// The kind of a frame that is answered.
+pub const ASK: u8 = 0;
+/// The kind of its answer.
+pub const ANSWER: u8 = 1;
+/// With the type of the message.
+const HEAD: usize = 18;
+
+/// A field with a short length.
+#[must_use]
+pub fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
+}
+
+/// A field with a long one.
+#[must_use]
+pub fn long(text: &str) -> Vec<u8> {
+    [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat()
+}
+
+/// The first fields of a registration.
+#[must_use]
+pub fn who(version: &str) -> Vec<u8> {
+    [version, "shop", "group", ""].map(text).concat()
+}
+
+/// A frame with a message of the type `code`.
+#[must_use]
+pub fn frame(kind: u8, id: u32, code: u8, fields: &[&[u8]]) -> Vec<u8> {
+    let body = fields.concat();
+    let length = ((HEAD + body.len()) as u32).to_be_bytes();
+    [
+        &[0xda, 0xda, 1][..],
+        &length,
+        &[0, 16, kind, 1, 0],
+        &id.to_be_bytes(),
+        &[0, code],
+        &body,
+    ]
+    .concat()
+}
+
+/// A frame of the server.
+#[derive(Debug)]
+pub struct Frame {
+    /// Its answer has the same one.
+    pub id: u32,
+    /// The type of its message.
+    pub code: u8,
+    /// The rest.
+    pub fields: Vec<u8>,
+}
+
+impl Frame {
+    /// Reads the next one.
+    ///
+    /// # Errors
+    /// If the connection ends.
+    pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Self> {
+        let mut head = [0; HEAD];
+        from.read_exact(&mut head).await?;
+        let length = (u32::from_be_bytes(head[3..7].try_into()?) as usize).checked_sub(HEAD);
+        let mut fields = vec![0; length.context("a frame has no message")?];
+        from.read_exact(&mut fields).await?;
+        Ok(Self {
+            id: u32::from_be_bytes(head[12..16].try_into()?),
+            code: head[17],
+            fields,
+        })
+    }
+
+    /// The XID in the answer to a begin.
+    #[must_use]
+    pub fn xid(&self) -> String {
+        String::from_utf8_lossy(&self.fields[4..self.fields.len() - 2]).into_owned()
+    }
+
+    /// The frame that answers an order with this status.
+    #[must_use]
+    pub fn answer(&self, status: u8) -> Vec<u8> {
+        let xid_and_branch = &self.fields[..2 + usize::from(self.fields[1]) + 8];
+        frame(
+            ANSWER,
+            self.id,
+            self.code + 1,
+            &[&[1, 0], xid_and_branch, &[status]],
+        )
+    }
+}

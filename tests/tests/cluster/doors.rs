@@ -1,0 +1,110 @@
+//! Clients of Seata and DTM know one address, and cannot be sent on to the leader.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+use accede_tests::{
+    eventually,
+    seata::{ASK, Frame, frame, long, text, who},
+};
+use anyhow::{Result, ensure};
+use axum::{Router, http::StatusCode};
+use serde_json::{Value, json};
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+
+use crate::world::{SOON, World};
+
+const SEATA: u16 = 17_791;
+const DTM: u16 = 17_789;
+
+async fn ask(seata: &mut TcpStream, code: u8, fields: &[&[u8]]) -> Result<Frame> {
+    seata.write_all(&frame(ASK, 1, code, fields)).await?;
+    timeout(SOON, Frame::read(seata)).await?
+}
+
+/// Both kinds of clients try again while there is no leader.
+async fn connect(world: &World, member: u8) -> Result<TcpStream> {
+    eventually("a Seata client is registered", SOON, async || {
+        let mut seata = TcpStream::connect((world.ip(member), SEATA)).await.ok()?;
+        ask(&mut seata, 103, &[&who("2.6.0"), &long("jdbc:shop")])
+            .await
+            .ok()
+            .map(|_| seata)
+    })
+    .await
+}
+
+async fn submit(world: &World, member: u8, saga: &Value) -> Result<()> {
+    let url = format!("http://{}:{DTM}/api/dtmsvr/submit", world.ip(member));
+    eventually("a saga is submitted", SOON, async || {
+        let answer = reqwest::Client::new().post(&url).json(saga).send().await;
+        answer.ok()?.error_for_status().ok().map(drop)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_serves_them_before_and_after_the_leader_is_killed() -> Result<()> {
+    let (service, is_open) = (
+        TcpListener::bind("127.0.0.1:0").await?,
+        Arc::new(AtomicBool::new(false)),
+    );
+    let (url, open) = (
+        format!("http://{}/", service.local_addr()?),
+        Arc::clone(&is_open),
+    );
+    let step = async move || {
+        if open.load(SeqCst) {
+            StatusCode::OK
+        } else {
+            StatusCode::TOO_EARLY
+        }
+    };
+    tokio::spawn(axum::serve(service, Router::new().fallback(step)).into_future());
+    let mut world = World::new()?;
+    world.more_settings = format!(
+        "seata_listen = 'IP:{SEATA}'\ndtm_listen = 'IP:{DTM}'\nsaga_callbacks = ['{url}']\n"
+    );
+    let leader = world.mend().await?;
+    let follower = (leader + 1) % 3;
+
+    let mut saga = json!({"gid": "g", "trans_type": "saga", "steps": [{"action": url}]});
+    submit(&world, follower, &saga).await?;
+    let mut seata = connect(&world, follower).await?;
+    let xid = ask(&mut seata, 1, &[&600_000_u32.to_be_bytes(), &text("order")])
+        .await?
+        .xid();
+    let branch = ask(
+        &mut seata,
+        11,
+        &[
+            &text(&xid),
+            &[0],
+            &text("jdbc:shop"),
+            &long("stock:1"),
+            &long(""),
+        ],
+    )
+    .await?;
+    ensure!(branch.fields[0] == 1);
+
+    world.kill(leader);
+    ensure!(timeout(SOON, Frame::read(&mut seata)).await?.is_err());
+    is_open.store(true, SeqCst);
+    saga["wait_result"] = true.into();
+    submit(&world, follower, &saga).await?;
+    // One of the two that are left leads now, and the other one passes on.
+    let mut seata = connect(&world, (leader + 2) % 3).await?;
+    world.accede(&format!("tx rollback {xid}")).await?;
+    let order = timeout(SOON, Frame::read(&mut seata)).await??;
+    seata.write_all(&order.answer(8)).await?;
+    world
+        .until_says(&format!("tx why {xid}"), "has rolled back")
+        .await
+}

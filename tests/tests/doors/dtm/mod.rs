@@ -1,0 +1,5 @@
+//! Clients of DTM.
+
+mod branches;
+mod requests;
+mod sdks;

@@ -1,0 +1,343 @@
+//! Requests written by hand: options, repeats, what DTM's users have run into, and what is refused.
+
+use anyhow::Result;
+use axum::http::Method;
+use serde_json::{Value, json};
+
+use super::branches::Branches;
+
+const COMMITTED: &str = "has committed";
+const ROLLED_BACK: &str = "has rolled back";
+
+fn registration(at: &Branches, gid: &str, confirm: &str) -> Value {
+    json!({"gid": gid, "trans_type": "tcc", "branch_id": "01", "data": "{}", "status": "prepared",
+           "confirm": at.url(confirm), "cancel": at.url("cancel")})
+}
+
+#[tokio::test]
+async fn a_call_has_what_the_barrier_needs_and_no_secret_is_shown() -> Result<()> {
+    let at = Branches::new().await?;
+    let more = json!({"payloads": ["{\"名\":1}", ""], "protocol": null, "passthrough_headers": [],
+                      "branch_headers": {"Authorization": "Bearer secret", "Content-Length": "9"}});
+    let gid = "订单&op=cancel#FAILURE";
+    at.ok(
+        "submit",
+        &at.global("saga", gid, &["500/a?token=secret", "b"], &more),
+    )
+    .await?;
+    let calls = at.calls(gid, COMMITTED).await?;
+    let sent = "gid=%E8%AE%A2%E5%8D%95%26op%3Dcancel%23FAILURE&trans_type=saga";
+    let first = format!("POST /500/a?token=secret&{sent}&branch_id=01&op=action {{\"名\":1}}");
+    let lines = Vec::from_iter(calls.iter().map(|call| &*call.line));
+    assert_eq!(
+        lines,
+        [
+            &first,
+            &first,
+            &format!("GET /b?{sent}&branch_id=02&op=action")
+        ]
+    );
+    assert!(
+        calls
+            .iter()
+            .all(|call| call.headers["authorization"] == "Bearer secret")
+    );
+    let shown = at.ground.accede(&format!("tx show dtm:{gid} --json")).await
+        + &at.get("all").await?.to_string()
+        + &at.ground.daemon.as_ref().unwrap().output();
+    assert!(
+        shown.contains("/500/a") && !shown.contains("secret"),
+        "{shown}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_failure_or_a_limit_ends_a_saga() -> Result<()> {
+    let at = Branches::new().await?;
+    let waits = json!({"wait_result": true, "retry_limit": 1});
+    for (path, reason, calls) in [
+        ("409/a", "answered 409", 1),
+        ("FAILURE", "answered 200 OK: /FAILURE", 1),
+        ("204/204/a", "only 200 counts", 2),
+        ("302/302/a", "redirects are not followed", 2),
+        ("425/425/500/500/a", "answered 500", 4),
+    ] {
+        let gid = path.to_lowercase();
+        at.post(
+            "submit",
+            &at.global("saga", &gid, &["a", path, "b"], &waits),
+            409,
+            reason,
+        )
+        .await?;
+        let tried = format!("/{path}#02 ").repeat(calls);
+        assert_eq!(
+            at.paths(&gid, ROLLED_BACK).await?,
+            format!("/a#01 {tried}/undo#02 /undo#01")
+        );
+    }
+    let late = at.global(
+        "saga",
+        "late",
+        &["ONGOING"],
+        &json!({"wait_result": true, "timeout_to_fail": 1}),
+    );
+    at.post("submit", &late, 409, "timeout_to_fail has passed")
+        .await?;
+    let slow = at.global(
+        "saga",
+        "slow",
+        &["ONGOING"],
+        &json!({"wait_result": true, "request_timeout": 1}),
+    );
+    at.post("submit", &slow, 425, "accede tx why").await?;
+    at.ok("resetNextCronTime", &slow).await?;
+    at.ok("forceStop", &slow).await?;
+    assert!(at.paths("slow", ROLLED_BACK).await?.contains("/undo#01"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_concurrent_saga_keeps_its_orders() -> Result<()> {
+    let at = Branches::new().await?;
+    let more = json!({"custom_data": r#"{"concurrent":true,"orders":{"0":[1]}}"#});
+    at.ok(
+        "submit",
+        &at.global("saga", "g", &["a", "500/500/b", "c"], &more),
+    )
+    .await?;
+    let paths = at.paths("g", COMMITTED).await?;
+    assert!(
+        paths.contains("/c#03") && paths.ends_with("/500/500/b#02 /a#01"),
+        "{paths}"
+    );
+    let found = at.get("query?gid=g").await?;
+    assert_eq!(found["transaction"]["status"], "succeed");
+    let rows = found["branches"].as_array().unwrap().iter();
+    assert_eq!(
+        rows.filter(|row| row["op"] == "action" && row["status"] == "succeed")
+            .count(),
+        3
+    );
+    assert_eq!(
+        at.get("query?gid=other").await?,
+        json!({"transaction": null, "branches": []})
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn repeats_change_nothing_and_no_confirm_is_given_up() -> Result<()> {
+    let mut at = Branches::new().await?;
+    let (tcc, branch) = (
+        at.global("tcc", "g", &[], &Value::Null),
+        registration(&at, "g", "409/500/a"),
+    );
+    for (verb, body) in [("prepare", &tcc), ("registerBranch", &branch)] {
+        at.ok(verb, body).await?;
+        at.ground.crash().await?;
+        at.ok(verb, body).await?;
+    }
+    at.post(
+        "registerBranch",
+        &registration(&at, "g", "b"),
+        400,
+        "an id of its own",
+    )
+    .await?;
+    at.ok("submit", &tcc).await?;
+    at.ok("submit", &tcc).await?;
+    for (verb, body) in [
+        ("abort", &tcc),
+        ("forceStop", &tcc),
+        ("prepare", &tcc),
+        ("registerBranch", &branch),
+    ] {
+        at.post(verb, body, 409, "FAILURE").await?;
+    }
+    assert_eq!(
+        at.paths("g", COMMITTED).await?,
+        "/409/500/a#01 /409/500/a#01 /409/500/a#01"
+    );
+
+    let saga = at.global("saga", "once", &["a"], &Value::Null);
+    tokio::try_join!(
+        at.ok("submit", &saga),
+        at.ok("submit", &saga),
+        at.ok("submit", &saga)
+    )?;
+    assert_eq!(at.paths("once", COMMITTED).await?, "/a#01");
+    at.post(
+        "submit",
+        &at.global("saga", "once", &["b"], &Value::Null),
+        400,
+        "a gid of its own",
+    )
+    .await
+}
+
+#[tokio::test]
+async fn a_submit_after_the_time_out_is_no_success() -> Result<()> {
+    let at = Branches::new().await?;
+    let tcc = at.global("tcc", "g", &[], &json!({"timeout_to_fail": 3}));
+    at.ok("prepare", &tcc).await?;
+    at.ok("registerBranch", &registration(&at, "g", "a"))
+        .await?;
+    assert_eq!(at.paths("g", ROLLED_BACK).await?, "/cancel#01");
+    at.post("submit", &tcc, 409, "timeout_to_fail has passed")
+        .await?;
+    at.ok("abort", &tcc).await
+}
+
+#[tokio::test]
+async fn only_an_answer_decides_a_prepared_message() -> Result<()> {
+    let at = Branches::new().await?;
+    let prepared = |gid, check: &str, seconds| {
+        at.global(
+            "msg",
+            gid,
+            &["409/a", "b"],
+            &json!({"query_prepared": at.url(check), "timeout_to_fail": seconds}),
+        )
+    };
+    let delivered = "/409/a#01 /409/a#01 /b#02";
+    at.ok("prepare", &prepared("yes", "500/425/q", 1)).await?;
+    assert_eq!(
+        at.paths("yes", COMMITTED).await?,
+        "/500/425/q#00 ".repeat(3) + delivered
+    );
+    let no = prepared("no", "409/q", 1);
+    at.ok("prepare", &no).await?;
+    assert_eq!(at.paths("no", ROLLED_BACK).await?, "/409/q#00");
+    at.post("submit", &no, 409, "FAILURE").await?;
+    // DTM's users give such numbers for "never".
+    let told = prepared("told", "q", i64::MAX);
+    at.ok("prepare", &told).await?;
+    at.ok("submit", &told).await?;
+    at.post("abort", &told, 409, "FAILURE").await?;
+    assert_eq!(at.paths("told", COMMITTED).await?, delivered);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_reaches_the_subscribers_of_its_topic_after_its_delay() -> Result<()> {
+    let mut at = Branches::new().await?;
+    let message = json!({"gid": "g", "trans_type": "msg", "steps": [{"action": "topic://paid"}], "custom_data": r#"{"delay":2}"#});
+    at.post("submit", &message, 400, "has no subscriber")
+        .await?;
+    let change = |verb, path| format!("{verb}?topic=paid&url={}", at.url(path));
+    for request in [
+        change("subscribe", "a"),
+        change("subscribe", "b"),
+        change("subscribe", "c"),
+        change("unsubscribe", "c"),
+    ] {
+        assert_eq!(at.get(&request).await?["dtm_result"], "SUCCESS");
+    }
+    let by_page = at
+        .request(Method::GET, &change("unsubscribe", "a"))
+        .header("sec-fetch-site", "cross-site");
+    assert!(by_page.send().await?.status().is_client_error());
+    at.ok("submit", &message).await?;
+    at.ground.crash().await?;
+    let paths = at.paths("g", COMMITTED).await?;
+    assert!(
+        ["/a#01-01 /b#01-02", "/b#01-01 /a#01-02"].contains(&&*paths),
+        "{paths}"
+    );
+    let found = at.get("query?gid=g").await?;
+    let time =
+        |field: &str| humantime::parse_rfc3339(found["transaction"][field].as_str().unwrap());
+    assert!(
+        time("finish_time")?
+            .duration_since(time("create_time")?)?
+            .as_millis()
+            > 100
+    );
+    at.request(Method::DELETE, "topic/paid")
+        .send()
+        .await?
+        .error_for_status()?;
+    assert!(!at.ground.accede("subscription list").await.contains("paid"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn all_lists_each_transaction_once() -> Result<()> {
+    let at = Branches::new().await?;
+    for (gid, kind) in [("1", "tcc"), ("2", "xa"), ("3", "tcc"), ("4", "tcc")] {
+        at.ok("prepare", &at.global(kind, gid, &[], &Value::Null))
+            .await?;
+    }
+    let first = at.get("all?transType=tcc&limit=2").await?;
+    let second = at
+        .get(&format!(
+            "all?transType=tcc&position={}",
+            first["next_position"].as_str().unwrap()
+        ))
+        .await?;
+    let gids = [&first, &second].map(|page| {
+        Value::from_iter(
+            page["transactions"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|one| one["gid"].clone()),
+        )
+    });
+    assert_eq!(
+        (gids, &second["next_position"]),
+        ([json!(["4", "3"]), json!(["1"])], &json!(""))
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
+    let at = Branches::new().await?;
+    let (own, other) = (&at.ground.service, &at.ground.dtm[1]);
+    let undone_at = |url: String| json!({"steps": [{"action": at.url("a"), "compensate": url}]});
+    for (more, reason) in [
+        (undone_at(format!("http://{other}/a")), "saga_callbacks"),
+        (undone_at(format!("{other}/a.B/C")), "saga_callbacks"),
+        (
+            undone_at(format!("http://{own}@{other}/a")),
+            "has a login in it",
+        ),
+        (undone_at(format!("http://{own}/a/../b")), "in its path"),
+        (
+            undone_at("discovery:///stock/a.B/C".to_owned()),
+            "not a name in a registry",
+        ),
+        (json!({"payloads": ["x".repeat(70_000)]}), "65536"),
+        (json!({"steps": vec![json!({}); 65]}), "64"),
+        (json!({"gid": ""}), "gid must have"),
+    ] {
+        at.post(
+            "submit",
+            &at.global("saga", "g", &["a"], &more),
+            400,
+            reason,
+        )
+        .await?;
+    }
+    let message = at.global("msg", "g", &["a"], &Value::Null);
+    at.post("prepare", &message, 400, "needs query_prepared")
+        .await?;
+    at.post("abort", &message, 500, "never prepared here")
+        .await?;
+    at.post("../json-rpc", &message, 404, "does not serve this part")
+        .await?;
+    let by_page = at
+        .request(Method::POST, "submit")
+        .header("origin", "http://shop.example");
+    assert_eq!(by_page.json(&message).send().await?.status(), 403);
+    assert_eq!(at.get("all").await?["transactions"], json!([]));
+    let checked = at
+        .ground
+        .accede("check-config --dtm-listen 0.0.0.0:36789")
+        .await;
+    assert!(checked.contains("neither TLS nor logins"), "{checked}");
+    Ok(())
+}

@@ -1,0 +1,5 @@
+//! Clients of Apache Seata.
+
+mod frames;
+mod java;
+mod on_java;
