@@ -22,8 +22,8 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 const TRANSACTION: u64 = 1_024;
 /// Its bytes in a snapshot, rounded up.
 const IN_SNAPSHOT: u64 = 256;
-/// Program, threads, connections and requests under way.
-const BASE: u64 = 96 << 20;
+/// Threads, connections and requests under way.
+const BASE: u64 = 80 << 20;
 
 /// A daemon for so many transactions that knows at most `known` ended ones.
 fn start(data: &Path, port: u16, transactions: u64, known: u64) -> anyhow::Result<Daemon> {
@@ -98,11 +98,12 @@ async fn finished_transactions_leave_bounded_memory_and_disk() -> anyhow::Result
         (open == 0).then_some(status)
     });
     let settled = settled.await?;
-    let peak = memory(&daemon, "VmHWM")?;
+    // Without the program's own code, of which a build without optimizations has over 40 MiB in memory.
+    let peak = memory(&daemon, "VmHWM")?.saturating_sub(memory(&daemon, "RssFile")?);
     println!(
         "{count} finished: memory {} MiB at most ({} now, {} allowed), data directory {} MiB ({} allowed), {:?}",
         megabytes(peak),
-        megabytes(memory(&daemon, "VmRSS")?),
+        megabytes(memory(&daemon, "RssAnon")?),
         megabytes(memory_bound),
         megabytes(disk_peak),
         megabytes(disk_bound),
