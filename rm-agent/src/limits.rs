@@ -199,6 +199,8 @@ pub const XA_LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// How long the connection on which an XA branch was prepared on MariaDB is kept for the branch's
 /// order. Then it is closed, and any agent can end the branch.
 pub const XA_PARKED: Duration = Duration::from_secs(2);
+/// How long after closing such a connection the agent waits before another one ends its branch.
+pub const XA_HAND_OVER: Duration = Duration::from_millis(25);
 
 /// How long a transaction waits for a connection on MariaDB before one that is kept for a prepared
 /// branch is closed to make room.

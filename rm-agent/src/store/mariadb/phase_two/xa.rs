@@ -263,16 +263,27 @@ async fn end(
         }
         held.close().await;
     }
+    pool.parked().handed_over(key).await;
     let mut held = lend(pool).await?;
-    let message = format!("XA {verb} {name}");
+    // 1. The session that has prepared it ends, and MariaDB offers its name to the others.
+    // 2. One of them commits it, and hears of a success.
+    // 3. Only now does InnoDB let go of it. It stays prepared, and is in no list until a restart.
+    let commits = verb == "COMMIT";
+    let message = match commits {
+        true => format!("XA COMMIT {name}; {}", read_status(key)),
+        false => format!("XA {verb} {name}"),
+    };
     // A connection that was at hand may be gone: sent twice, it finds what it did.
     let send = held.first(pool.phase_two(), |connection, _| {
-        Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).execute(connection))
+        Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).fetch_all(connection))
     });
     match send.await {
-        Ok(_) => {
+        Ok(rows) => {
             held.clean();
-            Ok(true)
+            match commits && rows.is_empty() {
+                true => Err(not_committed_after_all(name)),
+                false => Ok(true),
+            }
         }
         Err(error) if error_number(&error) == Some(codes::XAER_NOTA) => {
             held.clean();
@@ -292,12 +303,7 @@ async fn look(
     if is_listed(held, pool, name).await? {
         return Ok(Look::Prepared);
     }
-    let read = format!(
-        "SELECT status FROM accede_fence WHERE xid = {} AND branch_id = {}",
-        key.xid_column(),
-        key.branch_column()
-    );
-    let rows = sqlx::raw_sql(AssertSqlSafe(read))
+    let rows = sqlx::raw_sql(AssertSqlSafe(read_status(key)))
         .fetch_all(held.get())
         .await
         .map_err(|error| failure(&error))?;
@@ -305,6 +311,21 @@ async fn look(
     let status = rows.first().map(|row: &MySqlRow| row.try_get(0));
     let status = status.transpose().map_err(|error| failure(&error))?;
     Ok(Look::Gone(status))
+}
+
+fn read_status(key: BranchKey) -> String {
+    format!(
+        "SELECT status FROM accede_fence WHERE xid = {} AND branch_id = {}",
+        key.xid_column(),
+        key.branch_column()
+    )
+}
+
+fn not_committed_after_all(name: &XaName) -> PhaseTwoError {
+    PhaseTwoError::stuck(format!(
+        "the database has reported the commit of {name}, but does not show its changes; restart \
+         the database server, which brings the prepared transaction back, then repair with retry"
+    ))
 }
 
 /// A row of `XA RECOVER`.

@@ -181,6 +181,15 @@ async fn a_rollback_that_crosses_with_the_prepare_is_repeated() {
     assert_eq!(g.stock().await, BEFORE);
 }
 
+/// No test can time the server's own race. A transaction without the branch's row looks the same.
+#[tokio::test]
+async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
+    let g = Ground::new().await;
+    <MySql as xa::Server>::prepare_foreign(&g.f.url, &g.name(1).await, TAKE).await;
+    let (reason, ..) = stuck(g.commit(1).await);
+    assert!(reason.contains("restart the database server"), "{reason}");
+}
+
 #[tokio::test]
 async fn what_the_database_refuses_in_the_end_is_a_no() {
     let g = Ground::keeping().await;

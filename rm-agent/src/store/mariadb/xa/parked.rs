@@ -26,8 +26,18 @@ pub(in crate::store::mariadb) struct Parked(Arc<Mutex<Slots>>);
 #[derive(Debug, Default)]
 struct Slots {
     held: BTreeMap<BranchKey, Slot>,
+    /// When those were closed whose sessions may not have ended yet.
+    closed: BTreeMap<BranchKey, Instant>,
     /// A task looks after them.
     tended: bool,
+}
+
+impl Slots {
+    fn note_closed(&mut self, keys: impl IntoIterator<Item = BranchKey>) {
+        let now = clock::now();
+        self.closed.retain(|_, at| now - *at < limits::XA_HAND_OVER);
+        self.closed.extend(keys.into_iter().map(|key| (key, now)));
+    }
 }
 
 #[derive(Debug)]
@@ -58,12 +68,21 @@ impl Parked {
         slot.map(|slot| slot.held)
     }
 
+    /// Gives a session that was just closed the time to end. MariaDB can lose an order that comes meanwhile.
+    pub(in crate::store::mariadb) async fn handed_over(&self, key: BranchKey) {
+        let closed = self.0.lock().closed.get(&key).copied();
+        if let Some(at) = closed {
+            sleep(limits::XA_HAND_OVER.saturating_sub(clock::now() - at)).await;
+        }
+    }
+
     /// Closes the one that has waited longest.
     pub(in crate::store::mariadb) fn close_oldest(&self) {
         let mut slots = self.0.lock();
         let oldest = slots.held.iter().min_by_key(|(_, slot)| slot.since);
         let oldest = oldest.map(|(key, _)| *key);
         let slot = oldest.and_then(|key| slots.held.remove(&key));
+        slots.note_closed(oldest);
         drop(slots);
         drop(slot);
     }
@@ -77,15 +96,16 @@ async fn tend(slots: Weak<Mutex<Slots>>) {
         let now = clock::now();
         let mut slots = slots.lock();
         let waits = |slot: &Slot| now.duration_since(slot.since) < limits::XA_PARKED;
-        let (kept, old) = std::mem::take(&mut slots.held)
+        let (kept, old): (_, BTreeMap<_, _>) = std::mem::take(&mut slots.held)
             .into_iter()
             .partition(|(_, slot)| waits(slot));
         slots.held = kept;
+        slots.note_closed(old.keys().copied());
         slots.tended = !slots.held.is_empty();
         let tended = slots.tended;
         drop(slots);
         // Outside of the lock: they are closed.
-        let _: BTreeMap<BranchKey, Slot> = old;
+        drop(old);
         if !tended {
             return;
         }
