@@ -185,7 +185,11 @@ impl Callbacks {
                 format!("did not answer: {}", reason(&*error)),
             )
         });
-        (verdict, format!("{} ({op}) {said}", Target::shown(url)))
+        // Nobody reads of a success, unless it does not end the calls.
+        match verdict {
+            Verdict::Success if call.kind != Kind::Workflow => (verdict, said),
+            _ => (verdict, format!("{} ({op}) {said}", Target::shown(url))),
+        }
     }
 
     async fn ask(&self, call: &Call, url: &str) -> Result<Answer, BoxError> {
@@ -245,13 +249,17 @@ impl Callbacks {
         let (head, body) = self.http.request(request).await?.into_parts();
         let body = Limited::new(body, DTM_BYTES).collect().await?.to_bytes();
         let words = String::from_utf8_lossy(&body);
+        let verdict = Verdict::of_http(head.status, &words);
+        if matches!(verdict, Verdict::Success) {
+            return Ok((verdict, "answered 200 OK".to_owned()));
+        }
         let hint = match head.status.as_u16() {
             201..300 => ", but only 200 counts as a success",
             300..400 => ", but redirects are not followed",
             _ => "",
         };
         Ok((
-            Verdict::of_http(head.status, &words),
+            verdict,
             format!("answered {}{hint}: {:.900}", head.status, words.trim()),
         ))
     }

@@ -1,7 +1,7 @@
 //! A request becomes a transaction with its branches and its plan.
 
 use accede_core::{
-    BeginKeyed, CalledBranch, Command, Keyed, Mode, OnTrouble, StepPlan,
+    BeginKeyed, CalledBranch, Command, Keyed, Mode, OnTrouble, StepPlan, Xid,
     limits::{MAX_STEP_ATTEMPTS, MAX_TIMEOUT_MS, NO_TIMEOUT_MS},
 };
 use accede_dtm::{Global, Kind, kept::Branch};
@@ -11,7 +11,7 @@ use super::{Door, Result, error, known};
 
 impl Door {
     /// Begins it, unless its gid is known. A message with a `question` waits for its submit.
-    pub(super) async fn begin(&self, global: &Global, question: Option<&Branch>) -> Result {
+    pub(super) async fn begin(&self, global: &Global, question: Option<&Branch>) -> Result<Xid> {
         let (gid, kind, content) = (&*global.gid, global.kind, global.content());
         if self.hub.state.read().transaction_by_key(gid).is_none() {
             let branches = if kind == Kind::Message {
@@ -47,7 +47,11 @@ impl Door {
                 .begin_by(command)
                 .await
                 .map_err(|refusal| error(*refusal))?;
-            tracing::debug!(%xid, gid, "a client of DTM has begun a transaction");
+            // Another request with this gid may have been first.
+            if self.hub.state.read().transaction(xid).is_some() {
+                tracing::debug!(%xid, gid, "a client of DTM has begun a transaction");
+                return Ok(xid);
+            }
         }
         self.look(gid, |known| known.is_same(kind, Some(content)))
     }

@@ -9,8 +9,8 @@ use axum::{
 };
 use bytes::Bytes;
 use http::{
-    HeaderMap, StatusCode,
-    header::{ACCEPT_LANGUAGE, REFERER},
+    HeaderMap, HeaderName, HeaderValue, StatusCode,
+    header::{ACCEPT_LANGUAGE, CONTENT_TYPE, REFERER},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -47,6 +47,7 @@ pub(super) fn routes(door: Door) -> Router {
 }
 
 type Answer = Result<Json<Value>, Refused>;
+type Done = Result<([(HeaderName, HeaderValue); 1], &'static str), Refused>;
 
 struct Refused(Error);
 
@@ -104,24 +105,25 @@ struct Named {
 }
 
 /// Always the same text, because SDKs search it for words.
-fn done(result: super::Result) -> Answer {
+fn done(result: super::Result) -> Done {
     result?;
-    Ok(Json(json!({"dtm_result": "SUCCESS"})))
+    let json = HeaderValue::from_static("application/json");
+    Ok(([(CONTENT_TYPE, json)], r#"{"dtm_result":"SUCCESS"}"#))
 }
 
-async fn prepare(State(door): State<Door>, body: Body) -> Answer {
+async fn prepare(State(door): State<Door>, body: Body) -> Done {
     done(door.prepare(Global::from_json(&body.0)?).await)
 }
 
-async fn register(State(door): State<Door>, body: Body) -> Answer {
+async fn register(State(door): State<Door>, body: Body) -> Done {
     done(door.register(Registration::from_json(&body.0)?).await)
 }
 
-async fn submit(State(door): State<Door>, body: Body) -> Answer {
+async fn submit(State(door): State<Door>, body: Body) -> Done {
     done(door.submit(Global::from_json(&body.0)?).await)
 }
 
-async fn abort(State(door): State<Door>, body: Body) -> Answer {
+async fn abort(State(door): State<Door>, body: Body) -> Done {
     done(door.abort(Global::from_json(&body.0)?).await)
 }
 
@@ -142,11 +144,11 @@ async fn all(State(door): State<Door>, Query(filter): Query<Filter>) -> Answer {
     Ok(Json(door.all(&filter).await?))
 }
 
-async fn force_stop(State(door): State<Door>, body: Body) -> Answer {
+async fn force_stop(State(door): State<Door>, body: Body) -> Done {
     done(door.force_stop(&body.gid()?).await)
 }
 
-async fn hurry(State(door): State<Door>, body: Body) -> Answer {
+async fn hurry(State(door): State<Door>, body: Body) -> Done {
     done(door.hurry(&body.gid()?).await)
 }
 
@@ -154,7 +156,7 @@ async fn subscribe(
     State(door): State<Door>,
     headers: HeaderMap,
     Query(named): Query<Named>,
-) -> Answer {
+) -> Done {
     is_no_browser(&headers)?;
     done(door.subscribe(&named.topic, &named.url).await)
 }
@@ -163,12 +165,12 @@ async fn unsubscribe(
     State(door): State<Door>,
     headers: HeaderMap,
     Query(named): Query<Named>,
-) -> Answer {
+) -> Done {
     is_no_browser(&headers)?;
     done(door.unsubscribe(&named.topic, Some(&named.url)).await)
 }
 
-async fn delete_topic(State(door): State<Door>, Path(topic): Path<String>) -> Answer {
+async fn delete_topic(State(door): State<Door>, Path(topic): Path<String>) -> Done {
     done(door.unsubscribe(&topic, None).await)
 }
 

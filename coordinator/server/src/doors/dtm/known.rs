@@ -1,6 +1,8 @@
 //! A transaction of the state, as DTM's clients know it.
 
-use accede_core::{Decision, Resource, RollBackReason, Step, Transaction, limits::MAX_NAME_BYTES};
+use accede_core::{
+    Decision, Resource, RollBackReason, Step, Transaction, Xid, limits::MAX_NAME_BYTES,
+};
 use accede_dtm::{
     Error, Kind, Target,
     kept::{Branch, Options},
@@ -105,10 +107,10 @@ impl<'a> Known<'a> {
     }
 
     /// Refuses a request that has this gid but means another transaction.
-    pub(super) fn is_same(&self, kind: Kind, content: Option<u64>) -> Result {
+    pub(super) fn is_same(&self, kind: Kind, content: Option<u64>) -> Result<Xid> {
         let own = self.transaction.keyed().map(|keyed| keyed.content);
         if kind == self.kind && content.is_none_or(|content| own == Some(content)) {
-            return Ok(());
+            return Ok(self.transaction.xid());
         }
         let (gid, kind) = (self.gid, self.kind.as_str());
         Err(Error::Invalid(format!(

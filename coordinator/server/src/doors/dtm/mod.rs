@@ -18,7 +18,7 @@ mod verbs;
 
 use std::{net::IpAddr, sync::Arc};
 
-use accede_core::{Command, Reply};
+use accede_core::{Command, Reply, Transaction, Xid};
 use accede_dtm::{Error, wire::dtm_server::DtmServer};
 use accede_proto::v1::{Refusal, refusal::Code};
 use axum::{Router, middleware::from_fn};
@@ -29,6 +29,9 @@ use super::own_worker::OwnWorker;
 use crate::{guard, hub::Hub, limits::DTM_BYTES};
 
 type Result<T = ()> = std::result::Result<T, Error>;
+
+/// A gid, and the XID that it stands for.
+type Found<'a> = (Xid, &'a str);
 
 #[derive(Clone)]
 struct Door {
@@ -50,18 +53,18 @@ pub(super) fn routes(hub: Arc<Hub>, worker: Arc<OwnWorker>, listen: IpAddr) -> R
 impl Door {
     /// The state holds only what is durable, and no decision is ever taken back: this needs no barrier.
     fn look<T>(&self, gid: &str, look: impl FnOnce(&Known<'_>) -> Result<T>) -> Result<T> {
-        match self
-            .hub
-            .state
-            .read()
-            .transaction_by_key(gid)
-            .and_then(Known::of)
-        {
-            Some(known) => look(&known),
-            None => Err(Error::Unknown(format!(
-                "gid {gid} was never prepared here, or has ended and is forgotten; see the setting retention"
-            ))),
-        }
+        let state = self.hub.state.read();
+        look(&known(state.transaction_by_key(gid), gid)?)
+    }
+
+    /// The same where the XID is known, which is the shorter way.
+    fn look_at<T>(
+        &self,
+        (xid, gid): Found<'_>,
+        look: impl FnOnce(&Known<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let state = self.hub.state.read();
+        look(&known(state.transaction(xid), gid)?)
     }
 
     async fn log(&self, command: Command) -> Result {
@@ -75,6 +78,14 @@ impl Door {
             .await
             .map_err(|refusal| error(*refusal))
     }
+}
+
+fn known<'a>(transaction: Option<&'a Transaction>, gid: &str) -> Result<Known<'a>> {
+    transaction.and_then(Known::of).ok_or_else(|| {
+        Error::Unknown(format!(
+            "gid {gid} was never prepared here, or has ended and is forgotten; see the setting retention"
+        ))
+    })
 }
 
 fn error(refusal: Refusal) -> Error {

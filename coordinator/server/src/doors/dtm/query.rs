@@ -87,6 +87,7 @@ impl Door {
     pub(super) async fn force_stop(&self, gid: &str) -> Result {
         self.roll_back(gid, self.look(gid, |known| Ok(known.kind))?, "forceStop")
             .await
+            .map(drop)
     }
 
     /// Ends the pauses between the attempts of a transaction.

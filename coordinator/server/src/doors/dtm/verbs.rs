@@ -24,7 +24,7 @@ fn invalid<T>(text: &str) -> Result<T> {
 
 impl Door {
     pub(super) async fn prepare(&self, global: Global) -> Result {
-        match (global.kind, &global.question) {
+        let xid = match (global.kind, &global.question) {
             (Kind::Saga | Kind::Workflow, _) => {
                 return invalid("prepare is for tcc, xa and msg; use submit or prepareWorkflow");
             }
@@ -34,10 +34,12 @@ impl Door {
                 );
             }
             (_, question) => self.begin(&global, question.as_ref()).await?,
-        }
-        self.look(&global.gid, |known| match known.transaction.decision() {
-            None => Ok(()),
-            Some(_) => Err(Error::Failure(known.stands())),
+        };
+        self.look_at((xid, &global.gid), |known| {
+            match known.transaction.decision() {
+                None => Ok(()),
+                Some(_) => Err(Error::Failure(known.stands())),
+            }
         })
     }
 
@@ -96,17 +98,16 @@ impl Door {
 
     pub(super) async fn submit(&self, global: Global) -> Result {
         let (gid, asked) = (&global.gid, clock::now());
-        match (global.kind, &global.ending) {
+        let xid = match (global.kind, &global.ending) {
             (Kind::Saga, _) => self.begin(&global, None).await?,
             (Kind::Tcc | Kind::Xa, _) => {
-                self.log(Command::Commit(Commit {
-                    xid: self.xid(gid, global.kind)?,
-                }))
-                .await?;
+                let xid = self.xid(gid, global.kind)?;
+                self.log(Command::Commit(Commit { xid })).await?;
                 self.hub
                     .metrics
                     .times
                     .record(Timed::Commit, clock::now() - asked);
+                xid
             }
             (Kind::Message, _) => {
                 // What was prepared may be submitted by its gid alone.
@@ -114,49 +115,48 @@ impl Door {
                     self.begin(&global, None).await?;
                 }
                 self.answer_question(&global, &global.options.delay_ms.encode_to_vec())
-                    .await?;
+                    .await?
             }
             (Kind::Workflow, Some(Ok(result))) => self.answer_question(&global, result).await?,
             (Kind::Workflow, Some(Err(reason))) => {
-                return self.roll_back(gid, global.kind, reason).await;
+                return self.roll_back(gid, global.kind, reason).await.map(drop);
             }
             (Kind::Workflow, None) => {
                 return invalid("the status in req_extra must be succeed or failed");
             }
-        }
-        self.report(&global, Decision::Commit).await
+        };
+        self.report(&global, xid, Decision::Commit).await
     }
 
     pub(super) async fn abort(&self, global: Global) -> Result {
         if matches!(global.kind, Kind::Saga | Kind::Workflow) {
             return invalid("abort is for tcc, xa and msg; use forceStop");
         }
-        self.roll_back(&global.gid, global.kind, &global.rollback_reason)
+        let xid = self
+            .roll_back(&global.gid, global.kind, &global.rollback_reason)
             .await?;
-        self.report(&global, Decision::RollBack).await
+        self.report(&global, xid, Decision::RollBack).await
     }
 
-    pub(super) async fn roll_back(&self, gid: &str, kind: Kind, reason: &str) -> Result {
+    pub(super) async fn roll_back(&self, gid: &str, kind: Kind, reason: &str) -> Result<Xid> {
         let (xid, detail) = (
             self.xid(gid, kind)?,
             convert::cut(reason.to_owned(), MAX_TEXT_BYTES),
         );
         self.log(Command::RollBack(RollBack { xid, detail }))
             .await?;
-        self.look(gid, |known| match known.transaction.decision() {
-            Some(Decision::RollBack) => Ok(()),
+        self.look_at((xid, gid), |known| match known.transaction.decision() {
+            Some(Decision::RollBack) => Ok(xid),
             _ if kind == Kind::Workflow => Err(Error::Unknown(known.stands())),
             _ => Err(Error::Failure(known.stands())),
         })
     }
 
     fn xid(&self, gid: &str, kind: Kind) -> Result<Xid> {
-        self.look(gid, |known| {
-            known.is_same(kind, None).map(|()| known.transaction.xid())
-        })
+        self.look(gid, |known| known.is_same(kind, None))
     }
 
-    async fn answer_question(&self, global: &Global, result: &[u8]) -> Result {
+    async fn answer_question(&self, global: &Global, result: &[u8]) -> Result<Xid> {
         if result.len() > MAX_STEP_RESULT_BYTES {
             return Err(error(refusal::too_large(
                 "the result of the workflow (in bytes)",
@@ -165,11 +165,11 @@ impl Door {
             )));
         }
         let xid = self.xid(&global.gid, global.kind)?;
-        let Some(branch) = self.look(&global.gid, |known| {
+        let Some(branch) = self.look_at((xid, &global.gid), |known| {
             Ok(known.question().and_then(Step::branch))
         })?
         else {
-            return Ok(());
+            return Ok(xid);
         };
         // A success of any attempt counts.
         let (attempt, epoch, outcome) = (Attempt(0), Epoch::default(), Outcome::Ran(result.into()));
@@ -180,15 +180,15 @@ impl Door {
             epoch,
             outcome,
         }))
-        .await
+        .await?;
+        Ok(xid)
     }
 
     /// Whether the transaction goes the way that was asked for; with `wait_result`, whether it has ended so.
-    async fn report(&self, global: &Global, wanted: Decision) -> Result {
+    async fn report(&self, global: &Global, xid: Xid, wanted: Decision) -> Result {
+        let found = (xid, &*global.gid);
         if global.wait_result {
-            let (xid, branches) = self.look(&global.gid, |known| {
-                Ok((known.transaction.xid(), known.transaction.branches().len()))
-            })?;
+            let branches = self.look_at(found, |known| Ok(known.transaction.branches().len()))?;
             let calls = Duration::from_millis(global.options.request_timeout_ms)
                 * branches.max(global.steps.len()) as u32;
             // It goes on if this gives up.
@@ -198,7 +198,7 @@ impl Door {
             )
             .await;
         }
-        self.look(&global.gid, |known| match known.transaction.decision() {
+        self.look_at(found, |known| match known.transaction.decision() {
             Some(decision) if decision != wanted => Err(Error::Failure(known.stands())),
             _ if global.wait_result && !known.transaction.status().has_ended() => {
                 Err(Error::Ongoing(known.stands()))
