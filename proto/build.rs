@@ -3,7 +3,7 @@
 use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 10] = [
     "accede/v1/common.proto",
     "accede/v1/transactions.proto",
     "accede/v1/branches.proto",
@@ -12,6 +12,8 @@ const FILES: [&str; 8] = [
     "accede/v1/cluster.proto",
     "accede/v1/messages.proto",
     "accede/v1/insight.proto",
+    "accede/v1/locks.proto",
+    "accede/v1/registry.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -162,7 +162,7 @@ async fn measure(
 ) -> anyhow::Result<Round> {
     let client = Arc::new(match workload.is_of_seata() {
         true => Client::Seata(seata::Client::connect(workload, server.seata).await?),
-        false => Client::Dtm(dtm::Client::new(workload, server.dtm)?),
+        false => Client::Dtm(dtm::Client::new(workload, server.dtm)),
     });
     let (latency_us, before) = (
         Arc::new(Mutex::new(Histogram::new(3)?)),

@@ -9,9 +9,11 @@ mod core;
 mod doors;
 mod messages;
 mod modes;
+mod plain_http;
 mod quiet;
 mod repeat;
 mod report;
+mod services;
 mod tc;
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
@@ -53,6 +55,8 @@ enum What {
     Messages(messages::Options),
     /// The ports for clients of Seata and DTM, beside those servers themselves.
     Doors(doors::Options),
+    /// Locks beside those of Redis and ZooKeeper, ids beside UUIDs, and the gateway's layer.
+    Services(services::Options),
     /// AT branches beside plain and hand-made transactions on a throw-away database.
     At(at::Options),
     /// All modes on an order over two databases, beside plain transactions and two-phase commit by
@@ -76,6 +80,7 @@ fn main() -> ExitCode {
         | What::Cluster(_)
         | What::Console(_)
         | What::Doors(_)
+        | What::Services(_)
         | What::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
         // Services have as many as there are cores.
         What::At(_) | What::Modes(_) | What::Messages(_) => {
@@ -114,6 +119,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
             messages::run(options, &accede(arguments)?, arguments.json).await
         }
         What::Doors(options) => doors::run(options, &accede(arguments)?, arguments.json).await,
+        What::Services(options) => {
+            services::run(options, &accede(arguments)?, arguments.json).await
+        }
         What::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
         What::Modes(options) => modes::run(options, &accede(arguments)?, arguments.json).await,
         What::Echo { address } => tc::echo(*address).await,

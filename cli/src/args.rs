@@ -2,6 +2,7 @@
 
 mod access;
 mod cluster;
+mod lock;
 mod message;
 mod subscription;
 
@@ -20,6 +21,7 @@ use clap_complete::Shell;
 pub(crate) use self::{
     access::{NewCertificates, NewToken, Tls, Token},
     cluster::{Cluster, Recover, Restore},
+    lock::{Lock, RowLocks, Run, Service},
     message::{Message, Relay, Which},
     subscription::{Remove, Subscription},
 };
@@ -37,6 +39,7 @@ Examples:
   accede tx list --status stuck                 Transactions that need a person
   accede tx why 000c1f40a2e00001                What a transaction waits for
   accede lock list --waited-for                 Rows that transactions wait for
+  accede lock run month-end -- ./bill.sh        Run a command that must not run twice at once
   accede resource list                          Databases and actions, and who needs them
   accede subscription list                      Who receives messages, and how many wait
   accede cluster status                         Who leads, and who is missing
@@ -108,9 +111,12 @@ Examples:
     /// Look at transactions, and repair those that are stuck.
     #[command(subcommand)]
     Tx(Tx),
-    /// Look at row locks.
+    /// Look at locks, or run a command under one.
     #[command(subcommand)]
     Lock(Lock),
+    /// Look at where services listen.
+    #[command(subcommand)]
+    Service(Service),
     /// Look at the names of databases and actions, and free one.
     #[command(subcommand)]
     Resource(Resource),
@@ -261,18 +267,6 @@ pub(crate) struct Begin {
     pub(crate) timeout: Duration,
 }
 
-/// What to do with row locks.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Lock {
-    /// List row locks with who holds them and who waits.
-    #[command(after_help = "\
-Examples:
-  accede lock list --waited-for
-  accede lock list --resource stock-db --limit 20
-  accede lock list --xid 000c1f40a2e00001 --json")]
-    List(RowLocks),
-}
-
 /// What to do with the names of databases and actions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Resource {
@@ -307,24 +301,6 @@ pub(crate) struct Forget {
     /// Why, for the record.
     #[arg(long, value_name = "TEXT", default_value = "nothing needs it", value_parser = not_blank)]
     pub(crate) reason: String,
-}
-
-/// `lock list`.
-#[derive(Debug, Args)]
-pub(crate) struct RowLocks {
-    /// Only of this resource.
-    #[arg(long, value_name = "NAME")]
-    pub(crate) resource: Option<String>,
-    /// Only rows that this transaction holds or waits for.
-    #[arg(long, value_name = "XID")]
-    pub(crate) xid: Option<Xid>,
-    /// Only rows that somebody waits for.
-    #[arg(long)]
-    pub(crate) waited_for: bool,
-    /// How many at most.
-    #[arg(long, value_name = "N", default_value_t = 100,
-          value_parser = clap::value_parser!(u32).range(1..=MOST_LISTED))]
-    pub(crate) limit: u32,
 }
 
 /// `tx list`.

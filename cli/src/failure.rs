@@ -9,6 +9,8 @@ pub(crate) enum Failure {
     Usage(String),
     /// The command was right and did not succeed: exit code 1.
     Failed(String),
+    /// The same with another exit code.
+    Exit(u8, String),
 }
 
 impl Failure {
@@ -22,11 +24,12 @@ impl Failure {
         Self::Usage(reason.to_string())
     }
 
-    /// 1 or 2.
+    /// Never 0.
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
             Self::Usage(_) => 2,
+            Self::Exit(code, _) => *code,
         }
     }
 }
@@ -34,7 +37,9 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Usage(reason) | Self::Failed(reason) => f.write_str(reason),
+            Self::Usage(reason) | Self::Failed(reason) | Self::Exit(_, reason) => {
+                f.write_str(reason)
+            }
         }
     }
 }

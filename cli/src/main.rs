@@ -14,6 +14,7 @@ mod example;
 mod failure;
 mod file;
 mod lock;
+mod lock_run;
 mod manual;
 mod message;
 mod output;
@@ -21,6 +22,7 @@ mod relay;
 mod resource;
 mod schema;
 mod serve;
+mod service;
 mod subscription;
 mod tx;
 mod view;
@@ -33,7 +35,7 @@ use mimalloc::MiMalloc;
 use serde::Serialize;
 
 use crate::{
-    args::{Cli, Tls, Token, Verb},
+    args::{Cli, Lock, Tls, Token, Verb},
     client::Coordinator,
     failure::Failure,
     output::Output,
@@ -93,8 +95,12 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Tx(what) => {
                 tx::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
             }
-            Verb::Lock(what) => {
-                lock::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
+            Verb::Lock(Lock::Run(what)) => lock_run::run(what, &cli.coordinator, output).await,
+            Verb::Lock(Lock::List(what)) => {
+                lock::list(what, Coordinator::connect(&cli.coordinator).await?, output).await
+            }
+            Verb::Service(what) => {
+                service::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
             }
             Verb::Resource(what) => {
                 resource::run(what, Coordinator::connect(&cli.coordinator).await?, output).await

@@ -62,6 +62,7 @@ pub fn mode_word(mode: Mode) -> &'static str {
         Mode::Saga => "Saga",
         Mode::ThreePhase => "3PC",
         Mode::Message => "Message",
+        Mode::Lock => "Lock",
     }
 }
 
@@ -92,6 +93,7 @@ pub fn roll_back_sentence(reason: &RollBackReason) -> String {
             with("commit was asked for, but a branch did not report its local commit in time")
         }
         Code::LeaseEnded => with("the process that began it died or was cut off"),
+        Code::LockLost => with("the lock that it was begun under was released or lost"),
         Code::StepFailed => with("a step of its saga could not be done"),
         Code::BranchFailed => {
             with("a branch that was kept open could be neither prepared nor committed")
@@ -112,6 +114,7 @@ pub fn reason_word(reason: &RollBackReason) -> &'static str {
         Code::BranchUnfinished => "branch-unfinished",
         Code::LeaseEnded => "lease-ended",
         Code::LocalCommitUnknown => "local-commit-unknown",
+        Code::LockLost => "lock-lost",
         Code::StepFailed => "step-failed",
         Code::BranchFailed => "branch-failed",
     }
@@ -133,6 +136,7 @@ mod tests {
             Code::LocalCommitUnknown,
             Code::StepFailed,
             Code::BranchFailed,
+            Code::LockLost,
         ] {
             let reason = RollBackReason {
                 code: code.into(),

@@ -4,7 +4,12 @@
 
 mod clock;
 pub mod context;
+mod endpoint;
+#[doc(hidden)]
+pub mod idempotency;
 pub mod propagate;
 pub mod reason;
 pub mod session;
 pub mod trace;
+
+pub use endpoint::check_endpoint;

@@ -241,6 +241,19 @@ pub enum Error {
         expected: uuid::Uuid,
     },
 
+    /// A later holder of the lock has been here. The local transaction cannot commit; stop the work.
+    #[error(
+        "token {token} of the lock {name:?} is refused: a later holder has token {highest}; stop the work, the lock is lost"
+    )]
+    Fenced {
+        /// The lock.
+        name: String,
+        /// The caller's token.
+        token: u64,
+        /// The highest one that the database has seen.
+        highest: u64,
+    },
+
     /// A setting of the builder is missing or wrong.
     #[error("{0}")]
     Configuration(String),

@@ -54,6 +54,7 @@ pub use registrar::{
 /// the application's own `Cargo.toml`: name the same version there.
 #[doc(no_inline)]
 pub use sqlx;
+pub use store::lease::Lease;
 pub use store::postgres::{
     AtConnection, AtPool, AtPoolBuilder, AtSavepoint, AtTransaction, FencedTransaction,
     XaConnection, XaPool, XaTransaction,
@@ -63,6 +64,11 @@ pub use store::postgres::{
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/xa.md")]
 struct XaPage;
+
+/// And that of docs/locks.md.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/locks.md")]
+struct LocksPage;
 
 /// AT and XA on MariaDB and MySQL: what stands at the top of this crate for PostgreSQL.
 pub mod mariadb {

@@ -308,11 +308,14 @@ pub(crate) const INBOX_DELETE_BATCH: usize = 10_000;
 /// again has no old answer.
 pub(crate) const ANSWERS_GO_EARLIER: Duration = Duration::from_secs(3600);
 
-/// Maximum size of an `Idempotency-Key`, in bytes.
-pub(crate) const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
-
-/// Maximum size of the body of a request with an `Idempotency-Key`, and of its answer, in bytes.
-pub(crate) const MAX_IDEMPOTENT_BODY_BYTES: usize = 4 * 1024 * 1024;
-
 /// How long the work of a half message may be answered as still running before the message is stuck.
 pub(crate) const HALF_MESSAGE_PATIENCE: Duration = Duration::from_secs(3600);
+
+/// Longest name of a lease, a fence or a sequence in a database, in bytes: the width of its column.
+pub(crate) const MAX_LEASE_NAME_BYTES: usize = 255;
+
+/// Shortest term of a lease in a database. It is renewed three times in each term.
+pub(crate) const MIN_LEASE_TERM: Duration = Duration::from_millis(300);
+
+/// Longest term of a lease in a database.
+pub(crate) const MAX_LEASE_TERM: Duration = Duration::from_secs(24 * 3600);

@@ -10,7 +10,7 @@ use accede_proto::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Error, Outcome,
+    Error, Outcome, Refusal,
     client::Inner,
     clock,
     limits::{RETRY_PAUSE, RETRY_PAUSE_LONGEST},
@@ -28,7 +28,56 @@ pub(crate) enum Told {
     Silence(String),
 }
 
+/// Why a request has no good answer.
+#[derive(Debug)]
+pub(crate) enum Failed {
+    Refused(Box<v1::Refusal>),
+    Silence(String),
+}
+
+impl Failed {
+    pub(crate) fn refusal(&self) -> Option<&v1::Refusal> {
+        match self {
+            Self::Refused(refusal) => Some(refusal),
+            Self::Silence(_) => None,
+        }
+    }
+
+    /// `doing` follows the word "cannot".
+    pub(crate) fn into_error(self, doing: String) -> Error {
+        match self {
+            Self::Refused(refusal) => Error::Refused {
+                doing,
+                refusal: Refusal::from_wire(*refusal),
+            },
+            Self::Silence(reason) => Error::Unanswered { doing, reason },
+        }
+    }
+}
+
 impl Inner {
+    /// Sends a request that may be repeated, and is not about a decision. `read` picks its good answer.
+    pub(crate) async fn request<T>(
+        &self,
+        body: transaction_request::Body,
+        patience: Duration,
+        read: impl Fn(transaction_event::Body) -> Option<T>,
+    ) -> Result<T, Failed> {
+        let told = self.repeat(body, clock::now() + patience, |answer| match answer {
+            Ok(event) => Ok(read(event)
+                .ok_or_else(|| Failed::Silence("the answer does not fit the request".to_owned()))),
+            Err(SessionError::Refused(refusal)) => match again(&refusal) {
+                Some(again) => Err(again),
+                None => Ok(Err(Failed::Refused(refusal.into()))),
+            },
+            Err(error @ (SessionError::Closed | SessionError::TooLarge { .. })) => {
+                Ok(Err(Failed::Silence(error.to_string())))
+            }
+            Err(error) => Err((error.to_string(), Duration::ZERO)),
+        });
+        told.await.map_err(Failed::Silence)?
+    }
+
     /// Sends a request that may be repeated. `wants_decision`: an answer that says
     /// "still open" is not an answer.
     pub(crate) async fn ask(

@@ -2,7 +2,10 @@
 
 use std::collections::VecDeque;
 
-use accede_proto::{Xid, v1};
+use accede_proto::{
+    Xid,
+    v1::{self, transaction_request::Body},
+};
 
 use crate::limits::MAX_UNLOGGED_BEGINS;
 
@@ -10,7 +13,20 @@ use crate::limits::MAX_UNLOGGED_BEGINS;
 /// their XIDs, which is the order in which they were and are sent.
 #[derive(Debug, Default)]
 pub(crate) struct Begins {
-    unlogged: VecDeque<v1::Begin>,
+    unlogged: VecDeque<Kept>,
+}
+
+/// A begin, and the lock that it is under.
+type Kept = (v1::Begin, Option<Xid>);
+
+pub(crate) fn frame(begin: &v1::Begin, under: Option<Xid>) -> Body {
+    match under.map(Xid::as_u64) {
+        Some(lock) => Body::BeginUnderLock(v1::BeginUnderLock {
+            begin: Some(begin.clone()),
+            lock,
+        }),
+        None => Body::Begin(begin.clone()),
+    }
 }
 
 impl Begins {
@@ -19,13 +35,17 @@ impl Begins {
     }
 
     /// Keeps a begin. Its XID is above all earlier ones of this worker.
-    pub(crate) fn keep(&mut self, begin: v1::Begin) {
-        self.unlogged.push_back(begin);
+    pub(crate) fn keep(&mut self, begin: v1::Begin, under: Option<Xid>) {
+        self.unlogged.push_back((begin, under));
     }
 
     /// The coordinator has logged all begins up to this XID.
     pub(crate) fn logged_through(&mut self, xid: u64) {
-        while self.unlogged.front().is_some_and(|begin| begin.xid <= xid) {
+        while self
+            .unlogged
+            .front()
+            .is_some_and(|(begin, _)| begin.xid <= xid)
+        {
             self.unlogged.pop_front();
         }
     }
@@ -34,19 +54,19 @@ impl Begins {
     pub(crate) fn refused(&mut self, xid: Xid) {
         let found = self
             .unlogged
-            .binary_search_by_key(&xid.as_u64(), |begin| begin.xid);
+            .binary_search_by_key(&xid.as_u64(), |(begin, _)| begin.xid);
         if let Ok(at) = found {
             self.unlogged.remove(at);
         }
     }
 
     /// What to send again, in order.
-    pub(crate) fn unlogged(&self) -> impl Iterator<Item = &v1::Begin> {
+    pub(crate) fn unlogged(&self) -> impl Iterator<Item = &Kept> {
         self.unlogged.iter()
     }
 
     /// Takes all out: their worker's lease is over.
-    pub(crate) fn take_all(&mut self) -> VecDeque<v1::Begin> {
+    pub(crate) fn take_all(&mut self) -> VecDeque<Kept> {
         std::mem::take(&mut self.unlogged)
     }
 }
@@ -58,16 +78,19 @@ mod tests {
     fn kept(xids: &[u64]) -> Begins {
         let mut begins = Begins::default();
         for xid in xids {
-            begins.keep(v1::Begin {
-                xid: *xid,
-                ..v1::Begin::default()
-            });
+            begins.keep(
+                v1::Begin {
+                    xid: *xid,
+                    ..v1::Begin::default()
+                },
+                None,
+            );
         }
         begins
     }
 
     fn left(begins: &Begins) -> Vec<u64> {
-        begins.unlogged().map(|begin| begin.xid).collect()
+        begins.unlogged().map(|(begin, _)| begin.xid).collect()
     }
 
     #[test]
@@ -88,10 +111,13 @@ mod tests {
         let all: Vec<u64> = (1..=MAX_UNLOGGED_BEGINS as u64).collect();
         let mut begins = kept(&all[1..]);
         assert!(!begins.is_full());
-        begins.keep(v1::Begin {
-            xid: u64::MAX >> 1,
-            ..v1::Begin::default()
-        });
+        begins.keep(
+            v1::Begin {
+                xid: u64::MAX >> 1,
+                ..v1::Begin::default()
+            },
+            None,
+        );
         assert!(begins.is_full());
         assert_eq!(begins.take_all().len(), MAX_UNLOGGED_BEGINS);
         assert!(!begins.is_full());

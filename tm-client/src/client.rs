@@ -17,15 +17,22 @@ use accede_proto::{
     Xid,
     v1::{self, transaction_request},
 };
-use tokio::{runtime::Handle, sync::Semaphore, task::AbortHandle, time::timeout_at};
+use tokio::{
+    runtime::Handle,
+    sync::{OnceCell, Semaphore},
+    task::AbortHandle,
+    time::timeout_at,
+};
 
 use crate::{
     Error, GlobalTransaction, Options, Outcome, clock,
     hooks::Hooks,
-    limits,
+    limits, lock,
     options::check_name,
+    registry::Registry,
     renewal,
-    worker::{Missing, Worker},
+    worker::{Missing, RefusedCell, Worker},
+    xid_maker::XidMaker,
 };
 
 /// Starts, commits and rolls back transactions at one coordinator.
@@ -48,6 +55,7 @@ pub(crate) struct Inner {
     /// Bounds them.
     pub(crate) dropped: Arc<Semaphore>,
     pub(crate) hooks: Hooks,
+    pub(crate) ids: OnceCell<Arc<parking_lot::Mutex<XidMaker>>>,
     last_request: AtomicU64,
     renewal: AbortHandle,
 }
@@ -92,6 +100,7 @@ pub struct TransactionClientBuilder {
     name: String,
     session: SessionOptions,
     credentials: Credentials,
+    announced: Vec<v1::Announce>,
     patience: Patience,
 }
 
@@ -100,6 +109,16 @@ impl TransactionClientBuilder {
     /// the program's file name is used.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
+        self
+    }
+
+    /// Tells those who [watch](TransactionClient::service) this service that this process serves it at
+    /// `endpoint`, for as long as it is connected. Listen there first.
+    pub fn endpoint(mut self, service: impl Into<String>, endpoint: impl Into<String>) -> Self {
+        self.announced.push(v1::Announce {
+            service: service.into(),
+            endpoint: endpoint.into(),
+        });
         self
     }
 
@@ -168,7 +187,22 @@ impl TransactionClientBuilder {
         let name = format!("{}@{}", self.name, host_name());
         // Zero would read as "none" in logs and tools.
         let client = rand::random::<u64>().max(1);
-        let worker = Arc::new(Worker::new(name, client, self.session.cluster.is_some()));
+        for announce in &self.announced {
+            check_name("the service's name", &announce.service)?;
+            accede_link::check_endpoint(&announce.endpoint).map_err(|problem| {
+                Error::InvalidOption {
+                    option: "the endpoint",
+                    problem,
+                }
+            })?;
+        }
+        let registry = Registry::new(self.announced);
+        let worker = Arc::new(Worker::new(
+            name,
+            client,
+            self.session.cluster.is_some(),
+            registry,
+        ));
         let role = Arc::clone(&worker);
         let session = Session::start_with(&self.session, self.credentials, role)
             .map_err(Error::Configuration)?;
@@ -181,6 +215,7 @@ impl TransactionClientBuilder {
                 runtime: Handle::current(),
                 dropped: Arc::new(Semaphore::new(limits::MAX_ROLL_BACKS_OF_DROPPED)),
                 hooks: Hooks::default(),
+                ids: OnceCell::new(),
                 last_request: AtomicU64::new(0),
                 renewal: renewal.abort_handle(),
             }),
@@ -195,6 +230,7 @@ impl TransactionClient {
         TransactionClientBuilder {
             name: program_name(),
             credentials: Credentials::from_env(),
+            announced: Vec::new(),
             session: SessionOptions {
                 addresses: vec![address.into()],
                 ..SessionOptions::default()
@@ -271,6 +307,18 @@ impl TransactionClient {
         options: Options,
         parent: Option<Xid>,
     ) -> Result<GlobalTransaction, Error> {
+        let (xid, refused) = self.announce(&options, parent).await?;
+        let deadline = clock::now() + options.timeout_duration();
+        Ok(GlobalTransaction::new(self.clone(), xid, deadline, refused))
+    }
+
+    /// Makes an XID and sends its begin, under the running task's lock if it has one.
+    pub(crate) async fn announce(
+        &self,
+        options: &Options,
+        parent: Option<Xid>,
+    ) -> Result<(Xid, RefusedCell), Error> {
+        let under = lock::current();
         let frame = v1::Begin {
             xid: 0,
             name: options.name().to_owned(),
@@ -280,7 +328,7 @@ impl TransactionClient {
         let session = &self.inner.session;
         let (xid, refused) = self
             .until_done(|| match session.try_send_slot() {
-                Ok(slot) => self.inner.worker.begin(&frame, slot),
+                Ok(slot) => self.inner.worker.begin(&frame, under, slot),
                 Err(SessionError::Busy { .. }) => Ok(Err(Missing::QueueRoom)),
                 Err(_) => Err(Error::ShutDown),
             })
@@ -296,8 +344,7 @@ impl TransactionClient {
                 .and_then(|slot| slot.send(v1::transaction_request::Body::Traced(traced)));
         }
         tracing::debug!(%xid, name = options.name(), "transaction begun");
-        let deadline = clock::now() + options.timeout_duration();
-        Ok(GlobalTransaction::new(self.clone(), xid, deadline, refused))
+        Ok((xid, refused))
     }
 
     /// Tries until it works, at most as long as `begin` may wait.

@@ -110,6 +110,65 @@ pub enum Error {
         /// What happened instead of an answer.
         reason: String,
     },
+    /// Retry later: others had the lock for as long as the caller wanted to wait.
+    #[error("others have the lock {name:?} or wait for it{}; try again, or wait longer", .holder.map(|xid| format!(", first {xid}")).unwrap_or_default())]
+    LockBusy {
+        /// The lock's name.
+        name: String,
+        /// One of those.
+        holder: Option<Xid>,
+    },
+    /// Stop the work: another process may have the lock by now.
+    #[error(
+        "the lock {name:?} is lost: the lease was not renewed in time, an operator took it away, or a lock around it has ended"
+    )]
+    LockLost {
+        /// The lock's name.
+        name: String,
+    },
+    /// Correct the program: the transaction would commit after the lock is released. Nothing was done.
+    #[error(
+        "the lock {name:?} would not cover transaction {xid}, which was begun before it; take the lock first, and begin the transaction inside `lock.run`"
+    )]
+    LockInTransaction {
+        /// The lock's name.
+        name: String,
+        /// The caller's transaction.
+        xid: Xid,
+    },
+    /// Retry later: no id can be made now.
+    #[error("cannot make an id: {0}; try again later")]
+    NoId(NoXid),
+    /// Retry later, or see to the source of the sequence.
+    #[error("the sequence has no number: {reason}")]
+    NoNumber {
+        /// What its source did.
+        reason: String,
+    },
+    /// Retry later: no process of a service can be reached. Nothing was sent.
+    #[error("cannot call the service {service:?}: {reason}; see `accede service list`")]
+    NoEndpoint {
+        /// Its name.
+        service: String,
+        /// What was found.
+        reason: String,
+    },
+    /// The coordinator refused a request for a lock, a key, ids or numbers; see the refusal.
+    #[error("cannot {doing}: {refusal}")]
+    Refused {
+        /// What was asked for.
+        doing: String,
+        /// The coordinator's reason.
+        refusal: Refusal,
+    },
+    /// Retry later: the coordinator did not answer such a request.
+    #[error("cannot {doing} now: {reason}")]
+    Unanswered {
+        /// What was asked for.
+        doing: String,
+        /// What happened instead of an answer.
+        reason: String,
+    },
     /// Correct the configuration: see the message.
     #[error("{0}")]
     Configuration(SessionError),
@@ -276,7 +335,9 @@ impl From<Error> for tonic::Status {
                 | CommitError::Prevented { .. }
                 | CommitError::Doomed { .. }
                 | CommitError::NeverBegun { .. },
-            ) => Self::aborted(text),
+            )
+            | Error::LockBusy { .. }
+            | Error::LockLost { .. } => Self::aborted(text),
             Error::Commit(CommitError::Unknown { .. } | CommitError::Forgotten { .. })
             | Error::RollBack(RollBackError::Unknown { .. } | RollBackError::Forgotten { .. }) => {
                 Self::unknown(text)
@@ -285,6 +346,10 @@ impl From<Error> for tonic::Status {
             | Error::TooManyBegins { .. }
             | Error::Overloaded { .. }
             | Error::ShutDown
+            | Error::NoId(_)
+            | Error::NoNumber { .. }
+            | Error::NoEndpoint { .. }
+            | Error::Unanswered { .. }
             | Error::OutcomeUnavailable { .. } => Self::unavailable(text),
             Error::Required { .. }
             | Error::Forbidden { .. }
@@ -294,6 +359,8 @@ impl From<Error> for tonic::Status {
             | Error::InvalidOption { .. }
             | Error::BegunElsewhere { .. }
             | Error::TooManyHooks { .. }
+            | Error::LockInTransaction { .. }
+            | Error::Refused { .. }
             | Error::Configuration(_) => Self::internal(text),
         }
     }

@@ -86,6 +86,10 @@
 //! A service that only takes part needs no client of this kind, just
 //! [`propagate::IncomingXidLayer`] on its server and the agent beside its data.
 //!
+//! Beside transactions, a client has [locks](TransactionClient::lock), [ids](TransactionClient::ids),
+//! [sequences](TransactionClient::sequence) and [the endpoints of services](TransactionClient::service).
+//! [`gateway`] puts a transaction around each request from outside.
+//!
 //! # Features
 //! `reqwest`: `propagate::OutgoingXidMiddleware` for reqwest clients.
 
@@ -97,13 +101,18 @@ mod begins;
 mod client;
 mod clock;
 mod error;
+pub mod gateway;
 mod hooks;
+mod ids;
 pub mod limits;
+mod lock;
 mod options;
 mod outcome;
 mod propagation;
+mod registry;
 mod renewal;
 mod saga;
+mod sequence;
 mod transaction;
 mod worker;
 mod xid_maker;
@@ -118,9 +127,20 @@ pub use accede_tm_macros::global_transaction;
 pub use client::{TransactionClient, TransactionClientBuilder};
 pub use error::{CommitError, Error, HoldsTransactionError, Refusal, RollBackError};
 pub use hooks::{Ended, HookError};
+pub use ids::Ids;
+pub use lock::{Lock, LockRequest};
 pub use options::Options;
 pub use outcome::{Committed, Outcome, PhaseTwo, RollBackCause, RolledBack};
 pub use propagation::Propagation;
+pub use registry::{Service, ServiceChannel};
 pub use saga::{Saga, SagaBuilder, SagaError, SagaOutcome, Step};
+pub use sequence::Sequence;
 pub use transaction::GlobalTransaction;
 pub use xid_maker::NoXid;
+
+/// The code of these pages compiles.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/ids.md")]
+#[doc = include_str!("../../docs/registry.md")]
+#[doc = include_str!("../../docs/gateway.md")]
+mod guides {}

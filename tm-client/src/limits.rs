@@ -63,6 +63,43 @@ pub const MAX_HOOKS: usize = 64;
 /// transactions are rolled back by their time-out.
 pub const MAX_ROLL_BACKS_OF_DROPPED: usize = 1024;
 
+/// How long a request for a lock waits while others have it, unless it says otherwise.
+pub const DEFAULT_LOCK_WAIT: Duration = Duration::from_secs(10);
+
+/// Longest wait for a lock in one request. A caller that waits longer joins the end of the queue again.
+pub(crate) const LOCK_WAIT_AT_ONCE: Duration = Duration::from_secs(600);
+
+/// How often the holder of a lock asks whether an operator has taken it away.
+pub(crate) const LOCK_LOOK: Duration = Duration::from_secs(2);
+
+/// How long the release of a lock is asked for in the background. A lease does not outlast such a
+/// silence.
+pub(crate) const RELEASE_PATIENCE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How many numbers a sequence takes at first, and at least.
+pub const FIRST_SEGMENT: u32 = 100;
+
+/// Maximum count of numbers that a sequence takes at once. A process that ends loses up to two segments.
+pub const LARGEST_SEGMENT: u32 = 1_000_000;
+
+/// How long a segment should last. The next one is twice as large if it lasted shorter, and half as large
+/// if it lasted more than twice as long.
+pub const SEGMENT_LASTS: Duration = Duration::from_secs(15 * 60);
+
+/// Largest answer that the gateway keeps for repeats, with its headers, in bytes. The coordinator accepts
+/// no more.
+pub const MAX_RESULT_BYTES: usize = 64 * 1024;
+
+/// How long a call waits for a connection to one endpoint of a service, before it tries the next.
+pub(crate) const SERVICE_CONNECT: Duration = Duration::from_secs(1);
+
+/// How long an endpoint is passed over after it could not be reached.
+pub(crate) const SERVICE_DOWN: Duration = Duration::from_secs(1);
+
+/// A connection to a service that owes an answer is probed after this silence, and closed if the probe
+/// is not answered within the same time.
+pub(crate) const SERVICE_PING: Duration = Duration::from_secs(10);
+
 /// A lease is renewed after a third of its lifetime, so that two attempts can fail.
 pub(crate) const RENEW_AFTER_PART: u32 = 3;
 

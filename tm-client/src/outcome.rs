@@ -78,6 +78,8 @@ pub enum RollBackCause {
     StepFailed,
     /// A branch of XA could be neither prepared nor committed after all.
     BranchFailed,
+    /// A lock that it was begun under was released or lost.
+    LockLost,
     /// A cause that this version does not know.
     Other,
 }
@@ -86,7 +88,7 @@ impl RollBackCause {
     /// Whether the same work may succeed when it is done again in a new transaction.
     #[must_use]
     pub fn may_be_tried_again(self) -> bool {
-        !matches!(self, Self::Requested)
+        !matches!(self, Self::Requested | Self::LockLost)
     }
 }
 
@@ -102,6 +104,7 @@ impl fmt::Display for RollBackCause {
             }
             Self::StepFailed => "a step of its saga could not be done",
             Self::BranchFailed => "a branch could be neither prepared nor committed",
+            Self::LockLost => "its lock was released or lost",
             Self::Other => "a cause that this version does not know",
         })
     }
@@ -141,6 +144,7 @@ impl RolledBack {
             Code::LocalCommitUnknown => RollBackCause::LocalCommitUnknown,
             Code::StepFailed => RollBackCause::StepFailed,
             Code::BranchFailed => RollBackCause::BranchFailed,
+            Code::LockLost => RollBackCause::LockLost,
             Code::Unspecified => RollBackCause::Other,
         };
         Self {

@@ -95,7 +95,15 @@ impl GlobalTransaction {
     ///
     /// # Errors
     /// [`CommitError`]; [`CommitError::Unknown`] is not a failure.
-    pub async fn commit(mut self) -> Result<Committed, CommitError> {
+    pub async fn commit(self) -> Result<Committed, CommitError> {
+        self.commit_with(None).await
+    }
+
+    /// `result`: what the coordinator keeps for repeats, if the transaction has claimed a key.
+    pub(crate) async fn commit_with(
+        mut self,
+        result: Option<Vec<u8>>,
+    ) -> Result<Committed, CommitError> {
         if let Some(reason) = self.doom.reason() {
             return Err(self.doomed(&reason).await);
         }
@@ -107,7 +115,7 @@ impl GlobalTransaction {
             return Err(self.doomed(&reason).await);
         }
         self.ending = true;
-        let result = self.ask_to_commit().await;
+        let result = self.ask_to_commit(result).await;
         self.ended(|| Ended::of_commit(&result));
         result
     }
@@ -140,13 +148,19 @@ impl GlobalTransaction {
         }
     }
 
-    async fn ask_to_commit(&self) -> Result<Committed, CommitError> {
+    async fn ask_to_commit(&self, result: Option<Vec<u8>>) -> Result<Committed, CommitError> {
         let xid = self.xid();
         if let Some(refusal) = self.refused.get() {
             let refusal = refusal.clone();
             return Err(CommitError::NeverBegun { xid, refusal });
         }
-        let body = transaction_request::Body::Commit(v1::CommitRequest { xid: xid.as_u64() });
+        let body = match result.map(Into::into) {
+            Some(result) => transaction_request::Body::CommitWithResult(v1::CommitWithResult {
+                xid: xid.as_u64(),
+                result,
+            }),
+            None => transaction_request::Body::Commit(v1::CommitRequest { xid: xid.as_u64() }),
+        };
         let inner = &self.client.inner;
         let told = inner.ask(xid, body, inner.patience.decision, true).await;
         self.read_commit(told)

@@ -18,10 +18,11 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     NoXid, Refusal,
-    begins::Begins,
+    begins::{self, Begins},
     clock,
     error::Error,
     limits,
+    registry::Registry,
     xid_maker::{LeaseTerms, XidMaker},
 };
 
@@ -36,6 +37,7 @@ pub(crate) struct Worker {
     client: u64,
     /// The application has named the cluster: no other one will do.
     names_cluster: bool,
+    pub(crate) registry: Registry,
     state: Mutex<State>,
     /// Told when a lease came or room for begins.
     changed: Notify,
@@ -67,11 +69,17 @@ pub(crate) enum Missing {
 }
 
 impl Worker {
-    pub(crate) fn new(client_name: String, client: u64, names_cluster: bool) -> Self {
+    pub(crate) fn new(
+        client_name: String,
+        client: u64,
+        names_cluster: bool,
+        registry: Registry,
+    ) -> Self {
         Self {
             client_name,
             client,
             names_cluster,
+            registry,
             state: Mutex::default(),
             changed: Notify::new(),
             wants_renewal: Notify::new(),
@@ -96,6 +104,7 @@ impl Worker {
     pub(crate) fn begin(
         &self,
         begin: &v1::Begin,
+        under: Option<Xid>,
         slot: SendSlot<'_, TransactionFrames>,
     ) -> Result<Result<(Xid, RefusedCell), Missing>, Error> {
         let mut state = self.state.lock();
@@ -125,9 +134,9 @@ impl Worker {
             xid: xid.as_u64(),
             ..begin.clone()
         };
-        slot.send(transaction_request::Body::Begin(begin.clone()))
+        slot.send(begins::frame(&begin, under))
             .map_err(|_| Error::ShutDown)?;
-        state.begins.keep(begin);
+        state.begins.keep(begin, under);
         let refused = RefusedCell::default();
         state.open.insert(xid, Arc::clone(&refused));
         Ok(Ok((xid, refused)))
@@ -142,6 +151,19 @@ impl Worker {
     pub(crate) fn shut_down(&self) {
         self.state.lock().shut_down = true;
         self.changed.notify_waiters();
+    }
+
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.state.lock().shut_down
+    }
+
+    /// Until when the holder of a lock may go on. `None`: the lease that it was taken under is over.
+    pub(crate) fn safe_until(&self, lock: Xid) -> Option<Instant> {
+        let state = self.state.lock();
+        state
+            .maker
+            .last_part_of(lock, limits::RENEW_AFTER_PART)
+            .filter(|_| !state.shut_down)
     }
 
     /// Whether XIDs can be made now.
@@ -237,7 +259,7 @@ impl Worker {
 
 /// The begins of a lease that is over cannot be logged any more.
 fn give_up_begins(state: &mut State) {
-    for begin in state.begins.take_all() {
+    for (begin, _) in state.begins.take_all() {
         let cell = Xid::from_u64(begin.xid).and_then(|xid| state.open.get(&xid));
         if let Some(cell) = cell {
             let _ = cell.set(Refusal {
@@ -272,8 +294,14 @@ impl Role<TransactionFrames> for Worker {
         self.grant(&mut state, &lease, sent)?;
         // Under the lock: what is queued is also kept, so it would go out twice.
         queue.discard();
-        let again = state.begins.unlogged().cloned();
-        Ok(again.map(transaction_request::Body::Begin).collect())
+        let mut again: Vec<_> = state
+            .begins
+            .unlogged()
+            .map(|(begin, under)| begins::frame(begin, *under))
+            .collect();
+        drop(state);
+        again.extend(self.registry.frames());
+        Ok(again)
     }
 
     fn opening_refused(&self, refusal: &v1::Refusal) {
@@ -308,6 +336,10 @@ impl Role<TransactionFrames> for Worker {
             transaction_event::Body::Refusal(refusal) if refusal.code() == Code::LeaseEnded => {
                 self.lease_over(&refusal);
                 self.wants_renewal.notify_one();
+            }
+            transaction_event::Body::Endpoints(news) => self.registry.heard(news),
+            transaction_event::Body::Refusal(refusal) => {
+                tracing::warn!(reason = %refusal.message, "the coordinator refused a message");
             }
             other => tracing::debug!(?other, "ignored an unexpected event"),
         }

@@ -115,6 +115,13 @@ impl XidMaker {
         Some((lease.ends, lease.ends - rest))
     }
 
+    /// When the last of so many parts of the lease begins, if this id was made under it.
+    pub(crate) fn last_part_of(&self, id: Xid, parts: u32) -> Option<Instant> {
+        let (Lease { terms, ends, .. }, made) = (self.lease.as_ref()?, id.parts());
+        let is_same = terms.worker == made.worker && terms.floor_ms <= made.time_ms;
+        is_same.then(|| *ends - terms.ttl / parts)
+    }
+
     /// Makes the next id.
     pub(crate) fn make(&mut self, now: Instant) -> Result<Xid, NoXid> {
         let lease = self.lease.as_ref().ok_or(NoXid::NoLease)?;

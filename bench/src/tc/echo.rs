@@ -95,6 +95,14 @@ impl Echo {
             Body::Begin(_)
             | Body::RollBack(_)
             | Body::Traced(_)
+            | Body::BeginUnderLock(_)
+            | Body::TakeLock(_)
+            | Body::ClaimKey(_)
+            | Body::CommitWithResult(_)
+            | Body::LeaseForIds(_)
+            | Body::TakeNumbers(_)
+            | Body::Announce(_)
+            | Body::WatchService(_)
             | Body::GetOutcome(_)
             | Body::StartSaga(_)
             | Body::Close(_) => {
@@ -154,7 +162,7 @@ fn branch(request: v1::BranchRequest) -> Option<v1::BranchEvent> {
         | Body::AskName(_)
         | Body::Finished(_) => branch_event::Body::Accepted(v1::Empty {}),
         Body::AskStanding(_) => branch_event::Body::Standing(v1::Standing::default()),
-        Body::Publish(_) | Body::PrepareMessage(_) | Body::MessagesSeen(_) => {
+        Body::Publish(_) | Body::PrepareMessage(_) | Body::MessagesSeen(_) | Body::Announce(_) => {
             branch_event::Body::Published(v1::Published::default())
         }
         Body::AskEnded(_) => branch_event::Body::Ended(v1::Ended::default()),

@@ -4,7 +4,6 @@ mod on_kafka;
 mod on_nats;
 mod on_rabbitmq;
 mod on_redis;
-mod server;
 
 use std::{
     ops::RangeInclusive,
@@ -22,9 +21,9 @@ use accede_rm_agent::{
     message::{self, HandlerError, Message, Publish as _, Received, Repair},
     schema, subscriber,
 };
+use accede_test_servers::broker::Server;
 use accede_test_servers::postgres;
 use anyhow::{Context as _, Result, ensure};
-use server::Server;
 use sqlx::PgPool;
 use tokio::net::TcpListener;
 

@@ -67,6 +67,13 @@ impl State {
             Command::AmendBranch(c) => cx.amend_branch(c),
             Command::BeginKeyed(c) => cx.begin_keyed(*c),
             Command::AddBranch(c) => cx.add_branch(c),
+            Command::BeginUnderLock(c) => cx.begin_under_lock(c),
+            Command::TakeLock(c) => cx.take_lock(&c),
+            Command::RenewLock(c) => cx.renew_lock(&c),
+            Command::ClaimKey(c) => cx.claim_key(c),
+            Command::CommitWithResult(c) => cx.commit_with_result(c),
+            Command::LeaseForIds(process) => cx.lease_for_ids(process),
+            Command::TakeNumbers(c) => cx.take_numbers(c),
             Command::Trace(c) => cx.trace(&c),
             Command::DropMessage(c) => cx.drop_message(c),
         }

@@ -11,6 +11,7 @@ mod command;
 mod keyed;
 mod lock;
 mod message;
+mod named_lock;
 mod request;
 mod saga;
 mod tag;
@@ -43,7 +44,7 @@ pub const BATCH_VERSION: u8 = 1;
 
 /// Members of a cluster compare this number. Raise it with every new version of a batch or a snapshot,
 /// every new tag, and every change of what an entry does.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// What one log entry holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,10 @@
 //! What can be asked of the state machine: one plain struct per verb.
 
+mod message;
+
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
+pub use self::message::*;
 use crate::{
     id::{
         Attempt, BranchId, DatabaseId, Epoch, LockKey, ProcessId, RequestId, Resource, Timestamp,
@@ -10,6 +13,8 @@ use crate::{
     keyed::{AddBranch, BeginKeyed},
     lock_mode::RowLock,
     mode::Mode,
+    named_lock::{BeginUnderLock, RenewLock, TakeLock},
+    once::{ClaimKey, CommitWithResult},
     payload::Payload,
     retention::Retention,
     saga::StepPlan,
@@ -90,6 +95,20 @@ pub enum Command {
     BeginKeyed(Box<BeginKeyed>),
     /// Such a transaction gets one more branch.
     AddBranch(AddBranch),
+    /// A transaction was announced that commits only while a named lock is held.
+    BeginUnderLock(BeginUnderLock),
+    /// A transaction becomes a named lock.
+    TakeLock(TakeLock),
+    /// A named lock lasts longer.
+    RenewLock(RenewLock),
+    /// A transaction wants to be the only one that does the work of a key.
+    ClaimKey(ClaimKey),
+    /// Decide to commit such a transaction.
+    CommitWithResult(CommitWithResult),
+    /// As [`LeaseWorker`], for a process that makes ids which sort by their time.
+    LeaseForIds(ProcessId),
+    /// Somebody wants numbers of a sequence.
+    TakeNumbers(TakeNumbers),
 }
 
 impl Command {
@@ -114,7 +133,14 @@ impl Command {
             Self::AmendBranch(c) => Some(c.xid),
             Self::BeginKeyed(c) => Some(c.xid),
             Self::AddBranch(c) => Some(c.xid),
+            Self::BeginUnderLock(c) => Some(c.begin.xid),
+            Self::TakeLock(c) => Some(c.xid),
+            Self::RenewLock(c) => Some(c.xid),
+            Self::ClaimKey(c) => Some(c.xid),
+            Self::CommitWithResult(c) => Some(c.xid),
             Self::TakeOffice(_)
+            | Self::LeaseForIds(_)
+            | Self::TakeNumbers(_)
             | Self::LeaseWorker(_)
             | Self::EndLease(_)
             | Self::BindResource(_)
@@ -423,79 +449,13 @@ pub enum RepairVerb {
     Skip,
 }
 
-/// Makes a subscription. A repeat changes nothing.
+/// Takes the next numbers of a sequence, which begins at 1. A repeat takes further ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subscribe {
-    /// What the messages are about.
-    pub topic: Arc<str>,
-    /// An action; its orders are the deliveries.
-    pub name: Resource,
-}
-
-/// Messages to keep until each subscription has them. Each stands for itself: what is refused does
-/// not concern the others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Publish {
-    /// In the order in which they are published.
-    pub messages: Vec<Message>,
-}
-
-/// One message.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
-    /// What it is about.
-    pub topic: Arc<str>,
-    /// A subscription gets the messages of one key one after the other, as they were published.
-    pub key: Option<Arc<str>>,
-    /// What subscribers get. Opaque here.
-    pub payload: Payload,
-    /// Accepted and dropped if nobody listens, which is refused otherwise.
-    pub may_go_unheard: bool,
-}
-
-/// Ends a subscription, and drops what waits for it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RemoveSubscription {
+pub struct TakeNumbers {
     /// Its name.
-    pub name: Resource,
-    /// Who says so.
-    pub by: String,
-    /// Why.
-    pub reason: String,
-}
-
-/// Makes a subscription whose messages the leader delivers to a URL, or changes its URL.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SubscribeUrl {
-    /// Its topic, and a name that nothing else has.
-    pub subscribe: Subscribe,
-    /// Opaque here.
-    pub url: Arc<str>,
-}
-
-/// Keeps a half message as a question to its sender's service, which is delivered like a message unless
-/// its branch is finished before.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PrepareMessage {
-    /// The topic of whoever answers.
-    pub topic: Arc<str>,
-    /// The half message. Opaque here.
-    pub payload: Payload,
-    /// When to ask.
-    pub ask_after_ms: u32,
-}
-
-/// Ends a delivery that is stuck.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DropMessage {
-    /// The message's transaction.
-    pub xid: Xid,
-    /// The delivery.
-    pub branch: BranchId,
-    /// Who says so.
-    pub by: String,
-    /// Why.
-    pub reason: String,
-    /// Tells the sender. If this is refused, nothing is dropped.
-    pub notice: Option<Box<Message>>,
+    pub sequence: Arc<str>,
+    /// At least one.
+    pub count: u32,
+    /// Numbers up to this one are left out.
+    pub above: u64,
 }

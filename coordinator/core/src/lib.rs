@@ -32,6 +32,8 @@ mod keyed;
 pub mod limits;
 mod lock_mode;
 mod mode;
+mod named_lock;
+mod once;
 mod payload;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
@@ -58,6 +60,8 @@ pub use id::*;
 pub use keyed::{AddBranch, BeginKeyed, CalledBranch, Keyed};
 pub use lock_mode::*;
 pub use mode::Mode;
+pub use named_lock::{BeginUnderLock, LOCKS, RenewLock, Sharing, TakeLock};
+pub use once::{Claim, ClaimKey, CommitWithResult};
 pub use payload::Payload;
 pub use reply::*;
 pub use retention::Retention;

@@ -11,7 +11,7 @@ pub const MAX_PROBLEM_BYTES: usize = 8_192;
 /// Longest time-out of a transaction, in milliseconds: one day. An undecided transaction keeps its
 /// row locks for that long.
 pub const MAX_TIMEOUT_MS: u32 = 86_400_000;
-/// The time-out of a DTM transaction that has none, in milliseconds: 100 years.
+/// The time-out of a lock or a DTM transaction that has none, in milliseconds: 100 years.
 pub const NO_TIMEOUT_MS: u64 = 3_153_600_000_000;
 /// Maximum number of row locks of one branch: four for each of 10,000 rows. At 50 bytes each, they
 /// fill [`MAX_LOCK_BYTES_PER_BRANCH`].
@@ -71,6 +71,17 @@ pub const MAX_WAITING_BYTES_IN_ALL: u64 = 536_870_912;
 /// Maximum number of dropped messages that are listed after their subscription was removed. Without
 /// this limit, they would push all other ended transactions out of the coordinator's memory.
 pub const MAX_DROPPED_KNOWN: usize = 1_000;
+/// Maximum number of named locks around one transaction.
+pub const MAX_LOCK_DEPTH: usize = 64;
+/// Maximum number of permits of a named lock. Each request for one looks at all holders.
+pub const MAX_PERMITS: u32 = 10_000;
+/// The token of a named lock is at least the milliseconds since 2026 times this. That is more than
+/// can be granted, and stays below 2^53, up to which JavaScript counts exactly.
+pub const TOKENS_PER_MILLISECOND: u64 = 1_000;
+/// Maximum number of sequences. They are kept for good.
+pub const MAX_SEQUENCES: usize = 100_000;
+/// Maximum count of numbers that one request takes from a sequence.
+pub const MAX_NUMBERS_AT_ONCE: u32 = 1_000_000_000;
 /// Maximum number of branches of one transaction.
 pub const MAX_BRANCHES: usize = 1_024;
 /// Maximum number of requests remembered for one transaction, including those that were refused or

@@ -25,6 +25,8 @@ pub enum Mode {
     /// A message that is delivered to a subscription. Its transaction is committing from the start:
     /// there is no phase one, and nothing to roll back.
     Message,
+    /// The name of a [named lock](crate::TakeLock). It gets no orders.
+    Lock,
 }
 
 /// What the resource of a branch is.
@@ -34,6 +36,8 @@ pub(crate) enum Place {
     Database,
     /// The name of an action, whose arguments the branch carries.
     Action,
+    /// [`LOCKS`](crate::LOCKS).
+    Locks,
 }
 
 /// Which branches of a rollback wait for each other.
@@ -49,7 +53,7 @@ pub(crate) enum Undoing {
 }
 
 impl Mode {
-    /// All of them.
+    /// All that get orders.
     pub const ALL: [Self; 6] = [
         Self::At,
         Self::Xa,
@@ -69,13 +73,14 @@ impl Mode {
             Self::Saga => "Saga",
             Self::ThreePhase => "3PC",
             Self::Message => "Message",
+            Self::Lock => "Lock",
         }
     }
 
-    /// Whether branches join a transaction by a request. Those of messages are made here.
+    /// Whether branches join a transaction by a request. Those of messages and locks are made here.
     #[must_use]
     pub const fn is_registered(self) -> bool {
-        !matches!(self, Self::Message)
+        !matches!(self, Self::Message | Self::Lock)
     }
 
     /// Whether a branch holds global locks on rows. What the other modes change is guarded by the
@@ -89,13 +94,14 @@ impl Mode {
     /// arguments, the database's name for what XA prepared. What AT needs lies in the database.
     #[must_use]
     pub const fn takes_payload(self) -> bool {
-        !matches!(self, Self::At)
+        !matches!(self, Self::At | Self::Lock)
     }
 
     pub(crate) const fn place(self) -> Place {
         match self {
             Self::At | Self::Xa => Place::Database,
             Self::Tcc | Self::Saga | Self::ThreePhase | Self::Message => Place::Action,
+            Self::Lock => Place::Locks,
         }
     }
 
@@ -111,7 +117,7 @@ impl Mode {
             Self::At => Undoing::LastOfResourceFirst,
             Self::Saga => Undoing::LastOfModeFirst,
             // Each kept its changes to itself until now.
-            Self::Xa | Self::Tcc | Self::ThreePhase | Self::Message => Undoing::AtOnce,
+            Self::Xa | Self::Tcc | Self::ThreePhase | Self::Message | Self::Lock => Undoing::AtOnce,
         }
     }
 }

@@ -94,11 +94,23 @@ pub enum Bug {
     TakenBackMessageStays,
     /// The simulated relay locks the rows that it is sending.
     RelayLocksRows,
+    /// Work that begins under a named lock which is lost goes on without it.
+    WorkOutlivesItsLock,
+    /// Work commits although its named lock was lost meanwhile.
+    LockNotCheckedAtCommit,
+    /// A named lock passes on when it is decided, while work under it is still being undone.
+    LockPassesBeforeUndo,
+    /// The token of a named lock is what the wall clock says.
+    TokensFollowTheClock,
+    /// A key is free as soon as its rollback is decided.
+    KeyFreedBeforeUndo,
+    /// A caller that names a lower bound gets the numbers right above it, taken or not.
+    SequenceStartsAnew,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 48] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -141,6 +153,12 @@ impl Bug {
         Self::PassWithoutEnd,
         Self::TakenBackMessageStays,
         Self::RelayLocksRows,
+        Self::WorkOutlivesItsLock,
+        Self::LockNotCheckedAtCommit,
+        Self::LockPassesBeforeUndo,
+        Self::TokensFollowTheClock,
+        Self::KeyFreedBeforeUndo,
+        Self::SequenceStartsAnew,
     ];
 
     /// Its name for people.
@@ -189,6 +207,12 @@ impl Bug {
             Self::PassWithoutEnd => "pass-without-end",
             Self::TakenBackMessageStays => "taken-back-message-stays",
             Self::RelayLocksRows => "relay-locks-rows",
+            Self::WorkOutlivesItsLock => "work-outlives-its-lock",
+            Self::LockNotCheckedAtCommit => "lock-not-checked-at-commit",
+            Self::LockPassesBeforeUndo => "lock-passes-before-undo",
+            Self::TokensFollowTheClock => "tokens-follow-the-clock",
+            Self::KeyFreedBeforeUndo => "key-freed-before-undo",
+            Self::SequenceStartsAnew => "sequence-starts-anew",
         }
     }
 }
@@ -212,6 +236,6 @@ pub(crate) fn forgets(mode: Mode) -> bool {
         Mode::Saga => Bug::StepInFlightForgotten,
         Mode::Tcc => Bug::TryInFlightForgotten,
         Mode::Xa => Bug::PrepareInFlightForgotten,
-        Mode::At | Mode::ThreePhase | Mode::Message => return false,
+        Mode::At | Mode::ThreePhase | Mode::Message | Mode::Lock => return false,
     })
 }

@@ -4,6 +4,7 @@ use alloc::{string::String, sync::Arc, vec::Vec};
 
 use crate::{
     id::{BranchId, DatabaseId, Epoch, Resource, Timestamp, WorkerId, Xid},
+    once::Claim,
     saga::StepResult,
 };
 
@@ -45,6 +46,18 @@ pub enum Reply {
     SubscriptionRemoved {
         /// How many messages it did not get.
         dropped: u64,
+    },
+    /// To `TakeLock` and `RenewLock`.
+    LockHeld {
+        /// Above the tokens of all locks that were granted before.
+        token: u64,
+    },
+    /// To `ClaimKey`.
+    Claimed(Claim),
+    /// To `TakeNumbers`.
+    Numbers {
+        /// The highest of them; they have no gaps.
+        last: u64,
     },
     /// To `Expire`: more is due; send another one.
     MoreIsDue,
@@ -102,6 +115,8 @@ pub enum RollBackReason {
     StepFailed(BranchId, String),
     /// This branch was kept open, and could be neither prepared nor committed.
     BranchFailed(BranchId, String),
+    /// A named lock that it was begun under was released or lost.
+    LockLost,
 }
 
 /// Why a command was not carried out, in order of precedence: the first that applies is given.

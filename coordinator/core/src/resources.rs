@@ -16,6 +16,7 @@ impl State {
         let resource = wanted.resource();
         let is_database = self.databases.contains_key(resource);
         match wanted.place() {
+            Place::Locks => Ok(()),
             Place::Database if is_database => Ok(()),
             Place::Action if is_database => Err(Rejection::ResourceIsDatabase),
             Place::Action if self.actions.contains(resource) => Ok(()),

@@ -2,6 +2,7 @@
 //! Holders of row locks, queues, timers and counts follow from them.
 
 mod records;
+mod services;
 mod subscriptions;
 mod timeline;
 
@@ -28,8 +29,8 @@ use crate::{
 
 /// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
 /// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
-/// 7 timelines and traces, 8 the keys of transactions.
-const SNAPSHOT_VERSION: u8 = 8;
+/// 7 timelines and traces, 8 the keys of transactions, 9 named locks, claimed keys and sequences.
+const SNAPSHOT_VERSION: u8 = 9;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -41,6 +42,7 @@ const WITH_MESSAGES: u8 = 5;
 const WITH_URLS: u8 = 6;
 const WITH_TIMELINES: u8 = 7;
 const WITH_KEYS: u8 = 8;
+const WITH_SERVICES: u8 = 9;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -75,11 +77,13 @@ impl State {
         });
         w.list(&self.actions, |w, action| w.str(action));
         put_subscriptions(&mut w, &self.subscriptions);
+        services::put_counters(&mut w, self);
         w.varint(self.transactions.len() as u64);
         for transaction in self.transactions.after(None) {
             put_transaction(&mut w, transaction);
             put_timeline(&mut w, transaction);
             w.option(transaction.keyed(), Keyed::put);
+            services::put(&mut w, transaction);
         }
         w.varint(self.locks.next_ticket());
         let tickets: Vec<_> = self.locks.tickets().collect();
@@ -133,26 +137,11 @@ impl State {
             let actions = names.all(|name| state.actions.contains(name));
             sound(actions, "name of a subscription")?;
         }
+        if version >= WITH_SERVICES {
+            services::get_counters(&mut r, &mut state)?;
+        }
         for _ in 0..r.varint()? {
-            let mut transaction = get_transaction(&mut r, version)?;
-            if version >= WITH_TIMELINES {
-                timeline::get(&mut r, &mut transaction)?;
-            }
-            if version >= WITH_KEYS
-                && let Some(keyed) = r.option(Keyed::get)?
-            {
-                sound(
-                    state.transaction_by_key(&keyed.key).is_none(),
-                    "key of a transaction",
-                )?;
-                state.payload_bytes += keyed.options.len() as u64;
-                transaction.keyed = Some(keyed.into());
-            }
-            sound(
-                !state.transactions.contains(transaction.xid),
-                "transaction id",
-            )?;
-            state.transactions.insert(transaction);
+            state.read_transaction(&mut r, version)?;
         }
         let next_ticket = r.varint()?;
         state.derive()?;
@@ -176,6 +165,32 @@ impl State {
         Ok(state)
     }
 
+    fn read_transaction(&mut self, r: &mut Reader<'_>, version: u8) -> Result<(), DecodeError> {
+        let mut transaction = get_transaction(r, version)?;
+        if version >= WITH_TIMELINES {
+            timeline::get(r, &mut transaction)?;
+        }
+        if version >= WITH_KEYS
+            && let Some(keyed) = r.option(Keyed::get)?
+        {
+            sound(
+                self.transaction_by_key(&keyed.key).is_none(),
+                "key of a transaction",
+            )?;
+            self.payload_bytes += keyed.options.len() as u64;
+            transaction.keyed = Some(keyed.into());
+        }
+        if version >= WITH_SERVICES {
+            services::get(r, &mut transaction)?;
+        }
+        sound(
+            !self.transactions.contains(transaction.xid),
+            "transaction id",
+        )?;
+        self.transactions.insert(transaction);
+        Ok(())
+    }
+
     /// Rebuilds what follows from workers and transactions.
     fn derive(&mut self) -> Result<(), DecodeError> {
         let workers: Vec<_> = self
@@ -197,7 +212,7 @@ impl State {
             self.derive_from(transaction)?;
         }
         self.transactions = transactions;
-        Ok(())
+        services::derive(self)
     }
 
     fn derive_from(&mut self, t: &Transaction) -> Result<(), DecodeError> {

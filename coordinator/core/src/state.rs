@@ -44,6 +44,14 @@ pub struct State {
     pub(crate) transactions: Transactions,
     /// Open transactions and those nested in them that are undecided.
     pub(crate) nested: BTreeMap<Xid, BTreeSet<Xid>>,
+    /// Named locks, and the transactions under them that have not ended.
+    pub(crate) under_locks: BTreeMap<Xid, BTreeSet<Xid>>,
+    /// Of the named lock that was granted last.
+    pub(crate) last_token: u64,
+    /// The transactions that have claimed keys.
+    pub(crate) once_keys: BTreeMap<Arc<str>, Xid>,
+    /// The last number that was taken from each sequence.
+    pub(crate) sequences: BTreeMap<Arc<str>, u64>,
     /// Ended transactions, in the order in which they ended and will be forgotten.
     pub(crate) ended: BTreeSet<(Timestamp, Xid)>,
     /// Requests that came before their transaction's begin.
@@ -449,9 +457,15 @@ impl State {
         self.subscriptions.urls.get(subscription)
     }
 
-    /// The message that must be delivered before this one: an earlier one of the same key.
+    /// The message that must be delivered before this one: an earlier one of the same key. For a lock
+    /// that is decided: work under it that has not ended.
     #[must_use]
     pub fn held_back_by(&self, transaction: &Transaction, branch: &Branch) -> Option<Xid> {
+        if transaction.lock.is_some() {
+            return transaction
+                .decision()
+                .and(self.work_under(transaction.xid).next());
+        }
         let key = transaction.message_key.as_ref()?;
         let of_topic = self.subscriptions.topics.get(&transaction.name)?;
         let first = of_topic.get(&branch.resource)?.first_of(key)?;

@@ -9,7 +9,7 @@ use crate::{
 
 /// The latest time part for which a clock is believed: a clock that shows the year 2060 is wrong,
 /// and whoever follows it uses up the XIDs.
-const LATEST_BELIEVED_MS: u64 = 1 << 40;
+pub(crate) const LATEST_BELIEVED_MS: u64 = 1 << 40;
 
 /// What is known of a worker id, leased or not. Kept for good: the next holder must start above.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 pub(crate) mod messages;
 mod operator;
 pub(crate) mod saga;
+pub(crate) mod services;
 
 use operator::on_record;
 pub(crate) use operator::{forget, repair};
@@ -203,7 +204,7 @@ fn registered_mode(wire: &v1::RegisterBranch) -> Checked<Mode> {
         v1::Mode::Tcc => Ok(Mode::Tcc),
         v1::Mode::Saga => Ok(Mode::Saga),
         v1::Mode::ThreePhase => Ok(Mode::ThreePhase),
-        v1::Mode::Unspecified | v1::Mode::Message => {
+        v1::Mode::Unspecified | v1::Mode::Message | v1::Mode::Lock => {
             let known = Mode::ALL.into_iter().filter(|mode| mode.is_registered());
             let known = known.map(|known| format!("{} ({})", known.as_str(), mode(known) as i32));
             let known: Vec<String> = known.collect();
@@ -378,6 +379,7 @@ pub(crate) fn reason(reason: &RollBackReason) -> v1::RollBackReason {
             ),
         ),
         RollBackReason::LeaseEnded => (Code::LeaseEnded, String::new()),
+        RollBackReason::LockLost => (Code::LockLost, String::new()),
         RollBackReason::StepFailed(_, said) => (Code::StepFailed, said.clone()),
         RollBackReason::BranchFailed(branch, said) => {
             (Code::BranchFailed, format!("branch {}: {said}", branch.0))
@@ -498,6 +500,7 @@ pub(crate) fn mode(mode: Mode) -> v1::Mode {
         Mode::Saga => v1::Mode::Saga,
         Mode::ThreePhase => v1::Mode::ThreePhase,
         Mode::Message => v1::Mode::Message,
+        Mode::Lock => v1::Mode::Lock,
     }
 }
 

@@ -5,7 +5,8 @@ use std::{net::IpAddr, sync::Arc};
 use accede_log::cluster::Member;
 use accede_proto::v1::{
     FILE_DESCRIPTORS, branches_server::BranchesServer, cluster_server::ClusterServer,
-    insight_server::InsightServer, operator_server::OperatorServer, refusal::Code,
+    insight_server::InsightServer, locks_server::LocksServer, operator_server::OperatorServer,
+    refusal::Code, registry_server::RegistryServer, sequences_server::SequencesServer,
     transactions_server::TransactionsServer,
 };
 use axum::{
@@ -23,8 +24,9 @@ use crate::{
     Error, access,
     cluster::route,
     doors::{
-        branches::BranchesDoor, cluster::ClusterDoor, operator::OperatorDoor,
-        own_worker::OwnWorker, transactions::TransactionsDoor,
+        branches::BranchesDoor, cluster::ClusterDoor, json, locks::LocksDoor,
+        operator::OperatorDoor, own_worker::OwnWorker, registry::RegistryDoor,
+        transactions::TransactionsDoor,
     },
     guard,
     hub::Hub,
@@ -51,7 +53,12 @@ pub(crate) async fn routes(
             tracing::error!(%error, "cannot read the compiled protobuf descriptors");
             Error::Ended { part: "reflection" }
         })?;
-    let transactions = TransactionsServer::new(TransactionsDoor::new(Arc::clone(hub), worker));
+    let transactions =
+        TransactionsServer::new(TransactionsDoor::new(Arc::clone(hub), Arc::clone(&worker)));
+    let locks = LocksDoor {
+        hub: Arc::clone(hub),
+        worker,
+    };
     let branches = BranchesServer::new(BranchesDoor::new(Arc::clone(hub)));
     let operator = OperatorServer::new(OperatorDoor::new(Arc::clone(hub)));
     let grpc = Routes::new(health_service)
@@ -61,6 +68,9 @@ pub(crate) async fn routes(
         .add_service(operator.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(ClusterServer::new(ClusterDoor(Arc::clone(hub))))
         .add_service(InsightServer::new(OperatorDoor::new(Arc::clone(hub))))
+        .add_service(LocksServer::new(locks.clone()))
+        .add_service(SequencesServer::new(locks))
+        .add_service(RegistryServer::new(RegistryDoor(Arc::clone(hub))))
         .prepare()
         .into_axum_router();
     let pages = Router::new()
@@ -72,7 +82,8 @@ pub(crate) async fn routes(
     set_serving(&health, false).await;
     let grpc = grpc
         .route_layer(from_fn_with_state(route::Router::new(hub), route::route))
-        .route_layer(from_fn(guard::only_grpc));
+        .route_layer(from_fn(guard::only_grpc))
+        .route_layer(from_fn(json::as_grpc));
     let mut all = pages
         .merge(grpc.reset_fallback())
         .fallback(guard::unknown_path)

@@ -31,6 +31,7 @@ use crate::{
     metrics::{History, MessageReading, Metrics, Reading},
     orders::Orders,
     refusal,
+    registry::Registry,
     reply_to::ReplyTo,
     traces::Exporter,
     trouble::{Answer, Trouble},
@@ -40,6 +41,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Office {
     pub(crate) epoch: Epoch,
+    pub(crate) began: Instant,
     pub(crate) ended: CancellationToken,
 }
 
@@ -57,6 +59,7 @@ pub(crate) struct Hub {
     pub(crate) orders: Arc<Orders>,
     pub(crate) callbacks: Callbacks,
     pub(crate) endings: Endings,
+    pub(crate) registry: Arc<Registry>,
     pub(crate) outboxes: Outboxes,
     pub(crate) archive: Option<Archive>,
     pub(crate) metrics: Arc<Metrics>,
@@ -101,6 +104,7 @@ impl Hub {
             orders: Orders::new(),
             callbacks,
             endings: Endings::default(),
+            registry: Arc::default(),
             outboxes: Outboxes::default(),
             metrics,
             archive,
@@ -116,7 +120,11 @@ impl Hub {
 
     pub(crate) fn set_office(&self, epoch: Option<Epoch>) {
         let ended = CancellationToken::new();
-        let office = epoch.map(|epoch| Office { epoch, ended });
+        let office = epoch.map(|epoch| Office {
+            epoch,
+            began: clock::now(),
+            ended,
+        });
         if let Some(former) = self.office.send_replace(office) {
             former.ended.cancel();
         }
@@ -186,6 +194,7 @@ impl Hub {
     pub(crate) fn job(&self, command: Command, to: ReplyTo) -> Job {
         let announced = match &command {
             Command::Begin(begin) => !self.state.read().is_awaited(begin.xid),
+            Command::BeginUnderLock(under) => !self.state.read().is_awaited(under.begin.xid),
             Command::BranchDone(done) => !self.state.read().is_awaited(done.xid),
             Command::FinishBranch(finish) => self.state.read().only_cleans_up(finish.xid),
             Command::Trace(_) => true,

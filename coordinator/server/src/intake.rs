@@ -277,12 +277,16 @@ fn shed_from(command: &Command) -> Option<usize> {
     match command {
         Command::BeginKeyed(_)
         | Command::Begin(_)
+        | Command::BeginUnderLock(_)
         | Command::PrepareMessage(_)
         | Command::Publish(_) => Some(QUEUE_FOR_NEW_WORK),
         Command::LeaseWorker(lease) => lease.worker.is_none().then_some(QUEUE_FOR_NEW_WORK),
         Command::AddBranch(_)
         | Command::RegisterBranch(_)
         | Command::CheckLocks(_)
+        | Command::TakeLock(_)
+        | Command::ClaimKey(_)
+        | Command::TakeNumbers(_)
         | Command::StartSaga(_) => Some(QUEUE_FOR_BRANCHES),
         Command::TakeOffice(_)
         | Command::EndLease(_)
@@ -300,6 +304,9 @@ fn shed_from(command: &Command) -> Option<usize> {
         | Command::DoomBranch(_)
         | Command::Blocked(_)
         | Command::Commit(_)
+        | Command::CommitWithResult(_)
+        | Command::RenewLock(_)
+        | Command::LeaseForIds(_)
         | Command::RollBack(_)
         | Command::FinishBranch(_)
         | Command::Expire

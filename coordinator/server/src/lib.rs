@@ -45,6 +45,7 @@ mod names;
 mod orders;
 mod output;
 mod refusal;
+mod registry;
 mod reply_to;
 mod row_locks;
 mod server;

@@ -50,6 +50,11 @@ pub const OPENING: Duration = Duration::from_secs(10);
 /// Longest text that says why a transaction rolls back or must not commit, in bytes; the rest is
 /// cut off.
 pub const DETAIL_BYTES: usize = 1024;
+/// Maximum number of endpoints that one session announces, and of services that it watches.
+pub const SERVICES_PER_SESSION: usize = 1024;
+/// A lock for a caller without a session is begun, and then taken. The time-out between the two, in
+/// milliseconds.
+pub const AWAIT_TAKE_MS: u32 = 10_000;
 /// Maximum number of resources of one agent.
 pub const RESOURCES_PER_AGENT: usize = 64;
 /// Maximum number of transactions that an agent can ask about in one request.

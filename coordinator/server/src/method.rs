@@ -32,7 +32,7 @@ pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
         _ => Kind::Change,
     };
     let right = match service {
-        "Transactions" => Right::Decide,
+        "Transactions" | "Locks" | "Sequences" => Right::Decide,
         "Branches" => Right::Serve,
         _ if reads => Right::View,
         _ => Right::Operate,

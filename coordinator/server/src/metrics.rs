@@ -32,7 +32,7 @@ use table::{
 pub use table::{Kind, Metric, TABLE};
 
 /// The verbs of commands, in the order of [`verb`].
-const VERBS: [&str; 29] = [
+const VERBS: [&str; 36] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -62,6 +62,13 @@ const VERBS: [&str; 29] = [
     "amend_branch",
     "begin_keyed",
     "add_branch",
+    "begin_under_lock",
+    "take_lock",
+    "renew_lock",
+    "claim_key",
+    "commit_with_result",
+    "lease_for_ids",
+    "take_numbers",
 ];
 
 fn verb(command: &Command) -> usize {
@@ -95,11 +102,18 @@ fn verb(command: &Command) -> usize {
         Command::AmendBranch(_) => 26,
         Command::BeginKeyed(_) => 27,
         Command::AddBranch(_) => 28,
+        Command::BeginUnderLock(_) => 29,
+        Command::TakeLock(_) => 30,
+        Command::RenewLock(_) => 31,
+        Command::ClaimKey(_) => 32,
+        Command::CommitWithResult(_) => 33,
+        Command::LeaseForIds(_) => 34,
+        Command::TakeNumbers(_) => 35,
     }
 }
 
 /// The reasons of rollbacks, in the order of [`reason`].
-const REASONS: [&str; 7] = [
+const REASONS: [&str; 8] = [
     "requested",
     "timed_out",
     "branch_unfinished",
@@ -107,6 +121,7 @@ const REASONS: [&str; 7] = [
     "local_commit_unknown",
     "step_failed",
     "branch_failed",
+    "lock_lost",
 ];
 
 fn reason(reason: &RollBackReason) -> usize {
@@ -118,6 +133,7 @@ fn reason(reason: &RollBackReason) -> usize {
         RollBackReason::LocalCommitUnknown(..) => 4,
         RollBackReason::StepFailed(..) => 5,
         RollBackReason::BranchFailed(..) => 6,
+        RollBackReason::LockLost => 7,
     }
 }
 

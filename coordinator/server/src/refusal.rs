@@ -229,7 +229,7 @@ pub(crate) fn of_rejection(
                 "{it}: a row is locked by transaction {holder}, which waits in a database, perhaps for this local transaction; roll back locally and try again"
             ),
         ),
-        Rejection::Deadlock { cycle } => (Code::Deadlock, deadlock(&it, cycle)),
+        Rejection::Deadlock { cycle } => (Code::Deadlock, format!("{it}: waiting for the row would be a deadlock: {}; roll back and try again", circle(cycle))),
         Rejection::LockWaitTimedOut { holder } => {
             let who = match holder.is_outside() {
                 true => "wanted by a local transaction before".to_owned(),
@@ -322,13 +322,9 @@ fn went(decision: Decision) -> &'static str {
     }
 }
 
-fn deadlock(it: &str, cycle: &[Xid]) -> String {
-    let mut path: Vec<String> = cycle.iter().map(ToString::to_string).collect();
-    path.extend(cycle.first().map(ToString::to_string));
-    format!(
-        "{it}: waiting for the row would be a deadlock: {}; roll back and try again",
-        path.join(" waits for ")
-    )
+pub(crate) fn circle(cycle: &[Xid]) -> String {
+    let path = cycle.iter().chain(cycle.first()).map(ToString::to_string);
+    path.collect::<Vec<_>>().join(" waits for ")
 }
 
 fn retry_after(rejection: &Rejection) -> u32 {

@@ -41,6 +41,8 @@ pub(crate) enum TransactionAsk {
     Renew,
     /// To do a saga, or how it ended.
     Saga(Xid),
+    /// For a lock, a key or numbers.
+    Service(Option<Xid>),
 }
 
 /// An open request of a transaction manager.
@@ -103,6 +105,10 @@ impl TransactionCall {
                     }
                 }
             }
+            TransactionAsk::Service(xid) => match convert::services::event(xid, answer) {
+                Ok(event) => session.push(tag, event),
+                Err(refusal) => session.refuse(tag, *refusal),
+            },
             TransactionAsk::Renew => match answer {
                 Ok(Reply::Leased(lease)) => {
                     let lease = convert::lease(&lease, &session.cluster);

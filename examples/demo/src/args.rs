@@ -34,6 +34,9 @@ pub(crate) struct Args {
     /// Run three coordinators, and let their leader fail while customers order.
     #[arg(long, conflicts_with_all = ["keep", "stop"])]
     cluster: bool,
+    /// Put a gateway in front of the shop, which begins and ends the transactions.
+    #[arg(long, conflicts_with_all = ["mode", "clients", "cluster", "stop"])]
+    gateway: bool,
     /// Print the result as JSON, as the last line of stdout.
     #[arg(long)]
     pub(crate) json: bool,
@@ -76,6 +79,7 @@ pub(crate) struct Chosen {
     pub(crate) mode: ShopMode,
     pub(crate) clients: Option<Clients>,
     pub(crate) cluster: bool,
+    pub(crate) gateway: bool,
     /// The user's own databases, if they were given.
     pub(crate) own: Option<DatabaseUrls>,
 }
@@ -96,9 +100,9 @@ fn mode_names() -> impl TypedValueParser<Value = ShopMode> {
 
 fn scenario_names() -> PossibleValuesParser {
     let all = ShopMode::ALL.into_iter().flat_map(|mode| {
-        scenarios::of(mode, false)
-            .iter()
-            .chain(scenarios::of(mode, true))
+        [(false, false), (true, false), (false, true)]
+            .into_iter()
+            .flat_map(move |(cluster, gateway)| scenarios::of(mode, cluster, gateway))
     });
     let names: std::collections::BTreeSet<_> = all.map(|scenario| scenario.name).collect();
     names.into()
@@ -138,7 +142,7 @@ fn place(
 
 impl Args {
     fn check_scenarios(&self) -> Result<(), clap::Error> {
-        let known: Vec<&str> = scenarios::of(self.mode, self.cluster)
+        let known: Vec<&str> = scenarios::of(self.mode, self.cluster, self.gateway)
             .iter()
             .map(|one| one.name)
             .collect();
@@ -194,6 +198,7 @@ impl Args {
                 mode: self.clients.map_or(self.mode, Clients::mode),
                 clients: self.clients,
                 cluster: self.cluster,
+                gateway: self.gateway,
                 own: None,
             });
         };
@@ -231,6 +236,7 @@ impl Args {
             mode: self.mode,
             clients: None,
             cluster: self.cluster,
+            gateway: self.gateway,
             own,
         })
     }

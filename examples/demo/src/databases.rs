@@ -14,7 +14,7 @@ use crate::{
 
 /// The tables that the demo needs to have for itself, in an order in which they
 /// can be dropped.
-const TABLES: [&str; 16] = [
+const TABLES: [&str; 18] = [
     "order_items",
     "orders",
     "stock",
@@ -31,6 +31,8 @@ const TABLES: [&str; 16] = [
     "accede_parked",
     "accede_dropped",
     "accede_answer",
+    "accede_lease",
+    "accede_sequence",
 ];
 
 /// Rows that are there only while something is under way. What is over leaves marks with other statuses.

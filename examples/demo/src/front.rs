@@ -10,6 +10,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
+use crate::gateway::TOKEN;
+
 /// Longer than any order may take.
 const ORDER_LIMIT: Duration = Duration::from_secs(90);
 
@@ -35,8 +37,29 @@ impl Front {
         self,
         order: PlaceOrderRequest,
     ) -> Result<PlaceOrderResponse, Status> {
+        self.place_order_as(TOKEN, None, order).await
+    }
+
+    /// Only a gateway looks at the token and the key.
+    pub(crate) async fn place_order_as(
+        self,
+        token: &str,
+        key: Option<String>,
+        order: PlaceOrderRequest,
+    ) -> Result<PlaceOrderResponse, Status> {
         let (http, url) = match self {
-            Self::Grpc(mut front) => return Ok(front.place_order(order).await?.into_inner()),
+            Self::Grpc(mut front) => {
+                let mut request = tonic::Request::new(order);
+                for (name, value) in [
+                    ("authorization", Some(format!("Bearer {token}"))),
+                    ("idempotency-key", key),
+                ] {
+                    if let Some(value) = value.and_then(|value| value.parse().ok()) {
+                        request.metadata_mut().insert(name, value);
+                    }
+                }
+                return Ok(front.place_order(request).await?.into_inner());
+            }
             Self::Json(http, url) => (http, url),
         };
         let unknown = |error: reqwest::Error| Status::unknown(error.to_string());

@@ -8,6 +8,7 @@ mod clock;
 mod cluster;
 mod databases;
 mod front;
+mod gateway;
 mod keep;
 mod observer;
 mod operator;
@@ -61,7 +62,7 @@ async fn main() -> ExitCode {
 async fn run(args: &Args, on: Chosen) -> Result<bool> {
     let interrupted = interrupted()?;
     tokio::pin!(interrupted);
-    let chosen: Vec<&Scenario> = scenarios::of(on.mode, on.cluster)
+    let chosen: Vec<&Scenario> = scenarios::of(on.mode, on.cluster, on.gateway)
         .iter()
         .filter(|one| args.scenario.is_empty() || args.scenario.iter().any(|name| name == one.name))
         .collect();

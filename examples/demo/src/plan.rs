@@ -13,6 +13,7 @@ use crate::{
     args::DatabaseUrls,
     clients::Clients,
     cluster::Cluster,
+    gateway::Gateway,
     process::{Process, Start},
     shop::Part,
 };
@@ -25,7 +26,8 @@ pub(crate) struct Plan {
     pub(crate) mode: ShopMode,
     /// `None`: the services are those in Rust.
     pub(crate) clients: Option<Clients>,
-    /// The coordinator's port for those clients.
+    pub(crate) gateway: bool,
+    /// The coordinator's port for those clients, or the gateway's for its metrics.
     pub(crate) door: u16,
     pub(crate) ports: [u16; Part::ALL.len()],
     /// `None`: there is one coordinator.
@@ -40,7 +42,11 @@ pub(crate) struct Plan {
 impl Plan {
     /// In the order in which they start.
     pub(crate) fn parts(&self) -> Vec<Part> {
-        let runs = |part: &Part| self.cluster.is_some() || !Part::MEMBERS[1..].contains(part);
+        let runs = |part: &Part| match part {
+            Part::Second | Part::Third => self.cluster.is_some(),
+            Part::Gateway => self.gateway,
+            _ => true,
+        };
         Part::ALL.into_iter().filter(runs).collect()
     }
 
@@ -52,7 +58,7 @@ impl Plan {
         all.map(|part| self.url(part)).collect::<Vec<_>>().join(",")
     }
 
-    fn listen(&self, part: Part) -> String {
+    pub(crate) fn listen(&self, part: Part) -> String {
         format!("127.0.0.1:{}", self.ports[part as usize])
     }
 
@@ -109,6 +115,7 @@ impl Plan {
                 .args(["--listen", &self.listen(part)])
                 .args(["--coordinator", &self.coordinators()])
                 .args((part == Part::Front).then_some("--allow-observers"))
+                .args((part == Part::Front && self.gateway).then_some("--behind-gateway"))
                 .env("SHOP_MODE", self.mode.name())
                 .env_remove("SHOP_BROKER")
                 .envs(self.broker.iter().map(|url| ("SHOP_BROKER", url)));
@@ -133,6 +140,7 @@ impl Plan {
     pub(crate) fn start(&self, part: Part) -> Result<Process> {
         let mut command = match part.is_coordinator() {
             true => self.coordinator(part),
+            false if part == Part::Gateway => Gateway::of(self).command(self)?,
             false => self.service(part),
         };
         command.current_dir(&self.home);
@@ -168,6 +176,7 @@ pub(crate) fn programs(clients: Option<Clients>) -> Result<PathBuf> {
         "shop-account",
         "shop-order",
         "shop-front",
+        "shop-gateway",
     ]
     .into_iter()
     .chain(clients.map(Clients::folder))

@@ -23,6 +23,7 @@ use crate::{
     cluster::Cluster,
     databases::Databases,
     front::{self, Front},
+    gateway::Gateway,
     observer::Observers,
     operator::Operator,
     plan::{Plan, programs},
@@ -49,10 +50,11 @@ pub(crate) enum Part {
     Account,
     Order,
     Front,
+    Gateway,
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Coordinator,
         Self::Second,
         Self::Third,
@@ -60,6 +62,7 @@ impl Part {
         Self::Account,
         Self::Order,
         Self::Front,
+        Self::Gateway,
     ];
     /// The services with a database.
     pub(crate) const SERVICES: [Self; 3] = [Self::Stock, Self::Account, Self::Order];
@@ -79,6 +82,7 @@ impl Part {
             Self::Account => "account",
             Self::Order => "order",
             Self::Front => "front",
+            Self::Gateway => "gateway",
         }
     }
 }
@@ -136,6 +140,7 @@ impl Shop {
             databases,
             mode: chosen.mode,
             clients: chosen.clients,
+            gateway: chosen.gateway,
             door: free_port()?,
             ports: free_ports()?,
             cluster: match chosen.cluster {
@@ -154,7 +159,14 @@ impl Shop {
         }
         let mut shop = Self {
             operator: Operator::new(plan.url(Part::Coordinator))?,
-            front: Front::new(plan.url(Part::Front), plan.clients.is_some())?,
+            front: Front::new(
+                plan.url(if plan.gateway {
+                    Part::Gateway
+                } else {
+                    Part::Front
+                }),
+                plan.clients.is_some(),
+            )?,
             observers,
             processes: Part::ALL.iter().map(|_| None).collect(),
             kind: chosen.kind,
@@ -206,6 +218,7 @@ impl Shop {
     pub(crate) async fn ready(&mut self, part: Part) -> Result<()> {
         let url = self.plan.url(part);
         let (operator, speaks_json) = (self.operator.clone(), self.clients.is_some());
+        let gateway = self.gateway();
         let process = self.process(part)?;
         until(
             format_args!("{} is ready", part.name()),
@@ -215,6 +228,9 @@ impl Shop {
                 if part.is_coordinator() {
                     ensure!(operator.status().await?.leader, "it does not lead yet");
                     return Ok(());
+                }
+                if part == Part::Gateway {
+                    return gateway.metrics().await.map(drop);
                 }
                 if speaks_json {
                     let answer = front::http()
@@ -260,6 +276,10 @@ impl Shop {
             self.stop_part(part).await?;
         }
         self.mend().await
+    }
+
+    pub(crate) fn gateway(&self) -> Gateway {
+        Gateway::of(&self.plan)
     }
 
     pub(crate) fn cluster(&self) -> Result<&Cluster> {

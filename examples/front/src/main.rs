@@ -13,7 +13,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use accede_tm_client::{
     SagaError, SessionStatus, TransactionClient, current_xid, global_transaction,
-    propagate::OutgoingXid,
+    propagate::{IncomingXid, OutgoingXid},
 };
 use clap::Parser;
 use shop_api::{
@@ -64,6 +64,9 @@ struct Options {
     /// it up. For demonstrations.
     #[arg(long)]
     allow_observers: bool,
+    /// Announces itself as the service "front", and joins the transactions that requests come with.
+    #[arg(long)]
+    behind_gateway: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -99,10 +102,12 @@ struct Shop {
 impl Shop {
     fn new(options: Options) -> anyhow::Result<Self> {
         let channel = |endpoint: Endpoint| OutgoingXid::new(endpoint.connect_lazy());
+        let mut transactions = TransactionClient::builder(options.coordinator).name("front");
+        if options.behind_gateway {
+            transactions = transactions.endpoint("front", format!("http://{}", options.listen));
+        }
         Ok(Self {
-            transactions: TransactionClient::builder(options.coordinator)
-                .name("front")
-                .build()?,
+            transactions: transactions.build()?,
             stock: StockClient::new(channel(options.stock)),
             account: AccountClient::new(channel(options.account)),
             orders: OrdersClient::new(channel(options.orders)),
@@ -222,16 +227,20 @@ async fn report_health(reporter: HealthReporter, transactions: TransactionClient
 async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
-    let listen = options.listen;
+    let (listen, behind_gateway) = (options.listen, options.behind_gateway);
     let shop = Shop::new(options)?;
     let transactions = shop.transactions.clone();
 
     let (reporter, health) = tonic_health::server::health_reporter();
     let reporting = tokio::spawn(report_health(reporter, transactions.clone()));
     tracing::info!(%listen, "serving");
-    Server::builder()
+    let (mut server, front) = (Server::builder(), FrontServer::new(shop));
+    let routes = match behind_gateway {
+        true => server.add_service(IncomingXid::new(front)),
+        false => server.add_service(front),
+    };
+    routes
         .add_service(health)
-        .add_service(FrontServer::new(shop))
         .serve_with_shutdown(listen, asked_to_stop())
         .await?;
     reporting.abort();

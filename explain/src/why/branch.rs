@@ -71,6 +71,13 @@ impl Why {
                 },
                 branch.attempt
             )
+        } else if branch.mode() == Mode::Lock {
+            let work = words::xid(branch.held_back_by);
+            self.offer(
+                format!("accede tx why {work}"),
+                "Tells what that work waits for.",
+            );
+            format!("keeps the name until all work under the lock has ended, first {work}")
         } else if branch.held_back_by != 0 {
             let earlier = words::xid(branch.held_back_by);
             self.offer(

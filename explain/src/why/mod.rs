@@ -115,6 +115,15 @@ impl Why {
         for waiting in &detail.waiting {
             self.waiting(waiting);
         }
+        if detail
+            .branches
+            .iter()
+            .any(|branch| branch.mode() == Mode::Lock)
+        {
+            self.say("It is a named lock, and is held.".to_owned());
+            let effect = "Takes the lock from its holder, whose undecided work rolls back.";
+            return self.offer(format!("accede tx rollback {}", self.xid), effect);
+        }
         let votes: Vec<String> = of_status(detail, "kept open")
             .filter(|branch| branch.attempt > 0)
             .map(branch::name)

@@ -86,6 +86,13 @@ pub fn write(headers: &mut HeaderMap, context: Option<TransactionContext>) {
     }
 }
 
+/// Takes the headers of a transaction out of a request that has come from outside.
+pub fn remove(headers: &mut HeaderMap) {
+    for name in [XID, XID_SEATA, DEADLINE] {
+        headers.remove(name);
+    }
+}
+
 /// Reads the context that a request came with; `None` if it is in no transaction.
 ///
 /// For servers that no layer of this module fits.

@@ -38,9 +38,11 @@ mod strict_outgoing;
 
 pub use accede_proto::{XID_HEADER, XID_HEADER_SEATA};
 pub use body::IncomingBody;
-pub use headers::{DEADLINE_HEADER, InvalidHeader, read, write};
+pub use headers::{DEADLINE_HEADER, InvalidHeader, read, remove, write};
 pub use incoming::{IncomingFuture, IncomingXid, IncomingXidLayer, StrictIncomingXidLayer};
 pub use outgoing::{OutgoingXid, OutgoingXidLayer};
+#[doc(hidden)]
+pub use refusal::is_grpc;
 #[cfg(feature = "reqwest")]
 pub use reqwest_client::{OutgoingXidMiddleware, StrictOutgoingXidMiddleware};
 pub use strict_outgoing::{StrictOutgoingFuture, StrictOutgoingXid, StrictOutgoingXidLayer};

@@ -50,7 +50,8 @@ impl Refusal {
     }
 }
 
-pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+/// Whether these are the headers of a call by gRPC.
+pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))

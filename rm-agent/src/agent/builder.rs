@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use accede_link::session::{Credentials, SessionLimits, SessionOptions, normalize_addresses};
+use accede_proto::v1::Announce;
 
 use super::{
     AgentLimits, Pools, RmAgent,
@@ -92,6 +93,7 @@ pub struct RmAgentBuilder {
     databases: Vec<(String, Box<dyn Described>)>,
     actions: Vec<Act>,
     broker: Option<Broker>,
+    endpoint: Option<String>,
     requires_transactions: bool,
     limits: AgentLimits,
     session_limits: SessionLimits,
@@ -106,6 +108,7 @@ impl RmAgentBuilder {
             databases: Vec::new(),
             actions: Vec::new(),
             broker: None,
+            endpoint: None,
             requires_transactions: false,
             limits: AgentLimits::default(),
             session_limits: SessionLimits::default(),
@@ -123,6 +126,13 @@ impl RmAgentBuilder {
     /// that: see [`Credentials::from_env`].
     pub fn credentials(mut self, credentials: Credentials) -> Self {
         self.credentials = credentials;
+        self
+    }
+
+    /// Tells those who watch the service of this agent's name that this process serves it at `endpoint`,
+    /// for as long as the agent is connected. Listen there first.
+    pub fn endpoint(mut self, endpoint: impl Into<String>) -> Self {
+        self.endpoint = Some(endpoint.into());
         self
     }
 
@@ -292,7 +302,11 @@ impl RmAgentBuilder {
     /// [`Error::OtherCluster`] when two databases belong to different clusters.
     pub async fn start(self) -> Result<RmAgent, Error> {
         let coordinators = self.check()?;
-        let prepared = Prepared::new(&self.names().collect::<Vec<_>>());
+        let mut prepared = Prepared::new(&self.names().collect::<Vec<_>>());
+        prepared.announce = self.endpoint.map(|endpoint| Announce {
+            service: self.name.clone(),
+            endpoint,
+        });
         let mut pools = Pools::default();
         let mut served = Vec::with_capacity(self.databases.len() + self.actions.len());
         let mut databases: BTreeMap<String, (Arc<dyn Database>, Rooms)> = BTreeMap::new();
@@ -401,6 +415,9 @@ impl RmAgentBuilder {
             return wrong(format!(
                 "the agent's name must have 1 to {MAX_NAME_BYTES} bytes, for example \"stock\""
             ));
+        }
+        if let Some(Err(problem)) = self.endpoint.as_deref().map(accede_link::check_endpoint) {
+            return wrong(format!("the endpoint {problem}"));
         }
         if self.coordinators.is_empty() {
             return wrong(

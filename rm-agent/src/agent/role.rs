@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use accede_link::session::{BranchFrames, ClusterId, ConnectProblem, QueuedFrames, Role};
 use accede_proto::v1::{
-    OpenBranchSession, Refusal, Resource as WireResource, Subscription, Traced,
+    Announce, OpenBranchSession, Refusal, Resource as WireResource, Subscription, Traced,
     branch_event::Body as Answer, branch_request::Body as Ask, refusal::Code,
 };
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ pub(super) struct AgentRole {
     pub(super) agent: u64,
     pub(super) orders: Vec<Arc<Orders>>,
     clusters: Arc<Clusters>,
+    announce: Option<Announce>,
     /// Which resources the newest opening frame shows, by their place in `orders`.
     shown: Mutex<Vec<usize>>,
     /// The span of the order that comes next.
@@ -28,12 +29,14 @@ impl AgentRole {
         agent: u64,
         orders: Vec<Arc<Orders>>,
         clusters: Arc<Clusters>,
+        announce: Option<Announce>,
     ) -> Self {
         Self {
             name,
             agent,
             orders,
             clusters,
+            announce,
             shown: Mutex::new(Vec::new()),
             traced: Mutex::default(),
         }
@@ -89,7 +92,7 @@ impl Role<BranchFrames> for AgentRole {
         for place in self.shown.lock().drain(..) {
             self.orders[place].resource().take(cluster);
         }
-        Ok(Vec::new())
+        Ok(self.announce.iter().cloned().map(Ask::Announce).collect())
     }
 
     fn opening_refused(&self, refusal: &Refusal) {

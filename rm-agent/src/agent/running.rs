@@ -5,7 +5,7 @@ use std::sync::Arc;
 use accede_link::session::{
     BranchFrames, ConnectProblem, Credentials, Role, Session, SessionOptions, SessionStatus,
 };
-use accede_proto::v1::Mode;
+use accede_proto::v1::{Announce, Mode};
 use futures_util::future::{join_all, try_join_all};
 use tokio::{
     sync::{Semaphore, watch},
@@ -31,6 +31,7 @@ use crate::{Error, Registrar};
 
 /// What must exist before the databases' pools can: they hold the registrar.
 pub(super) struct Prepared {
+    pub(super) announce: Option<Announce>,
     agent: u64,
     resources: Arc<[Arc<Resource>]>,
     session: watch::Sender<Option<Session<BranchFrames>>>,
@@ -95,6 +96,7 @@ impl Prepared {
             agent,
         ));
         Self {
+            announce: None,
             agent,
             resources,
             session,
@@ -162,8 +164,13 @@ impl Prepared {
             orders.push(new);
         }
         let clusters = Arc::clone(&hub.clusters);
-        let role: Arc<dyn Role<BranchFrames>> =
-            Arc::new(AgentRole::new(name, self.agent, orders.clone(), clusters));
+        let role: Arc<dyn Role<BranchFrames>> = Arc::new(AgentRole::new(
+            name,
+            self.agent,
+            orders.clone(),
+            clusters,
+            self.announce,
+        ));
         for (orders, first) in orders.iter().zip(firsts) {
             let attach = attach::attach(
                 Arc::clone(&hub),

@@ -9,9 +9,7 @@
     reason = "applications choose among databases, and add none of their own"
 )]
 
-mod answer;
 mod refusal;
-mod request;
 mod service;
 
 /// The guide's code compiles.
@@ -21,6 +19,7 @@ mod guide {}
 
 use std::{fmt, ops::DerefMut, sync::Arc};
 
+use accede_link::idempotency::Caller;
 use http::request::Parts;
 use tokio::sync::{Mutex, MutexGuard};
 use uuid::Uuid;
@@ -36,8 +35,6 @@ use crate::{
 /// In `accede_inbox`, keys and tokens stand under these names in place of a subscription's.
 const REQUESTS: &str = "accede.request";
 const TOKENS: &str = "accede.token";
-
-type Caller = dyn Fn(&Parts) -> String + Send + Sync;
 
 /// Which requests are served, of those that may change something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,18 +1,15 @@
 //! What the layer answers by itself.
 
-use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
-use tonic::{Code, Status, body::Body};
-
-use crate::limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_IDEMPOTENT_BODY_BYTES};
+use accede_link::idempotency::{MalformedKey, limits::MAX_IDEMPOTENT_BODY_BYTES, plain};
+use http::{Response, StatusCode};
+use tonic::{Code, body::Body};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("this request needs an Idempotency-Key; send the same one with each repeat")]
     NoKey,
-    #[error(
-        "a request has one Idempotency-Key, of 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes; use a UUID"
-    )]
-    MalformedKey,
+    #[error(transparent)]
+    MalformedKey(#[from] MalformedKey),
     #[error("the Idempotency-Key is not a token of this service, or is too old; fetch a new one")]
     NoToken,
     #[error(
@@ -37,8 +34,8 @@ pub(super) enum Refusal {
 
 impl Refusal {
     pub(super) fn into_response(self, is_grpc: bool) -> Response<Body> {
-        let (status, code) = match &self {
-            Self::NoKey | Self::MalformedKey | Self::NoToken => {
+        let codes = match &self {
+            Self::NoKey | Self::MalformedKey(_) | Self::NoToken => {
                 (StatusCode::BAD_REQUEST, Code::InvalidArgument)
             }
             Self::OtherRequest => (StatusCode::UNPROCESSABLE_ENTITY, Code::FailedPrecondition),
@@ -51,15 +48,6 @@ impl Refusal {
                 (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable)
             }
         };
-        if is_grpc {
-            return Status::new(code, self.to_string()).into_http();
-        }
-        let mut response = Response::new(Body::new(self.to_string()));
-        *response.status_mut() = status;
-        response.headers_mut().insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("text/plain; charset=utf-8"),
-        );
-        response
+        plain(codes, self.to_string(), is_grpc)
     }
 }

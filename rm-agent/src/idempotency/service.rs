@@ -2,9 +2,13 @@
 
 use std::task::{Context, Poll};
 
+use accede_link::{
+    idempotency::{self, Answer, whole},
+    propagate,
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http::{Request, Response};
 use http_body_util::Full;
 use prost::Message as _;
 use tonic::body::Body;
@@ -12,12 +16,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 use uuid::Uuid;
 
-use super::{
-    Demand, IdempotencyLayer, Once, REQUESTS, TOKENS,
-    answer::{Answer, whole},
-    refusal::Refusal,
-    request,
-};
+use super::{Demand, IdempotencyLayer, Once, REQUESTS, TOKENS, refusal::Refusal};
 use crate::store::messages::inbox::Notes;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -68,8 +67,7 @@ where
     fn call(&mut self, request: Request<In>) -> Self::Future {
         // The one that was found ready serves this request.
         let Self { mut inner, layer } = std::mem::replace(self, self.clone());
-        let kind = request.headers().get(CONTENT_TYPE);
-        let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        let is_grpc = propagate::is_grpc(request.headers());
         let request = request.map(Body::new);
         Box::pin(async move {
             let once = Once::new(layer.pool.clone());
@@ -104,7 +102,7 @@ impl<DB: Notes> IdempotencyLayer<DB> {
             return Ok(Admitted::New(request, None));
         }
         let (head, body) = request.into_parts();
-        let key = match (request::key(&head)?, self.demand) {
+        let key = match (idempotency::key(&head)?, self.demand) {
             (Some(key), _) => key,
             (None, Demand::Nothing) => {
                 return Ok(Admitted::New(Request::from_parts(head, body), None));
@@ -114,8 +112,8 @@ impl<DB: Notes> IdempotencyLayer<DB> {
         // Before the transaction, so that a slow caller holds no connection.
         let (body, _) = whole(body).await.ok_or(Refusal::RequestBody)?;
         let caller = self.caller.as_ref().map(|caller| caller(&head));
-        let id = request::id(caller.as_deref(), key);
-        let digest = request::digest(&head, caller.as_deref(), &body);
+        let id = idempotency::id(caller.as_deref(), key);
+        let digest = idempotency::digest(&head, caller.as_deref(), &body);
         let mut tx = once.transaction().await?;
         // A repeat that comes while the first request is under way waits here for its end.
         if !DB::note(&mut tx, id, REQUESTS).await? {
@@ -142,11 +140,7 @@ fn repeat(kept: Option<Vec<u8>>, digest: &[u8]) -> Result<Response<Body>, Refusa
     if answer.request != digest {
         return Err(Refusal::OtherRequest);
     }
-    let mut response = answer.into_response();
-    response
-        .headers_mut()
-        .insert("idempotent-replayed", HeaderValue::from_static("true"));
-    Ok(response)
+    Ok(answer.into_replay())
 }
 
 /// Commits with a success. Any other answer rolls back and leaves the key free.

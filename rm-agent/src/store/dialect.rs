@@ -335,8 +335,8 @@ pub(super) trait Dialect: Lendable + Driver {
         plan: &'c Self::Plan,
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>>;
 
-    /// A message was written into the outbox, which is not one of the branch's changes.
-    fn after_message(_: &mut AtConnection<Self>) {}
+    /// A message or a token was written, which is not one of the branch's changes.
+    fn after_own_row(_: &mut AtConnection<Self>) {}
 
     // --- the end of a branch
 

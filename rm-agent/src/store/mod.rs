@@ -19,6 +19,7 @@ mod dialect;
 pub(crate) mod fence;
 pub(crate) mod finish;
 mod fired;
+pub(crate) mod lease;
 pub(crate) mod ledger;
 mod lender;
 mod lock_check;

@@ -21,7 +21,7 @@ use crate::{at::analysis::HOW_TO_PUBLISH, error::Error, message::Message};
 
 /// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
 /// and `accede_answer`: what a branch notes there is taken back when it is undone.
-const NAMES: [&str; 9] = [
+const NAMES: [&str; 11] = [
     "undo_log",
     "accede_meta",
     "accede_fence",
@@ -31,6 +31,8 @@ const NAMES: [&str; 9] = [
     "accede_reader",
     "accede_parked",
     "accede_dropped",
+    "accede_lease",
+    "accede_sequence",
 ];
 
 /// What keeps a branch from writing a table of this name, and what to do, if it is one of this library's.
@@ -95,6 +97,13 @@ pub(super) trait OwnTables: Dialect {
     /// Behind an INSERT into a table with this column: nothing happens if the row's key is taken.
     fn unless_taken(_column: &str) -> String {
         "ON CONFLICT DO NOTHING".to_owned()
+    }
+
+    /// Behind an INSERT into a table whose key is `name`: if there is such a row, it is locked, and this
+    /// column gets the value, in which it stands as `old`.
+    fn or_set(table: &str, column: &str, value: &dyn Fn(&str) -> String) -> String {
+        let value = value(&format!("{table}.{column}"));
+        format!("ON CONFLICT (name) DO UPDATE SET {column} = {value}")
     }
 
     /// Deletes about so many of the rows that meet a condition, in a table whose key begins with `key`.

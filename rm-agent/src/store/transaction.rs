@@ -1,6 +1,7 @@
 //! A local transaction: plain, or a branch of a global one.
 
 mod commit;
+mod fence;
 mod messages;
 
 use std::{fmt, sync::Arc};

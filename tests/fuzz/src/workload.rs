@@ -221,7 +221,7 @@ impl Workload {
         let mode = Mode::ALL[self.random.below(Mode::ALL.len())];
         let place = match mode {
             Mode::At | Mode::Xa => self.resource(),
-            Mode::Tcc | Mode::Saga | Mode::ThreePhase | Mode::Message => {
+            Mode::Tcc | Mode::Saga | Mode::ThreePhase | Mode::Message | Mode::Lock => {
                 ACTIONS[self.random.below(ACTIONS.len())].into()
             }
         };

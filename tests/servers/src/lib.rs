@@ -3,6 +3,7 @@
 //! `database()` of each module makes an empty database on a server that all tests of one program
 //! share. A test that stops its server starts one of its own.
 
+pub mod broker;
 pub mod mariadb;
 pub mod postgres;
 

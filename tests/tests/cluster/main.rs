@@ -7,5 +7,6 @@ mod doors;
 mod hosts;
 mod leaders;
 mod lists;
+mod locks;
 mod members;
 mod world;

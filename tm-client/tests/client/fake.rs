@@ -351,7 +351,16 @@ impl State {
                 });
                 Some(Event::Outcome(outcome))
             }
-            Ask::Traced(_) => None,
+            // Locks, keys, ids and services are tested with the real coordinator.
+            Ask::Traced(_)
+            | Ask::BeginUnderLock(_)
+            | Ask::TakeLock(_)
+            | Ask::ClaimKey(_)
+            | Ask::CommitWithResult(_)
+            | Ask::LeaseForIds(_)
+            | Ask::TakeNumbers(_)
+            | Ask::Announce(_)
+            | Ask::WatchService(_) => None,
             Ask::GetOutcome(ask) => self.script.answers_questions.then(|| self.tell(ask.xid)),
             Ask::StartSaga(start) => {
                 let asked = |(_, ask): &&Frame| matches!(ask, Ask::StartSaga(_));

@@ -15,11 +15,13 @@ use crate::{
     command::{
         AmendBranch, Begin, BindResource, Blocked, BranchDone, Command, Commit, DoomBranch,
         EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem, Repair,
-        RepairVerb, RollBack, TakeOffice, Trace, WithdrawBranch,
+        RepairVerb, RollBack, TakeNumbers, TakeOffice, Trace, WithdrawBranch,
     },
     id::{Attempt, BranchId, Epoch, ProcessId, RequestId, WorkerId, Xid},
     keyed::{AddBranch, BeginKeyed},
     mode::Mode,
+    named_lock::{BeginUnderLock, RenewLock, TakeLock},
+    once::{ClaimKey, CommitWithResult},
     payload::Payload,
     retention::{Retention, get_retention, put_retention},
     timeline::TraceParent,
@@ -47,19 +49,43 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.fixed(process.0);
             w.varint(worker.0.into());
         }
-        Command::Begin(Begin {
-            process,
-            xid,
-            name,
-            timeout_ms,
-            parent,
-        }) => {
+        Command::Begin(begin) => {
             w.u8(tag::BEGIN);
+            put_begin(w, begin);
+        }
+        Command::BeginUnderLock(under) => {
+            w.u8(tag::BEGIN_UNDER_LOCK);
+            put_begin(w, &under.begin);
+            put_xid(w, under.lock);
+        }
+        Command::TakeLock(take) => {
+            w.u8(tag::TAKE_LOCK);
+            TakeLock::put(w, take);
+        }
+        Command::RenewLock(renew) => {
+            w.u8(tag::RENEW_LOCK);
+            put_xid(w, renew.xid);
+        }
+        Command::ClaimKey(claim) => {
+            w.u8(tag::CLAIM_KEY);
+            put_xid(w, claim.xid);
+            w.str(&claim.key);
+            w.fixed(claim.content);
+        }
+        Command::CommitWithResult(commit) => {
+            w.u8(tag::COMMIT_WITH_RESULT);
+            put_xid(w, commit.xid);
+            w.bytes(&commit.result);
+        }
+        Command::LeaseForIds(process) => {
+            w.u8(tag::LEASE_FOR_IDS);
             w.fixed(process.0);
-            put_xid(w, *xid);
-            w.str(name);
-            w.varint((*timeout_ms).into());
-            w.option(*parent, put_xid);
+        }
+        Command::TakeNumbers(take) => {
+            w.u8(tag::TAKE_NUMBERS);
+            w.str(&take.sequence);
+            w.varint(take.count.into());
+            w.varint(take.above);
         }
         Command::BindResource(BindResource { resource, database }) => {
             w.u8(tag::BIND_RESOURCE);
@@ -205,12 +231,27 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             process: get_process(r)?,
             worker: get_worker(r)?,
         }),
-        tag::BEGIN => Command::Begin(Begin {
-            process: get_process(r)?,
+        tag::BEGIN => Command::Begin(get_begin(r)?),
+        tag::BEGIN_UNDER_LOCK => Command::BeginUnderLock(BeginUnderLock {
+            begin: get_begin(r)?,
+            lock: get_xid(r)?,
+        }),
+        tag::TAKE_LOCK => Command::TakeLock(TakeLock::get(r)?),
+        tag::RENEW_LOCK => Command::RenewLock(RenewLock { xid: get_xid(r)? }),
+        tag::CLAIM_KEY => Command::ClaimKey(ClaimKey {
             xid: get_xid(r)?,
-            name: r.shared_str()?,
-            timeout_ms: r.small("time-out in milliseconds")?,
-            parent: r.option(get_xid)?,
+            key: r.str()?.into(),
+            content: r.fixed()?,
+        }),
+        tag::COMMIT_WITH_RESULT => Command::CommitWithResult(CommitWithResult {
+            xid: get_xid(r)?,
+            result: r.bytes()?.into(),
+        }),
+        tag::LEASE_FOR_IDS => Command::LeaseForIds(get_process(r)?),
+        tag::TAKE_NUMBERS => Command::TakeNumbers(TakeNumbers {
+            sequence: r.str()?.into(),
+            count: r.small("count of numbers")?,
+            above: r.varint()?,
         }),
         tag::BEGIN_KEYED => Command::BeginKeyed(BeginKeyed::get(r)?.into()),
         tag::ADD_BRANCH => Command::AddBranch(AddBranch::get(r)?),
@@ -286,6 +327,24 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
     })
 }
 
+fn put_begin(w: &mut Writer, begin: &Begin) {
+    w.fixed(begin.process.0);
+    put_xid(w, begin.xid);
+    w.str(&begin.name);
+    w.varint(begin.timeout_ms.into());
+    w.option(begin.parent, put_xid);
+}
+
+fn get_begin(r: &mut Reader<'_>) -> Result<Begin, DecodeError> {
+    Ok(Begin {
+        process: get_process(r)?,
+        xid: get_xid(r)?,
+        name: r.shared_str()?,
+        timeout_ms: r.small("time-out in milliseconds")?,
+        parent: r.option(get_xid)?,
+    })
+}
+
 pub(crate) fn put_mode(w: &mut Writer, mode: Mode) {
     w.u8(match mode {
         Mode::At => 1,
@@ -294,6 +353,7 @@ pub(crate) fn put_mode(w: &mut Writer, mode: Mode) {
         Mode::Saga => 4,
         Mode::ThreePhase => 5,
         Mode::Message => 6,
+        Mode::Lock => 7,
     });
 }
 
@@ -305,6 +365,7 @@ pub(crate) fn get_mode(r: &mut Reader<'_>) -> Result<Mode, DecodeError> {
         4 => Mode::Saga,
         5 => Mode::ThreePhase,
         6 => Mode::Message,
+        7 => Mode::Lock,
         tag => return Err(DecodeError::UnknownTag { what: "mode", tag }),
     })
 }

@@ -442,10 +442,10 @@ fn each_kind_of_damage_has_its_name() {
         }
     );
     assert_eq!(
-        refused(&register(&[1, 0, 7])),
+        refused(&register(&[1, 0, 8])),
         UnknownTag {
             what: "mode",
-            tag: 7
+            tag: 8
         }
     );
 }
@@ -521,5 +521,5 @@ fn the_level_stands_for_these_formats() {
     };
     let commands = (0..=u8::MAX).filter(is_known).count();
     let snapshot = crate::State::new().to_snapshot()[0];
-    assert_eq!((LEVEL, BATCH_VERSION, snapshot, commands), (4, 1, 8, 30));
+    assert_eq!((LEVEL, BATCH_VERSION, snapshot, commands), (5, 1, 9, 37));
 }

@@ -111,7 +111,7 @@ pub(super) fn fits(branch: &CalledBranch) -> Result<(), Rejection> {
     )?;
     match branch.mode {
         Mode::Xa | Mode::Tcc | Mode::Saga => Ok(()),
-        Mode::At | Mode::ThreePhase | Mode::Message => Err(Rejection::Malformed(
+        Mode::At | Mode::ThreePhase | Mode::Message | Mode::Lock => Err(Rejection::Malformed(
             "only branches of XA, TCC and sagas can be called",
         )),
     }

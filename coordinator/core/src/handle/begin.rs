@@ -17,9 +17,18 @@ use crate::{
 
 impl Context<'_> {
     pub(crate) fn begin(&mut self, command: &Begin) -> Reply {
+        // What is nested in work under a lock is under that lock, too.
+        let parent = command.parent.and_then(|xid| self.state.transaction(xid));
+        self.begin_under(command, parent.and_then(Transaction::under_lock))
+    }
+
+    pub(super) fn begin_under(&mut self, command: &Begin, lock: Option<Xid>) -> Reply {
         match self.admit_begin(command) {
             Ok(true) => {
                 self.open(command, command.timeout_ms.into(), None);
+                if let Some(lock) = lock {
+                    self.enter_lock(command.xid, lock);
+                }
                 self.unpark(command.xid);
                 Reply::Ok
             }

@@ -8,7 +8,8 @@ use crate::{
     deadline::Timer,
     effect::Effect,
     handle::Context,
-    id::{BranchId, Xid},
+    id::{BranchId, Timestamp, Xid},
+    mode::Mode,
     reply::{Decision, Rejection, Reply, RollBackReason, Waiter},
     row_lock::TicketId,
     status::{BranchEvent, BranchStatus, Event, Status},
@@ -18,8 +19,12 @@ use crate::{
 impl Context<'_> {
     /// Decides to commit: frees the row locks and orders every branch to finish.
     pub(super) fn decide_commit(&mut self, xid: Xid) -> Reply {
+        if let Some(rolled_back) = self.roll_back_without_lock(xid) {
+            return rolled_back;
+        }
         let reply = Reply::Decided(Decision::Commit, None);
-        let done = |branch: &&Branch| branch.status == BranchStatus::Done;
+        let done =
+            |branch: &&Branch| branch.status == BranchStatus::Done && branch.mode != Mode::Lock;
         let branches = self.indexed(xid).branches.iter().filter(done);
         let done: Vec<(BranchId, bool)> = branches
             .map(|branch| (branch.id, branch.mode.is_pre_committed()))
@@ -100,6 +105,14 @@ impl Context<'_> {
         self.effects.push(Effect::Decided { xid, decision });
         self.end_plan(xid, reply);
         self.stop_preparing(xid);
+        self.end_work_under(xid);
+    }
+
+    /// Of an active transaction.
+    pub(super) fn move_deadline(&mut self, xid: Xid, to: Timestamp) {
+        let former = core::mem::replace(&mut self.indexed(xid).deadline, to);
+        self.state.deadlines.disarm(former, Timer::Deadline(xid));
+        self.state.deadlines.arm(to, Timer::Deadline(xid));
     }
 
     /// From now on neither its deadline nor its worker's lease ends the transaction.

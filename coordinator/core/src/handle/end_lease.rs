@@ -43,10 +43,8 @@ impl Context<'_> {
             if transaction.commits_by_itself() {
                 continue;
             }
-            let deadline = core::mem::replace(&mut transaction.deadline, now);
             transaction.lease_ended = true;
-            self.state.deadlines.disarm(deadline, Timer::Deadline(xid));
-            self.state.deadlines.arm(now, Timer::Deadline(xid));
+            self.move_deadline(xid, now);
         }
     }
 }

@@ -39,6 +39,7 @@ impl Context<'_> {
     }
 
     fn deadline_is_over(&mut self, xid: Xid) {
+        let has_lost_a_lock = self.state.has_lost_a_lock(xid);
         let transaction = self.indexed(xid);
         #[cfg(not(feature = "planted-bugs"))]
         assert_eq!(
@@ -46,7 +47,9 @@ impl Context<'_> {
             crate::status::Status::Active,
             "what is decided or delegated has no deadline"
         );
-        let reason = if transaction.lease_ended {
+        let reason = if has_lost_a_lock {
+            RollBackReason::LockLost
+        } else if transaction.lease_ended {
             RollBackReason::LeaseEnded
         } else {
             RollBackReason::TimedOut

@@ -9,7 +9,7 @@ use crate::{
     command::LeaseWorker,
     deadline::Timer,
     handle::Context,
-    id::WorkerId,
+    id::{ProcessId, WorkerId},
     limits::{LEASE_RANGE_MS, LEASE_TTL_MS},
     reply::{Lease, Rejection, Reply},
     worker::{Holder, Worker},
@@ -34,8 +34,30 @@ impl Context<'_> {
             (Some(worker), Some(asked)) if worker == asked => Ok(self.renew(worker)),
             // It believes in a lease that has ended: its ids must not be taken up again.
             (_, Some(_)) => Err(Rejection::LeaseEnded),
-            (None, None) => self.grant_lease(command),
+            (None, None) => {
+                let id = self.take_free_worker()?;
+                Ok(self.grant_lease(id, command.process, &command.name))
+            }
         }
+    }
+
+    /// The range of a worker id that was held of late begins in the future. Ids that sort by their time
+    /// get another one, as long as there is one.
+    pub(crate) fn lease_for_ids(&mut self, process: ProcessId) -> Reply {
+        if let Some(&worker) = self.state.leased.get(&process) {
+            return Reply::Leased(self.renew(worker));
+        }
+        let (state, wall) = (&*self.state, self.wall.since_xid_epoch());
+        let mut free = state.free_workers.iter().copied();
+        let rested = free.find(|id| state.workers[id].ceiling_ms <= wall);
+        let Some(id) = rested
+            .or_else(|| self.unused_worker())
+            .or_else(|| state.free_workers.first().copied())
+        else {
+            return Reply::Refused(Rejection::NoWorkerLeft);
+        };
+        self.state.free_workers.remove(&id);
+        Reply::Leased(self.grant_lease(id, process, "ids"))
     }
 
     fn renew(&mut self, id: WorkerId) -> Lease {
@@ -55,8 +77,7 @@ impl Context<'_> {
         lease(id, worker)
     }
 
-    fn grant_lease(&mut self, command: &LeaseWorker) -> Result<Lease, Rejection> {
-        let id = self.take_free_worker()?;
+    fn grant_lease(&mut self, id: WorkerId, process: ProcessId, name: &str) -> Lease {
         let until = self.state.now.plus(u64::from(LEASE_TTL_MS));
         let worker = self.state.workers.entry(id).or_default();
         #[cfg(feature = "planted-bugs")]
@@ -65,24 +86,26 @@ impl Context<'_> {
         }
         worker.begin_range(self.wall);
         worker.lease = Some(Holder {
-            process: command.process,
-            name: Arc::from(command.name.as_str()),
+            process,
+            name: Arc::from(name),
             until,
         });
         let lease = lease(id, worker);
         self.state.deadlines.arm(until, Timer::Lease(id));
-        self.state.leased.insert(command.process, id);
-        Ok(lease)
+        self.state.leased.insert(process, id);
+        lease
     }
 
     /// A worker id that nobody holds.
     pub(super) fn take_free_worker(&mut self) -> Result<WorkerId, Rejection> {
-        if let Some(id) = self.state.free_workers.pop_first() {
-            return Ok(id);
-        }
+        let free = self.state.free_workers.pop_first();
+        free.or_else(|| self.unused_worker())
+            .ok_or(Rejection::NoWorkerLeft)
+    }
+
+    fn unused_worker(&self) -> Option<WorkerId> {
         let next = u16::try_from(self.state.workers.len()).map(WorkerId).ok();
-        let next = next.filter(|id| *id <= WorkerId::MAX);
-        next.ok_or(Rejection::NoWorkerLeft)
+        next.filter(|id| *id <= WorkerId::MAX)
     }
 }
 

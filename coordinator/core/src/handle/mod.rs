@@ -8,6 +8,7 @@ mod bind_resource;
 mod blocked;
 mod branch_done;
 mod check_locks;
+mod claim_key;
 mod commit;
 mod doom_branch;
 mod drop_message;
@@ -25,6 +26,8 @@ mod repair;
 mod roll_back;
 mod start_saga;
 mod subscribe;
+mod take_lock;
+mod take_numbers;
 mod take_office;
 mod trace;
 mod withdraw_branch;
@@ -38,8 +41,10 @@ mod one_phase;
 mod phase_two;
 mod pre_commit;
 mod request;
+mod same_request;
 mod size;
 mod steps;
+mod under_lock;
 
 use crate::{
     effect::Effects, id::WallTime, state::State, timeline::Happening, transaction::Transaction,

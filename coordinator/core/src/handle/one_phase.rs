@@ -57,6 +57,9 @@ impl Context<'_> {
 
     /// From now on this branch decides.
     pub(super) fn delegate(&mut self, xid: Xid, id: BranchId) -> Reply {
+        if let Some(rolled_back) = self.roll_back_without_lock(xid) {
+            return rolled_back;
+        }
         #[cfg(feature = "planted-bugs")]
         let deadline = self.indexed(xid).deadline;
         self.leave_active(xid);

@@ -91,7 +91,7 @@ impl Context<'_> {
     /// other; a transaction without unfinished branches ends.
     pub(super) fn go_on(&mut self, xid: Xid) {
         let transaction = self.indexed(xid);
-        if transaction.status.decision() == Some(Decision::RollBack) {
+        if transaction.decision() == Some(Decision::RollBack) && transaction.lock.is_none() {
             let mut seen = BTreeSet::new();
             let mut next = Vec::new();
             #[cfg(feature = "planted-bugs")]
@@ -216,20 +216,40 @@ impl Context<'_> {
         self.state.locks.release(xid, id, &resource, &locks)
     }
 
+    /// The transaction may be forgotten afterwards.
     pub(super) fn end_if_over(&mut self, xid: Xid) {
-        let now = self.state.now;
         let transaction = self.indexed(xid);
-        let over = transaction.branches.iter().all(|b| b.status.is_over());
-        let Some(decision) = transaction.decision() else {
+        let Some(decision) = transaction
+            .decision()
+            .filter(|_| !transaction.status.has_ended())
+        else {
             return;
         };
-        if !over || transaction.status.has_ended() {
-            return;
+        let is_over = match transaction.lock {
+            Some(_) => self.pass_lock_on(xid),
+            None => transaction.branches.iter().all(|b| b.status.is_over()),
+        };
+        if is_over {
+            let under = self.indexed(xid).under.take();
+            self.end(xid, decision);
+            if let Some(lock) = under {
+                self.leave_lock(xid, lock);
+            }
         }
-        // Nobody asks how a message went, and there are many. Only what an operator did stays known.
-        if transaction.is_message() && transaction.repairs.is_empty() {
+    }
+
+    fn end(&mut self, xid: Xid, decision: Decision) {
+        let now = self.state.now;
+        let transaction = self.indexed(xid);
+        // Nobody asks how a message or a lock went, and there are many. Only what an operator did stays
+        // known, and that a lock was lost.
+        let was_lost = decision == Decision::RollBack && transaction.token().is_some();
+        if transaction.is_message() && transaction.repairs.is_empty()
+            || transaction.lock.is_some() && !was_lost
+        {
             return self.forget(xid);
         }
+        let undone = transaction.once.take_if(|_| decision == Decision::RollBack);
         transaction.ended_at = Some(now);
         if let Some(options) = transaction
             .keyed
@@ -238,6 +258,7 @@ impl Context<'_> {
         {
             self.state.payload_bytes -= options.len() as u64;
         }
+        self.free_key(undone);
         self.turn(xid, Event::End);
         self.state.ended.insert((now, xid));
         self.effects.push(Effect::Ended { xid, decision });
@@ -269,6 +290,7 @@ impl Context<'_> {
     fn forget(&mut self, xid: Xid) {
         if let Some(transaction) = self.state.transactions.remove(xid) {
             self.state.payload_bytes -= transaction.saga().map_or(0, Saga::payload_bytes);
+            self.free_key(transaction.once);
         }
     }
 }

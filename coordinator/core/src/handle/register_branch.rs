@@ -27,7 +27,7 @@ fn check(command: &RegisterBranch) -> Result<(), Rejection> {
     size::check("a branch's payload", payload, MAX_PAYLOAD_BYTES)?;
     if !command.mode.is_registered() {
         return Err(Rejection::Malformed(
-            "no branch can join for a message; publish the message",
+            "no branch can join for a message or a lock; publish the message, or take the lock",
         ));
     }
     if !command.locks.is_empty() && !command.mode.takes_row_locks() {

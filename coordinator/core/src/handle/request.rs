@@ -1,23 +1,23 @@
 //! What registering a branch and checking locks share: repeats, queues, refusals.
 
 use alloc::{collections::BTreeSet, vec::Vec};
-use core::hash::Hasher as _;
 
+use super::same_request::{digest, repeats};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
-    command::{CheckLocks, Command, RegisterBranch},
+    command::{Command, RegisterBranch},
     deadline::Timer,
     effect::Effect,
     handle::Context,
-    hash::Folded,
     id::{BranchId, RequestId, Timestamp, Xid},
     limits::{
         MAX_BRANCHES, MAX_LOCK_WAIT_MS, MAX_PARKED_REQUESTS, MAX_REQUESTS, MAX_WAITING_REQUESTS,
         PARK_MS,
     },
-    lock_mode::{LockMode, RowLock},
-    mode::Mode,
+    lock_mode::RowLock,
+    mode::{Mode, Place},
+    named_lock::TakeLock,
     reply::{Rejection, Reply, Waiter, Whereabouts},
     row_lock::{Dequeued, Ticket, TicketId, Wanted},
     saga::Saga,
@@ -25,6 +25,9 @@ use crate::{
     status::Status,
     transaction::{Answer, Branch, Request, Transaction},
 };
+
+pub(super) const IS_A_LOCK: Rejection =
+    Rejection::Malformed("it is a lock, which nothing joins; begin a transaction under it");
 
 impl Context<'_> {
     /// The reply to a register or check.
@@ -122,6 +125,10 @@ impl Context<'_> {
     }
 
     fn reply_for(&self, xid: Xid, request: RequestId, answer: &Answer) -> Reply {
+        let token = || self.state.transactions.get(xid)?.token();
+        if let Some(token) = (request == TakeLock::REQUEST).then(token).flatten() {
+            return Reply::LockHeld { token };
+        }
         match answer {
             Answer::Waiting(_) => Reply::Waiting(Waiter::Request(xid, request)),
             Answer::Registered {
@@ -185,6 +192,9 @@ impl Context<'_> {
         }
         if let Some(decision) = transaction.decision() {
             return Err(Shed::Unrecorded(Rejection::AlreadyDecided(decision)));
+        }
+        if transaction.lock.is_some() && wanted.place() != Place::Locks {
+            return Err(Shed::Unrecorded(IS_A_LOCK));
         }
         if transaction.commit_asked() {
             return Err(Shed::Recorded(Rejection::CommitAsked));
@@ -312,6 +322,8 @@ impl Context<'_> {
         });
         if keep_open {
             self.keep_open(xid, id);
+        } else if register.mode == Mode::Lock {
+            self.lock_is_granted(xid, id);
         } else {
             self.prepare_what_is_open(xid);
         }
@@ -517,78 +529,4 @@ enum Shed {
     Unrecorded(Rejection),
     /// A repeat gets the same.
     Recorded(Rejection),
-}
-
-/// The same request once more; its wait limit may differ in a repeat, and the first one counts.
-fn repeats(known: &Command, command: &Command) -> bool {
-    match (known, command) {
-        (Command::RegisterBranch(known), Command::RegisterBranch(c)) => {
-            let wait_limit_ms = c.wait_limit_ms;
-            let known = known.clone();
-            *c == RegisterBranch {
-                wait_limit_ms,
-                ..known
-            }
-        }
-        (Command::CheckLocks(known), Command::CheckLocks(c)) => {
-            let wait_limit_ms = c.wait_limit_ms;
-            let known = known.clone();
-            *c == CheckLocks {
-                wait_limit_ms,
-                ..known
-            }
-        }
-        (known, command) => known == command,
-    }
-}
-
-/// A digest of all that makes a request what it is; its wait limit may differ in a repeat.
-fn digest(wanted: &Wanted) -> u64 {
-    let mut hash = Folded::default();
-    hash.write_u64(match wanted {
-        Wanted::Register(_) => 1,
-        Wanted::Check(_) => 2,
-    });
-    hash.write(wanted.resource().as_bytes());
-    for (key, mode) in wanted.locks() {
-        hash.write(key);
-        digest_mode(&mut hash, mode);
-    }
-    if let Wanted::Register(register) = wanted {
-        digest_end(&mut hash, register);
-    }
-    hash.finish()
-}
-
-/// A branch of AT adds nothing: what came before there were other modes keeps its digest.
-fn digest_end(hash: &mut Folded, register: &RegisterBranch) {
-    hash.write_u64(match register.mode {
-        Mode::At => return,
-        Mode::Xa => 1,
-        Mode::Tcc => 2,
-        Mode::Saga => 3,
-        Mode::ThreePhase => 4,
-        Mode::Message => 5,
-    });
-    hash.write(&register.payload);
-    if register.can_keep_open {
-        hash.write_u64(1);
-    }
-}
-
-/// An exclusive lock adds nothing: it is what keys are locked by unless told otherwise.
-fn digest_mode(hash: &mut Folded, mode: &LockMode) {
-    match mode {
-        LockMode::Exclusive => {}
-        LockMode::Shared => hash.write_u64(1),
-        LockMode::Escrow(deltas) => {
-            hash.write_u64(2);
-            for change in deltas.iter() {
-                hash.write(change.column.as_bytes());
-                for number in [change.delta, change.value, change.lower, change.upper] {
-                    hash.write_u64(number as u64);
-                }
-            }
-        }
-    }
 }

@@ -69,6 +69,9 @@ impl Context<'_> {
                 _ => Rejection::DifferentContent,
             });
         }
+        if transaction.lock.is_some() {
+            return Err(super::request::IS_A_LOCK);
+        }
         if transaction.saga().is_some() {
             return Err(Rejection::OtherSaga);
         }

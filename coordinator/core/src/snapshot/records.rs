@@ -92,6 +92,9 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
         decided: None,
         trace: None,
         keyed: None,
+        lock: None,
+        under: None,
+        once: None,
         ended_at: r.option(|r| r.varint().map(Timestamp))?,
         branches: r.list(|r| get_branch(r, version))?,
         requests: r.list(get_request_record)?,
@@ -216,6 +219,7 @@ fn put_reason(w: &mut Writer, reason: &RollBackReason) {
             w.varint(branch.0.into());
         }
         RollBackReason::LeaseEnded => w.u8(4),
+        RollBackReason::LockLost => w.u8(8),
         RollBackReason::LocalCommitUnknown(branch, detail) => {
             w.u8(5);
             w.varint(branch.0.into());
@@ -243,6 +247,7 @@ fn get_reason(r: &mut Reader<'_>) -> Get<RollBackReason> {
         5 => RollBackReason::LocalCommitUnknown(get_branch_id(r)?, r.string()?),
         6 => RollBackReason::StepFailed(get_branch_id(r)?, r.string()?),
         7 => RollBackReason::BranchFailed(get_branch_id(r)?, r.string()?),
+        8 => RollBackReason::LockLost,
         tag => {
             return Err(DecodeError::UnknownTag {
                 what: "reason",

@@ -6,10 +6,13 @@
 mod blocked;
 mod commit;
 mod half_messages;
+mod ids;
 pub(crate) mod keyed;
 mod locks;
 mod messages;
 mod modes;
+mod named_locks;
+mod once;
 mod one_phase;
 mod outside;
 mod phase_two;
@@ -358,7 +361,12 @@ pub(super) fn check_always(state: &State) {
         payloads += transaction
             .keyed()
             .map_or(0, |keyed| keyed.options.len() as u64);
-        let decided_commit = transaction.decision() == Some(Decision::Commit);
+        payloads += transaction
+            .once
+            .as_ref()
+            .map_or(0, |once| once.result.len() as u64);
+        let has_work = state.work_under(transaction.xid()).next().is_some();
+        let decided_commit = transaction.decision() == Some(Decision::Commit) && !has_work;
         for branch in transaction.branches() {
             if decided_commit || branch.status().is_over() {
                 assert_eq!(
@@ -384,7 +392,7 @@ pub(super) fn check_always(state: &State) {
         let over = transaction.branches().iter().all(|b| b.status().is_over());
         assert_eq!(
             transaction.status().has_ended(),
-            transaction.decision().is_some() && over
+            transaction.decision().is_some() && over && !has_work
         );
         let stuck = transaction
             .branches()

@@ -17,6 +17,20 @@ enum Step {
         shape: u8,
         timeout: u32,
     },
+    Lock {
+        of: usize,
+        shape: u8,
+    },
+    UnderLock {
+        of: usize,
+    },
+    RenewLock {
+        of: usize,
+    },
+    Claim {
+        of: usize,
+        shape: u8,
+    },
     AddBranch {
         of: usize,
     },
@@ -97,6 +111,10 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (1..5_000_u32, any::<bool>()).prop_map(|(timeout, nested)| Step::Begin { timeout, nested }),
         3 => (any::<u8>(), 1..5_000_u32).prop_map(|(shape, timeout)| Step::BeginKeyed { shape, timeout }),
+        5 => (of.clone(), any::<u8>()).prop_map(|(of, shape)| Step::Lock { of, shape }),
+        3 => of.clone().prop_map(|of| Step::UnderLock { of }),
+        1 => of.clone().prop_map(|of| Step::RenewLock { of }),
+        3 => (of.clone(), any::<u8>()).prop_map(|(of, shape)| Step::Claim { of, shape }),
         2 => of.clone().prop_map(|of| Step::AddBranch { of }),
         8 => (of.clone(), any::<bool>(), (0..16_u8, any::<u8>()), 0..400_u32, any::<bool>(), 0..9_u8).prop_map(
             |(of, resource, (keys, modes), wait, local, known)| Step::Register { of, resource, keys, modes, wait, local, known: known > 0 }),
@@ -145,6 +163,23 @@ impl Run {
                 self.world.begin_reply(xid, timeout, parent);
             }
             Step::BeginKeyed { shape, timeout } => self.begin_keyed(shape, timeout),
+            Step::Lock { of, shape } => self.lock(of, shape),
+            Step::UnderLock { of } => {
+                let lock = self.pick(of);
+                self.xids.push(self.world.begin_named("work", Some(lock)).0);
+            }
+            Step::RenewLock { of } => {
+                let xid = self.pick(of);
+                self.world.apply(Command::RenewLock(RenewLock { xid }));
+            }
+            Step::Claim { of, shape } => {
+                let xid = self.pick(of);
+                self.world
+                    .claim(xid, ["k", "l"][usize::from(shape & 1)], (shape & 2).into());
+                if shape & 4 != 0 {
+                    self.world.commit_with(xid, b"result");
+                }
+            }
             Step::AddBranch { of } => {
                 let (xid, request, branch) =
                     (self.pick(of), self.world.request(), keyed::called("c"));
@@ -330,6 +365,24 @@ impl Run {
         }
         self.xids.push(begin.xid);
         self.world.apply(Command::BeginKeyed(begin.into()));
+    }
+
+    fn lock(&mut self, of: usize, shape: u8) {
+        let sharings = [
+            Sharing::Exclusive,
+            Sharing::Shared,
+            Sharing::Permits(1),
+            Sharing::Permits(2),
+        ];
+        let (sharing, name) = (
+            sharings[usize::from(shape & 3)],
+            if shape & 4 == 0 { "x" } else { "y" },
+        );
+        let under = (shape & 8 != 0).then(|| self.pick(of));
+        let (xid, _) = self
+            .world
+            .lock(name, sharing, u32::from(shape & 48) * 40, under);
+        self.xids.push(xid);
     }
 
     /// Up to four messages, of two keys or none.

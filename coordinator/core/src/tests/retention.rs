@@ -253,12 +253,28 @@ fn a_snapshot_of_version_7_is_read() {
 fn a_snapshot_of_version_8_is_read() {
     let mut w = as_in_version_6();
     w.prepared("order-17");
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v8.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v8.bin");
+    assert_eq!(old[0], 8);
+    assert_eq!(State::from_snapshot(old), Ok(w.state));
+}
+
+#[test]
+fn a_snapshot_of_version_9_is_read() {
+    let mut w = as_in_version_6();
+    let (lock, _) = w.lock("job", Sharing::Permits(1), 5_000, None);
+    w.lock("job", Sharing::Shared, 0, None);
+    let (work, _) = w.begin_named("work", Some(lock));
+    w.claim(work, "k", 7);
+    w.commit_with(work, b"result");
+    w.begin_named("open", Some(lock));
+    w.begin_named("without a lock", Some(work));
+    w.numbers("invoice", 10, 0);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v9.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 8);
+    assert_eq!(old[0], 9);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

@@ -366,7 +366,7 @@ impl Ledger {
             let in_line = match order.mode {
                 Mode::At => b.resource() == &order.resource,
                 Mode::Saga => true,
-                Mode::Xa | Mode::Tcc | Mode::ThreePhase | Mode::Message => false,
+                Mode::Xa | Mode::Tcc | Mode::ThreePhase | Mode::Message | Mode::Lock => false,
             };
             in_line && b.mode() == order.mode && !b.status().is_over()
         };

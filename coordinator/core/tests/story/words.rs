@@ -212,6 +212,7 @@ fn reply(reply: &Reply) -> String {
             let outcomes: Vec<String> = outcomes.iter().map(outcome).collect();
             outcomes.join(", ")
         }
+        Reply::LockHeld { .. } | Reply::Claimed(_) | Reply::Numbers { .. } => format!("{reply:?}"),
         Reply::MessagePrepared(_) => "half message kept".to_owned(),
         Reply::SubscriptionRemoved { dropped } => format!("{dropped} messages dropped"),
         Reply::MoreIsDue => "more is due".into(),
@@ -270,6 +271,7 @@ fn reason(reason: &RollBackReason) -> String {
         RollBackReason::StepFailed(branch, detail) => {
             format!("branch {} could not be done, {detail:?}", branch.0)
         }
+        RollBackReason::LockLost => "its lock was lost".into(),
         RollBackReason::BranchFailed(branch, detail) => {
             format!("branch {} was kept open and failed, {detail:?}", branch.0)
         }

@@ -129,6 +129,7 @@ fn reason(reason: &RollBackReason) -> Reason {
         RollBackReason::LeaseEnded => "lease_ended",
         RollBackReason::LocalCommitUnknown(..) => "local_commit_unknown",
         RollBackReason::StepFailed(..) => "step_failed",
+        RollBackReason::LockLost => "lock_lost",
         RollBackReason::BranchFailed(..) => "branch_failed",
     };
     Reason {

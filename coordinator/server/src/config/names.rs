@@ -3,7 +3,12 @@
 use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX};
 
 /// Variables with the prefix that the commands read themselves.
-const OF_COMMANDS: [&str; 2] = ["ACCEDE_COORDINATOR", "ACCEDE_CONFIG"];
+const OF_COMMANDS: [&str; 4] = [
+    "ACCEDE_COORDINATOR",
+    "ACCEDE_CONFIG",
+    "ACCEDE_LOCK",
+    "ACCEDE_LOCK_TOKEN",
+];
 /// A misspelt name is at most this many edits away from the right one; a short one is closer.
 const NEAR: usize = 3;
 /// What other programs call these settings.

@@ -9,7 +9,7 @@ use accede_proto::v1::{
 };
 use tonic::Streaming;
 
-use super::{Found, first, read_chunk, while_valid};
+use super::{Found, first, read_chunk, registry::Listed, while_valid};
 use crate::{
     access::Caller,
     convert,
@@ -42,6 +42,7 @@ pub(super) async fn run(
             session: Arc::clone(&session),
             resources,
             caller: caller.clone(),
+            listed: Listed::new(&hub, caller.clone()),
         };
         while_valid(&hub, &caller, &output, reader.read(&hub, &mut requests)).await;
         hub.orders.detach(&session);
@@ -148,6 +149,7 @@ struct Reader {
     /// The agent's resources: requests share these names.
     resources: Vec<Resource>,
     caller: Caller,
+    listed: Listed,
 }
 
 impl Reader {
@@ -193,7 +195,7 @@ impl Reader {
     }
 
     /// What the driver has to do for a request; `None` if there is nothing.
-    fn job(&self, hub: &Hub, request: BranchRequest) -> Result<Option<Job>, Box<Refusal>> {
+    fn job(&mut self, hub: &Hub, request: BranchRequest) -> Result<Option<Job>, Box<Refusal>> {
         let tag = request.tag;
         let job = |command, ask| {
             let call = BranchCall {
@@ -307,6 +309,7 @@ impl Reader {
                 job(Command::PrepareMessage(half), BranchAsk::PrepareMessage)
             }
             Some(Body::MessagesSeen(seen)) => self.messages_seen(hub, tag, seen).map(|()| None),
+            Some(Body::Announce(announce)) => self.listed.announce(announce).map(|()| None),
             Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
                 "the session is open already; open another stream to show other resources",
             ))),

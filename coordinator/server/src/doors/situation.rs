@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use accede_core::{
-    Action, Branch, BranchStatus, State, Transaction, Walk, Xid, limits::FAILED_REASON_BYTES,
+    Action, Branch, BranchStatus, Mode, State, Transaction, Walk, Xid, limits::FAILED_REASON_BYTES,
 };
 use accede_proto::v1::{Matches, Search, Situation, WaitsFor};
 
@@ -181,6 +181,7 @@ impl OperatorDoor {
                 }
             }
             (BranchStatus::Registered, _) => WaitsFor::LocalCommit,
+            _ if branch.mode() == Mode::Lock => return None,
             _ => state
                 .held_back_by(transaction, branch)
                 .and(Some(WaitsFor::EarlierMessage))?,

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use accede_core::{Command, Commit, EndLease, LeaseWorker, ProcessId, Reply, WorkerId};
+use accede_core::{Command, Commit, EndLease, LeaseWorker, ProcessId, Reply, WorkerId, Xid};
 use accede_proto::v1::{
-    OpenTransactionSession, TransactionEvent, TransactionRequest, transaction_event,
+    Begin, OpenTransactionSession, TransactionEvent, TransactionRequest, transaction_event,
     transaction_request::Body,
 };
 use tonic::{Status, Streaming};
 
-use super::{Found, first, read_chunk, while_valid};
+use super::{Found, first, read_chunk, registry::Listed, while_valid};
 use crate::{
     access::Caller,
-    clock, convert,
+    clock,
+    convert::{self, services},
     hub::Hub,
     intake::Job,
     output::Output,
@@ -34,7 +35,8 @@ pub(super) async fn run(
     };
     hub.metrics.transaction_sessions.increment(1);
     if let Some((session, worker)) = open(&hub, opening, &output).await {
-        let read = read(&hub, &mut requests, &session, worker);
+        let listed = Listed::new(&hub, caller.clone());
+        let read = read(&hub, &mut requests, &session, (worker, listed));
         while_valid(&hub, &caller, &output, read).await;
         tracing::debug!(
             process = session.process.0,
@@ -125,7 +127,7 @@ async fn read(
     hub: &Hub,
     requests: &mut Streaming<TransactionRequest>,
     session: &Arc<TransactionSession>,
-    worker: WorkerId,
+    (worker, mut listed): (WorkerId, Listed),
 ) {
     let mut buffer = Vec::new();
     let mut jobs = Vec::new();
@@ -142,10 +144,11 @@ async fn read(
                 closing = Some(());
                 break;
             }
-            jobs.extend(job(hub, session, request));
+            jobs.extend(job(hub, session, &mut listed, request));
         }
         hub.intake.submit(jobs.drain(..));
         if closing.is_some() {
+            drop(listed);
             return close(hub, session.process, worker).await;
         }
         buffer = chunk;
@@ -167,7 +170,12 @@ async fn close(hub: &Hub, process: ProcessId, worker: WorkerId) {
 }
 
 /// What the driver has to do for a request; `None` if it is answered already.
-fn job(hub: &Hub, session: &Arc<TransactionSession>, request: TransactionRequest) -> Option<Job> {
+fn job(
+    hub: &Hub,
+    session: &Arc<TransactionSession>,
+    listed: &mut Listed,
+    request: TransactionRequest,
+) -> Option<Job> {
     let tag = request.tag;
     let call = |ask| {
         ReplyTo::Transactions(TransactionCall {
@@ -176,20 +184,34 @@ fn job(hub: &Hub, session: &Arc<TransactionSession>, request: TransactionRequest
             ask,
         })
     };
+    let service = |command: Command| {
+        let ask = call(TransactionAsk::Service(command.xid()));
+        Job::Command(command, ask)
+    };
     let checked = match request.body {
-        Some(Body::Begin(begin)) => {
-            let bits = begin.xid;
-            return match convert::begin(begin, session.process) {
-                Ok(begin) => {
-                    let ask = call(TransactionAsk::Begin(begin.xid));
-                    Some(hub.job(Command::Begin(begin), ask))
-                }
-                Err(refusal) => {
-                    session.refuse_begin(bits, *refusal);
-                    None
-                }
-            };
+        Some(Body::Begin(begin)) => return begin_job(hub, session, begin, None),
+        Some(Body::BeginUnderLock(under)) => {
+            return begin_job(
+                hub,
+                session,
+                under.begin.unwrap_or_default(),
+                Some(under.lock),
+            );
         }
+        Some(Body::TakeLock(take)) => services::take_lock(take, 0).map(service),
+        Some(Body::ClaimKey(claim)) => services::claim_key(claim).map(service),
+        Some(Body::TakeNumbers(take)) => services::take_numbers(take).map(service),
+        Some(Body::CommitWithResult(commit)) => {
+            services::commit_with_result(&commit).map(|commit| {
+                let ask = call(TransactionAsk::Decide(commit.xid, Some(clock::now())));
+                Job::Command(Command::CommitWithResult(commit), ask)
+            })
+        }
+        Some(Body::LeaseForIds(lease)) => convert::process(lease.client).map(|process| {
+            Job::Command(Command::LeaseForIds(process), call(TransactionAsk::Renew))
+        }),
+        Some(Body::Announce(announce)) => Err(listed.announce(announce).err()?),
+        Some(Body::WatchService(watch)) => Err(listed.watch(hub, session, watch.service).err()?),
         Some(Body::Traced(traced)) => {
             return Some(hub.job(hub.trace(traced.xid, &traced.traceparent)?, ReplyTo::Nobody));
         }
@@ -216,18 +238,9 @@ fn job(hub: &Hub, session: &Arc<TransactionSession>, request: TransactionRequest
             };
             Job::Command(Command::LeaseWorker(command), call(TransactionAsk::Renew))
         }),
-        Some(Body::GetOutcome(get)) => convert::xid(get.xid).map(|xid| {
-            let session = Arc::clone(session);
-            Job::Read(Box::new(move |state| {
-                let outcome = state
-                    .map_err(|trouble| refusal::of_trouble(&trouble))
-                    .and_then(|state| convert::outcome(state, xid));
-                match outcome {
-                    Ok(outcome) => session.push(tag, transaction_event::Body::Outcome(outcome)),
-                    Err(refusal) => session.refuse(tag, refusal),
-                }
-            }))
-        }),
+        Some(Body::GetOutcome(get)) => {
+            convert::xid(get.xid).map(|xid| outcome_job(Arc::clone(session), tag, xid))
+        }
         Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
             "the session is open already; open another stream for another session",
         ))),
@@ -239,6 +252,38 @@ fn job(hub: &Hub, session: &Arc<TransactionSession>, request: TransactionRequest
     checked
         .map_err(|refusal| session.refuse(tag, *refusal))
         .ok()
+}
+
+fn begin_job(
+    hub: &Hub,
+    session: &Arc<TransactionSession>,
+    begin: Begin,
+    lock: Option<u64>,
+) -> Option<Job> {
+    let bits = begin.xid;
+    let checked = convert::begin(begin, session.process)
+        .and_then(|begin| Ok((begin.xid, services::begin_under(begin, lock)?)));
+    let (xid, command) = checked
+        .map_err(|refusal| session.refuse_begin(bits, *refusal))
+        .ok()?;
+    let call = TransactionCall {
+        session: Arc::clone(session),
+        tag: 0,
+        ask: TransactionAsk::Begin(xid),
+    };
+    Some(hub.job(command, ReplyTo::Transactions(call)))
+}
+
+fn outcome_job(session: Arc<TransactionSession>, tag: u64, xid: Xid) -> Job {
+    Job::Read(Box::new(move |state| {
+        let outcome = state
+            .map_err(|trouble| refusal::of_trouble(&trouble))
+            .and_then(|state| convert::outcome(state, xid));
+        match outcome {
+            Ok(outcome) => session.push(tag, transaction_event::Body::Outcome(outcome)),
+            Err(refusal) => session.refuse(tag, refusal),
+        }
+    }))
 }
 
 /// The status of a stream that cannot be opened at all.

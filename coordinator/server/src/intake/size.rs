@@ -7,6 +7,10 @@ pub(super) fn size(command: &Command) -> usize {
     const FIXED: usize = 48;
     let variable: usize = match command {
         Command::Begin(begin) => begin.name.len(),
+        Command::BeginUnderLock(under) => under.begin.name.len(),
+        Command::ClaimKey(claim) => claim.key.len(),
+        Command::CommitWithResult(commit) => commit.result.len(),
+        Command::TakeNumbers(take) => take.sequence.len(),
         Command::NameAction(name) => name.action.len(),
         Command::LeaseWorker(lease) => lease.name.len(),
         Command::RegisterBranch(branch) => {

@@ -105,7 +105,7 @@ impl Timed {
                 },
                 ms,
             ),
-            Happening::Over(branch) => {
+            Happening::Over(branch) if branch.mode() != Mode::Lock => {
                 let ms = branch
                     .times()
                     .over?

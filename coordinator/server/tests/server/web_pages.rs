@@ -55,7 +55,7 @@ async fn grpc_needs_its_own_content_type() {
         "content-type: text/plain",
         "content-type: application/x-www-form-urlencoded",
         "content-type: multipart/form-data; boundary=application/grpc",
-        "content-type: application/json",
+        "content-type: text/plain; application/json",
         "content-type:",
         "accept: application/grpc",
     ] {

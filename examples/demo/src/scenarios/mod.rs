@@ -2,6 +2,7 @@
 
 mod cluster;
 mod crossing;
+mod gateway;
 mod hot_product;
 mod killed;
 mod message;
@@ -39,9 +40,10 @@ pub(crate) struct Scenario {
 }
 
 /// Those of a mode, in the order in which they run.
-pub(crate) fn of(mode: ShopMode, on_cluster: bool) -> &'static [Scenario] {
+pub(crate) fn of(mode: ShopMode, on_cluster: bool, behind_gateway: bool) -> &'static [Scenario] {
     match mode {
         _ if on_cluster => &cluster::ALL,
+        _ if behind_gateway => &gateway::ALL,
         ShopMode::Message => &message::ALL,
         _ => &ALL,
     }

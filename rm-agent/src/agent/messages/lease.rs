@@ -34,7 +34,10 @@ impl Lease {
     pub(super) async fn is_mine(&mut self) -> Result<bool, PhaseTwoError> {
         let now = clock::now();
         if self.until.is_none_or(|until| until <= now) {
-            let is_mine = self.tables.lease(&self.applicant, RELAY_TERM).await?;
+            let is_mine = self
+                .tables
+                .apply_for_lease(&self.applicant, RELAY_TERM)
+                .await?;
             self.until = is_mine.then(|| now + RELAY_TERM / 3);
         }
         Ok(self.until.is_some())
@@ -43,7 +46,10 @@ impl Lease {
     /// Whoever is next need not wait for the end of its time.
     pub(super) async fn hand_over(&mut self) {
         if self.until.take().is_some()
-            && let Err(reason) = self.tables.lease(&self.applicant, Duration::ZERO).await
+            && let Err(reason) = self
+                .tables
+                .apply_for_lease(&self.applicant, Duration::ZERO)
+                .await
         {
             tracing::debug!(applicant = ?self.applicant, %reason, "a lease was not handed over");
         }

@@ -84,6 +84,10 @@ impl OwnTables for MySql {
         format!("ON DUPLICATE KEY UPDATE {column} = {column}")
     }
 
+    fn or_set(_: &str, column: &str, value: &dyn Fn(&str) -> String) -> String {
+        format!("ON DUPLICATE KEY UPDATE {column} = {}", value(column))
+    }
+
     fn delete_some(table: &str, _: &str, condition: &str, rows: usize) -> String {
         format!("DELETE FROM {table} WHERE {condition} LIMIT {rows}")
     }

@@ -32,12 +32,12 @@ impl Applicant {
 #[async_trait]
 pub(crate) trait Leases {
     /// Takes or keeps a lease for this long by the database's clock. False: somebody else has it.
-    async fn lease(&self, applicant: &Applicant, term: Duration) -> Done<bool>;
+    async fn apply_for_lease(&self, applicant: &Applicant, term: Duration) -> Done<bool>;
 }
 
 #[async_trait]
 impl<DB: OwnTables> Leases for AtPool<DB> {
-    async fn lease(&self, applicant: &Applicant, term: Duration) -> Done<bool> {
+    async fn apply_for_lease(&self, applicant: &Applicant, term: Duration) -> Done<bool> {
         let (owner, name) = (applicant.owner, DB::text(&applicant.name));
         let (now, until) = (DB::NOW, DB::after(term));
         let (table, row, make) = match applicant.subscription.as_deref().map(DB::text) {

@@ -81,7 +81,7 @@ pub(crate) fn no_table(table: &str) -> Error {
     Error::Schema { reason }
 }
 
-fn missing<DB: OwnTables>(
+pub(super) fn missing<DB: OwnTables>(
     table: &'static str,
     doing: &'static str,
 ) -> impl FnOnce(sqlx::Error) -> Error {

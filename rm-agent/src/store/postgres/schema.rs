@@ -14,6 +14,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/postgres/0003_accede_message.sql"),
     "\n",
     include_str!("../../../migrations/postgres/0004_accede_delivery.sql"),
+    "\n",
+    include_str!("../../../migrations/postgres/0005_accede_lease.sql"),
 );
 
 async fn connect(url: &str) -> Result<PgPool, Error> {

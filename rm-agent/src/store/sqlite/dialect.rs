@@ -137,7 +137,7 @@ impl Dialect for Sqlite {
     }
 
     /// The rows that a branch changed are counted in the end: this one is not among them.
-    fn after_message(connection: &mut AtConnection) {
+    fn after_own_row(connection: &mut AtConnection) {
         let begun = connection.own_branch().own.begun();
         begun.session.total_changes += 1;
     }

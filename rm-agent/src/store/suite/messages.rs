@@ -344,7 +344,7 @@ pub(super) async fn one_at_a_time_sends<DB: Tested>() {
         &Applicant::new("another", None),
     );
     let lease = async |owner, term| {
-        let lease = f.pool.lease(owner, term).await;
+        let lease = f.pool.apply_for_lease(owner, term).await;
         lease.expect("the table is there")
     };
     assert!(lease(one, SOON).await);

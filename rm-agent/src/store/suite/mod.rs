@@ -15,6 +15,7 @@ mod escrow;
 mod fixture;
 mod global_lock;
 pub(super) mod large;
+mod leases;
 mod lending;
 mod messages;
 mod narrow;
@@ -86,6 +87,13 @@ macro_rules! everywhere {
                 a_check_sees_all_writes_and_reads_ask_nothing,
                 a_dropped_check_rolls_back,
                 what_a_savepoint_took_back_is_not_checked,
+            }
+            leases {
+                one_of_many_gets_a_lease_and_tokens_grow,
+                names_of_leases_are_text_and_compared_exactly,
+                a_holder_hears_that_its_lease_went_to_another,
+                a_former_holder_is_fenced_even_after_an_undo,
+                segments_of_a_sequence_do_not_overlap,
             }
             lending {
                 a_connection_goes_back_to_its_pool_when_nobody_uses_it,

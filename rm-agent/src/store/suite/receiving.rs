@@ -327,7 +327,9 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: Tested>(
     assert!(due(Some(keys[0])).await.is_empty());
     for (name, is_free) in [(NAME, true), (NAME, false), ("mail", true)] {
         assert_eq!(
-            f.pool.lease(&Applicant::new("me", Some(name)), SOON).await,
+            f.pool
+                .apply_for_lease(&Applicant::new("me", Some(name)), SOON)
+                .await,
             Ok(is_free)
         );
     }

@@ -109,7 +109,7 @@ pub(super) async fn an_agent_sends_what_was_written<DB: Tested>() {
     agent.shutdown().await;
     let next = f
         .pool
-        .lease(&Applicant::new("the next agent", None), SOON)
+        .apply_for_lease(&Applicant::new("the next agent", None), SOON)
         .await;
     assert!(next.expect("the table is there"), "handed over");
 }

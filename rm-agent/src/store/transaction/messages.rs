@@ -29,7 +29,7 @@ impl<DB: OwnTables> AtConnection<DB> {
             Ok(_) => {
                 self.state = State::Open;
                 self.own_branch().publishes = true;
-                DB::after_message(self);
+                DB::after_own_row(self);
                 Ok(())
             }
             Err(error) if DB::fails_alone(&error) => {

@@ -399,6 +399,63 @@ fn golden() -> Vec<(Command, &'static str)> {
     ]
 }
 
+fn golden_of_services() -> Vec<(Command, &'static str)> {
+    use crate::{
+        Begin, BeginUnderLock, ClaimKey, CommitWithResult, RenewLock, Sharing, TakeLock,
+        TakeNumbers,
+    };
+    let xid = crate::Xid::new(0x0123_4567_89ab_cdef).expect("an id");
+    let begin = Begin {
+        process: ProcessId(1),
+        xid,
+        name: "n".into(),
+        timeout_ms: 5,
+        parent: None,
+    };
+    let take = |sharing| {
+        Command::TakeLock(TakeLock {
+            xid,
+            sharing,
+            wait_ms: 5,
+            term_ms: 6,
+        })
+    };
+    vec![
+        (
+            Command::BeginUnderLock(BeginUnderLock { begin, lock: xid }),
+            "1f0100000000000000efcdab8967452301016e0500efcdab8967452301",
+        ),
+        (take(Sharing::Exclusive), "20efcdab8967452301010506"),
+        (take(Sharing::Shared), "20efcdab8967452301020506"),
+        (take(Sharing::Permits(4)), "20efcdab896745230103040506"),
+        (Command::RenewLock(RenewLock { xid }), "21efcdab8967452301"),
+        (
+            Command::ClaimKey(ClaimKey {
+                xid,
+                key: "k".into(),
+                content: 7,
+            }),
+            "22efcdab8967452301016b0700000000000000",
+        ),
+        (
+            Command::CommitWithResult(CommitWithResult {
+                xid,
+                result: b"r"[..].into(),
+            }),
+            "23efcdab89674523010172",
+        ),
+        (Command::LeaseForIds(ProcessId(1)), "240100000000000000"),
+        (
+            Command::TakeNumbers(TakeNumbers {
+                sequence: "s".into(),
+                count: 5,
+                above: 6,
+            }),
+            "2501730506",
+        ),
+    ]
+}
+
 fn key(bytes: &[u8]) -> LockKey {
     LockKey::from(bytes)
 }
@@ -411,7 +468,7 @@ fn hex(bytes: &[u8]) -> String {
 fn the_bytes_of_version_1_stay_readable() {
     // at 1000, wall 1_767_225_600_000, one command.
     let head = "01e80780d0eab6b73301";
-    for (command, expected) in golden() {
+    for (command, expected) in golden().into_iter().chain(golden_of_services()) {
         let (at, wall) = (Timestamp(1000), WallTime::XID_EPOCH);
         let bytes = encode_batch(at, wall, core::slice::from_ref(&command));
         assert_eq!(hex(&bytes), format!("{head}{expected}"), "{command:?}");

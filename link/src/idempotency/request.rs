@@ -7,11 +7,18 @@ use http::{
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-use super::refusal::Refusal;
-use crate::limits::MAX_IDEMPOTENCY_KEY_BYTES;
+use super::limits::MAX_IDEMPOTENCY_KEY_BYTES;
+
+/// Tells who has sent a request.
+pub type Caller = dyn Fn(&Parts) -> String + Send + Sync;
+
+/// A request has several keys, or one that is empty or too long.
+#[derive(Debug, thiserror::Error)]
+#[error("a request has one Idempotency-Key, of 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes; use a UUID")]
+pub struct MalformedKey;
 
 /// The key of a request: its header, or for a form, which cannot set one, a parameter of its URL.
-pub(super) fn key(request: &Parts) -> Result<Option<&[u8]>, Refusal> {
+pub fn key(request: &Parts) -> Result<Option<&[u8]>, MalformedKey> {
     let headers = request.headers.get_all("idempotency-key").iter();
     let query = request.uri.query().unwrap_or_default().split('&');
     let in_query = query.filter_map(|pair| pair.strip_prefix("idempotency-key="));
@@ -21,22 +28,22 @@ pub(super) fn key(request: &Parts) -> Result<Option<&[u8]>, Refusal> {
     let key = match (keys.next(), keys.next()) {
         (None, _) => return Ok(None),
         (Some([b'"', key @ .., b'"'] | key), None) => key,
-        (Some(_), Some(_)) => return Err(Refusal::MalformedKey),
+        (Some(_), Some(_)) => return Err(MalformedKey),
     };
     match key.len() {
         1..=MAX_IDEMPOTENCY_KEY_BYTES => Ok(Some(key)),
-        _ => Err(Refusal::MalformedKey),
+        _ => Err(MalformedKey),
     }
 }
 
-/// The id of a caller's key in `accede_inbox`.
-pub(super) fn id(caller: Option<&str>, key: &[u8]) -> Uuid {
+/// The id of a caller's key, under which it is kept.
+pub fn id(caller: Option<&str>, key: &[u8]) -> Uuid {
     let caller = Uuid::new_v5(&Uuid::nil(), caller.unwrap_or_default().as_bytes());
     Uuid::new_v5(&caller, key)
 }
 
 /// The same for a request and its repeats. The credentials count if nothing else tells who calls.
-pub(super) fn digest(request: &Parts, caller: Option<&str>, body: &[u8]) -> Vec<u8> {
+pub fn digest(request: &Parts, caller: Option<&str>, body: &[u8]) -> Vec<u8> {
     let path = request
         .uri
         .path_and_query()

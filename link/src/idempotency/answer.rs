@@ -1,17 +1,20 @@
-//! An answer as `accede_answer` keeps it, in Protocol Buffers: a field's number never changes.
+//! An answer as it is kept for repeats, in Protocol Buffers: a field's number never changes.
+
+use std::fmt;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 use http_body_util::{BodyExt as _, Full, Limited};
-use tonic::body::Body;
+use tonic::{Code, Status, body::Body};
 
-use crate::limits::MAX_IDEMPOTENT_BODY_BYTES;
+use super::limits::MAX_IDEMPOTENT_BODY_BYTES;
 
+/// All of a response.
 #[derive(prost::Message)]
-pub(super) struct Answer {
+pub struct Answer {
     /// The digest of the request.
     #[prost(bytes = "vec", tag = "1")]
-    pub(super) request: Vec<u8>,
+    pub request: Vec<u8>,
     #[prost(uint32, tag = "2")]
     status: u32,
     #[prost(message, repeated, tag = "3")]
@@ -31,7 +34,7 @@ struct Header {
 }
 
 /// A whole body and its trailers; `None`: it broke off or is too large.
-pub(super) async fn whole(body: Body) -> Option<(Bytes, HeaderMap)> {
+pub async fn whole(body: Body) -> Option<(Bytes, HeaderMap)> {
     let all = Limited::new(body, MAX_IDEMPOTENT_BODY_BYTES)
         .collect()
         .await
@@ -41,7 +44,8 @@ pub(super) async fn whole(body: Body) -> Option<(Bytes, HeaderMap)> {
 }
 
 impl Answer {
-    pub(super) async fn read(response: Response<Body>) -> Option<Self> {
+    /// `None`: as in [`whole`].
+    pub async fn read(response: Response<Body>) -> Option<Self> {
         let (head, body) = response.into_parts();
         let (body, trailers) = whole(body).await?;
         let list = |headers: &HeaderMap| {
@@ -61,12 +65,33 @@ impl Answer {
     }
 
     /// A redirect is one, too: it is what a form is answered with.
-    pub(super) fn is_success(&self) -> bool {
+    pub fn is_success(&self) -> bool {
         let mut all = self.headers.iter().chain(&self.trailers);
         self.status < 400 && !all.any(|header| header.name == "grpc-status" && header.value != b"0")
     }
 
-    pub(super) fn into_response(self) -> Response<Body> {
+    /// Whether it has ended as gRPC requires.
+    pub fn has_grpc_status(&self) -> bool {
+        self.grpc_status().is_some()
+    }
+
+    fn grpc_status(&self) -> Option<&[u8]> {
+        let mut all = self.trailers.iter().chain(&self.headers);
+        all.find(|header| header.name == "grpc-status")
+            .map(|header| &header.value[..])
+    }
+
+    /// For a repeat of its request.
+    pub fn into_replay(self) -> Response<Body> {
+        let mut response = self.into_response();
+        response
+            .headers_mut()
+            .insert("idempotent-replayed", HeaderValue::from_static("true"));
+        response
+    }
+
+    /// As it came.
+    pub fn into_response(self) -> Response<Body> {
         let map = |headers: Vec<Header>| -> HeaderMap {
             let read = |Header { name, value }| {
                 HeaderName::try_from(name)
@@ -84,6 +109,29 @@ impl Answer {
         *response.headers_mut() = map(self.headers);
         response
     }
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.grpc_status() {
+            Some(code) => write!(f, "{:?}", Code::from_bytes(code)),
+            None => write!(f, "{}", self.status),
+        }
+    }
+}
+
+/// An answer of a layer itself, in the protocol of its request.
+pub fn plain((status, code): (StatusCode, Code), text: String, is_grpc: bool) -> Response<Body> {
+    if is_grpc {
+        return Status::new(code, text).into_http();
+    }
+    let mut response = Response::new(Body::new(text));
+    *response.status_mut() = status;
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
+    response
 }
 
 #[cfg(test)]

@@ -1,22 +1,22 @@
-//! A real broker in a temporary folder.
+//! A real broker, or another server of `packaging/broker-server`, in a temporary folder.
 
 use std::{
     fs::File,
     path::PathBuf,
     process::{Child, Command},
+    time::Duration,
 };
 
-use accede_test_servers::free_port;
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use crate::until;
+use crate::free_port;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/broker-server");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/broker-server");
 
 /// Killed when it is dropped.
-pub(crate) struct Server {
+pub struct Server {
     kind: &'static str,
     ports: [u16; 2],
     process: Option<Child>,
@@ -24,7 +24,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) async fn new(kind: &'static str) -> Result<Self> {
+    /// Installs it if needed, and starts it.
+    ///
+    /// # Errors
+    /// If it cannot be had, or does not come up.
+    pub async fn new(kind: &'static str) -> Result<Self> {
         ensure!(
             Command::new(SCRIPT)
                 .args(["install", kind])
@@ -42,15 +46,21 @@ impl Server {
         Ok(server)
     }
 
-    pub(crate) fn address(&self) -> String {
+    /// Host and port.
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.ports[0])
     }
 
-    pub(crate) fn data(&self) -> PathBuf {
+    /// Where its files are.
+    pub fn data(&self) -> PathBuf {
         self.folder.path().join("data")
     }
 
-    pub(crate) async fn start(&mut self) -> Result<()> {
+    /// Starts it again, with its files.
+    ///
+    /// # Errors
+    /// If it does not listen within two minutes.
+    pub async fn start(&mut self) -> Result<()> {
         let path = self.folder.path().join("log");
         let (mut command, log) = (Command::new(SCRIPT), File::create(&path)?);
         command
@@ -58,13 +68,17 @@ impl Server {
             .arg(self.data())
             .args(self.ports.map(|port| port.to_string()));
         self.process = Some(command.stderr(log.try_clone()?).stdout(log).spawn()?);
-        let listens = until(async || Ok(TcpStream::connect(self.address()).await?)).await;
-        listens
-            .map(drop)
-            .map_err(|error| error.context(std::fs::read_to_string(path).unwrap_or_default()))
+        let listens = async {
+            while TcpStream::connect(self.address()).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let listens = tokio::time::timeout(Duration::from_secs(120), listens).await;
+        listens.with_context(|| std::fs::read_to_string(path).unwrap_or_default())
     }
 
-    pub(crate) fn kill(&mut self) {
+    /// SIGKILL.
+    pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill().and_then(|()| process.wait());
         }

@@ -1,0 +1,80 @@
+//! As little of HTTP/1.1 as a load needs. A library would take a third of two cores from the server that is
+//! measured.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpListener, TcpStream},
+};
+
+type Connection = BufReader<TcpStream>;
+
+/// Keeps a connection for each request in flight.
+pub(crate) struct Client {
+    server: SocketAddr,
+    idle: Mutex<Vec<Connection>>,
+}
+
+impl Client {
+    pub(crate) fn new(server: SocketAddr) -> Self {
+        Self {
+            server,
+            idle: Mutex::default(),
+        }
+    }
+
+    /// The body of the answer.
+    pub(crate) async fn post(&self, path: &str, json: &str) -> Result<String> {
+        let idle = self.idle.lock().pop();
+        let mut connection = match idle {
+            Some(connection) => connection,
+            None => BufReader::new(TcpStream::connect(self.server).await?),
+        };
+        let (host, length) = (self.server, json.len());
+        let request = format!(
+            "POST {path} HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{json}"
+        );
+        connection.write_all(request.as_bytes()).await?;
+        let answer = read_body(&mut connection).await?;
+        self.idle.lock().push(connection);
+        Ok(answer)
+    }
+}
+
+/// Answers every request with an empty object.
+pub(crate) async fn serve(listener: TcpListener) {
+    while let Ok((stream, _)) = listener.accept().await {
+        tokio::spawn(async move {
+            let (mut connection, answer) = (
+                BufReader::new(stream),
+                b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
+            );
+            while read_body(&mut connection).await.is_ok()
+                && connection.write_all(answer).await.is_ok()
+            {}
+        });
+    }
+}
+
+async fn read_body(connection: &mut Connection) -> Result<String> {
+    let (mut line, mut length) = (String::new(), None);
+    while line != "\r\n" {
+        line.clear();
+        ensure!(
+            connection.read_line(&mut line).await? > 0,
+            "the connection has ended"
+        );
+        if let Some((_, value)) = line
+            .split_once(':')
+            .filter(|(name, _)| name.eq_ignore_ascii_case("content-length"))
+        {
+            length = Some(value.trim().parse()?);
+        }
+    }
+    let mut body = vec![0; length.context("a message has no content-length")?];
+    connection.read_exact(&mut body).await?;
+    Ok(String::from_utf8(body)?)
+}

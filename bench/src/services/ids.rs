@@ -1,0 +1,36 @@
+//! Makes ids in one thread.
+
+use std::hint::black_box;
+
+use accede_tm_client::TransactionClient;
+use anyhow::Result;
+use uuid::Uuid;
+
+use super::Way;
+use crate::clock;
+
+/// A lease has room for 30 million ahead of the clock, which all rounds share.
+const BURST: u32 = 2_000_000;
+
+fn way<T>(name: &'static str, next: impl AsyncFn() -> Result<T> + Clone + 'static) -> Way {
+    let measure = move |_| {
+        let next = next.clone();
+        Box::pin(async move {
+            let began = clock::now();
+            for _ in 0..BURST {
+                black_box(next().await?);
+            }
+            Ok(f64::from(BURST) / (clock::now() - began).as_secs_f64())
+        }) as _
+    };
+    (name, Box::new(measure))
+}
+
+pub(super) async fn ways(client: &TransactionClient) -> Result<Vec<Way>> {
+    let (ids, sequence) = (client.ids().await?, client.sequence("bench", 0));
+    Ok(vec![
+        way("Accede's ids", async move || Ok(ids.next()?)),
+        way("UUIDv7", async || Ok(Uuid::now_v7())),
+        way("a sequence", async move || Ok(sequence.next().await?)),
+    ])
+}

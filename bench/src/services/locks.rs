@@ -1,0 +1,68 @@
+//! Takes and releases locks that nobody else wants.
+
+use std::{sync::Arc, time::Duration};
+
+use accede_test_servers::broker::Server;
+use accede_tm_client::TransactionClient;
+use anyhow::Result;
+use locks_example::{on_redis, on_zookeeper};
+use parking_lot::Mutex;
+
+use super::{ROUND, Way};
+use crate::{repeat, report::progress};
+
+/// `server` runs for as long as the way exists.
+fn way<F>(
+    name: &'static str,
+    server: Option<Server>,
+    once: impl Fn(String) -> F + Clone + Send + 'static,
+) -> Way
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    let measure = move |callers| {
+        let (_runs, once) = (&server, once.clone());
+        let free = Arc::new(Mutex::new(Vec::from_iter(0..callers)));
+        Box::pin(repeat::per_second(callers, ROUND, move || {
+            let (number, free) = (free.lock().pop().unwrap_or_default(), Arc::clone(&free));
+            let done = once(format!("job-{number}"));
+            async move { done.await.map(|()| free.lock().push(number)) }
+        })) as _
+    };
+    (name, Box::new(measure))
+}
+
+pub(super) async fn ways(client: &TransactionClient) -> Result<Vec<Way>> {
+    let client = client.clone();
+    let mut ways = vec![way("Accede", None, move |name| {
+        let lock = client.lock(name);
+        async move { Ok(lock.await?.release().await?) }
+    })];
+    let start = async |kind| {
+        Server::new(kind)
+            .await
+            .inspect_err(|error| progress(format!("{kind} is left out: {error}")))
+    };
+    if let Ok(server) = start("redis").await {
+        let redis = redis::Client::open(format!("redis://{}", server.address()))?
+            .get_multiplexed_async_connection()
+            .await?;
+        ways.push(way("Redis", Some(server), move |name| {
+            let redis = redis.clone();
+            async move {
+                on_redis::take(redis, &name, Duration::from_secs(15))
+                    .await?
+                    .release
+                    .await
+            }
+        }));
+    }
+    if let Ok(server) = start("zookeeper").await {
+        let zookeeper = zookeeper_client::Client::connect(&server.address()).await?;
+        ways.push(way("ZooKeeper", Some(server), move |name| {
+            let zookeeper = zookeeper.clone();
+            async move { on_zookeeper::take(&zookeeper, &name).await?.release.await }
+        }));
+    }
+    Ok(ways)
+}

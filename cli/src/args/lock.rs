@@ -1,0 +1,85 @@
+//! `accede lock …` and `accede service …`.
+
+use std::{ffi::OsString, time::Duration};
+
+use accede_proto::Xid;
+use clap::{Args, Subcommand};
+
+use super::MOST_LISTED;
+use crate::text;
+
+/// What to do with locks.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Lock {
+    /// List row locks and named locks with who holds them and who waits.
+    #[command(after_help = "\
+Examples:
+  accede lock list --waited-for
+  accede lock list --names
+  accede lock list --resource stock-db --limit 20
+  accede lock list --xid 000c1f40a2e00001 --json")]
+    List(RowLocks),
+    /// Run a command while a named lock is held, and end it if the lock is lost.
+    #[command(after_help = "\
+The command finds its fencing token in ACCEDE_LOCK_TOKEN, and the lock's id in ACCEDE_LOCK. It runs in
+a process group of its own, so it cannot read the terminal. Signals are passed on to that group. When
+the lock is lost, the group gets SIGTERM, and SIGKILL 3 s later. Nothing of the group outlives this program.
+
+Exit code: that of the command; 75 if the lock was not got, 76 if it was lost.
+
+Examples:
+  accede lock run month-end -- ./month-end.sh
+  accede lock run imports --permits 3 --wait 1h -- ./import.sh customers.csv")]
+    Run(Run),
+}
+
+/// `lock run`.
+#[derive(Debug, Args)]
+pub(crate) struct Run {
+    /// The lock's name.
+    pub(crate) name: String,
+    /// How long to wait while others have it: 0s, 30s, 5min, 2h.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = text::parse_duration)]
+    pub(crate) wait: Duration,
+    /// Others may hold it shared at the same time.
+    #[arg(long, conflicts_with = "permits")]
+    pub(crate) shared: bool,
+    /// So many may hold it at the same time.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) permits: Option<u32>,
+    /// The program and its arguments.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// What to do with services.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Service {
+    /// List where services have said that they listen.
+    #[command(after_help = "Examples:\n  accede service list\n  accede service list stock --json")]
+    List {
+        /// Only this service.
+        name: Option<String>,
+    },
+}
+
+/// `lock list`.
+#[derive(Debug, Args)]
+pub(crate) struct RowLocks {
+    /// Only of this resource.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) resource: Option<String>,
+    /// Only named locks.
+    #[arg(long, conflicts_with = "resource")]
+    pub(crate) names: bool,
+    /// Only rows that this transaction holds or waits for.
+    #[arg(long, value_name = "XID")]
+    pub(crate) xid: Option<Xid>,
+    /// Only rows that somebody waits for.
+    #[arg(long)]
+    pub(crate) waited_for: bool,
+    /// How many at most.
+    #[arg(long, value_name = "N", default_value_t = 100,
+          value_parser = clap::value_parser!(u32).range(1..=MOST_LISTED))]
+    pub(crate) limit: u32,
+}

@@ -1,0 +1,163 @@
+//! `accede lock run`: a command that runs only while a named lock is held.
+
+use std::{
+    io::{self, IsTerminal as _},
+    os::unix::process::ExitStatusExt as _,
+    process::{ExitStatus, Stdio},
+    time::Duration,
+};
+
+use accede_link::session::normalize_addresses;
+use accede_tm_client::{Error, Lock, TransactionClient};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::{
+    process::{Child, Command},
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+    time::timeout,
+};
+
+use crate::{args::Run, client::Target, failure::Failure, output::Output};
+
+const NOT_GOT: u8 = 75;
+const LOST: u8 = 76;
+/// From SIGTERM to SIGKILL. A lock counts as lost 5 s before its lease can end.
+const TIME_TO_STOP: Duration = Duration::from_secs(3);
+
+/// Takes the lock, runs the command, and releases the lock.
+///
+/// # Errors
+/// With the exit code of a command that has failed, or one that tells what became of the lock.
+pub(crate) async fn run(what: Run, at: &Target, output: Output) -> Result<(), Failure> {
+    let addresses = normalize_addresses(&at.addresses).map_err(Failure::usage)?;
+    let builder = TransactionClient::builder(addresses.first().cloned().unwrap_or_default())
+        .name("accede lock run");
+    let client = addresses
+        .into_iter()
+        .skip(1)
+        .fold(builder, |builder, address| builder.member(address));
+    let client = client.build().map_err(Failure::usage)?;
+    let ran = hold(&client, &what).await;
+    // This also gives up a place in the queue, and a lock that was not released.
+    client.shutdown().await;
+    let token = ran?;
+    match output.json {
+        true => output.write(
+            &serde_json::json!({"name": what.name, "token": token, "exit_code": 0}),
+            "",
+        ),
+        false => Ok(()),
+    }
+}
+
+async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
+    let mut signals = signals().map_err(Failure::failed)?;
+    let request = client.lock(&what.name).wait(what.wait);
+    let request = match what.permits {
+        Some(permits) => request.permits(permits),
+        None if what.shared => request.shared(),
+        None => request,
+    };
+    let lock = tokio::select! {
+        lock = request.into_future() => lock.map_err(|error| match error {
+            Error::InvalidOption { .. } => Failure::usage(error),
+            _ => Failure::Exit(NOT_GOT, error.to_string()),
+        })?,
+        _ = signals.recv() => return Err(Failure::Exit(NOT_GOT, "a signal ended the wait for the lock".to_owned())),
+    };
+    let (token, program) = (lock.token(), what.command[0].display());
+    let ended = supervise(what, &lock, signals).await;
+    // If this gets no answer, the end of the lease releases it.
+    let released = match ended {
+        Ok(None) => Ok(()),
+        _ => lock.release().await,
+    };
+    let status =
+        ended.map_err(|error| Failure::failed(format!("cannot run {program}: {error}")))?;
+    let Some(status) = status.filter(|_| !matches!(released, Err(Error::LockLost { .. }))) else {
+        let name = what.name.clone();
+        return Err(Failure::Exit(LOST, Error::LockLost { name }.to_string()));
+    };
+    match status
+        .code()
+        .unwrap_or_else(|| 128 + status.signal().unwrap_or(0))
+    {
+        0 => Ok(token),
+        code => Err(Failure::Exit(
+            code as u8,
+            format!("{program} has ended with {status}"),
+        )),
+    }
+}
+
+/// `None`: the lock was lost. Nothing of the command runs afterwards.
+async fn supervise(
+    what: &Run,
+    lock: &Lock,
+    mut signals: mpsc::Receiver<Signal>,
+) -> io::Result<Option<ExitStatus>> {
+    let (mut guard, group) = guard().await?;
+    let mut command = Command::new(&what.command[0]);
+    command
+        .args(&what.command[1..])
+        .process_group(group.as_raw_nonzero().get());
+    command
+        .env("ACCEDE_LOCK_TOKEN", lock.token().to_string())
+        .env("ACCEDE_LOCK", lock.xid().to_string());
+    if io::stdin().is_terminal() {
+        command.stdin(Stdio::null());
+    }
+    let mut child = command.spawn()?;
+    let lost = lock.lost();
+    tokio::pin!(lost);
+    let status = loop {
+        tokio::select! {
+            biased;
+            () = &mut lost => {
+                kill_process_group(group, Signal::TERM)?;
+                let _ = timeout(TIME_TO_STOP, child.wait()).await;
+                break None;
+            }
+            status = child.wait() => break Some(status?),
+            Some(signal) = signals.recv() => kill_process_group(group, signal)?,
+        }
+    };
+    kill_process_group(group, Signal::KILL)?;
+    child.wait().await?;
+    guard.wait().await?;
+    Ok(status)
+}
+
+/// A process that leads a new group, and kills it when this program ends, even by SIGKILL.
+async fn guard() -> io::Result<(Child, Pid)> {
+    let mut command = Command::new("/bin/sh");
+    command.args([
+        "-c",
+        "trap '' TERM INT HUP QUIT; echo; read _; kill -s KILL 0",
+    ]);
+    let mut guard = command
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    // From its first line on it outlives the signals that are passed on.
+    if let Some(said) = &mut guard.stdout {
+        tokio::io::AsyncReadExt::read_u8(said).await?;
+    }
+    let group = guard.id().and_then(|id| Pid::from_raw(id as i32));
+    Ok((
+        guard,
+        group.ok_or_else(|| io::Error::other("/bin/sh has ended"))?,
+    ))
+}
+
+fn signals() -> io::Result<mpsc::Receiver<Signal>> {
+    let (tell, heard) = mpsc::channel(4);
+    for one in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT] {
+        let (mut comes, tell) = (signal(SignalKind::from_raw(one.as_raw()))?, tell.clone());
+        tokio::spawn(async move {
+            while comes.recv().await.is_some() && tell.send(one).await.is_ok() {}
+        });
+    }
+    Ok(heard)
+}

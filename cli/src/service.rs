@@ -1,0 +1,52 @@
+//! `accede service …`.
+
+use accede_proto::v1::{ListServicesRequest, registry_client::RegistryClient};
+use serde_json::json;
+
+use crate::{
+    args::Service,
+    client::Coordinator,
+    failure::Failure,
+    output::{Output, trimmed},
+};
+
+/// `accede service list`.
+///
+/// # Errors
+/// When the coordinator cannot be asked.
+pub(crate) async fn run(
+    Service::List { name }: Service,
+    from: Coordinator,
+    output: Output,
+) -> Result<(), Failure> {
+    let request = ListServicesRequest {
+        service: name.unwrap_or_default(),
+    };
+    let answer = RegistryClient::new(from.connection.clone())
+        .list_services(request)
+        .await;
+    let services = answer
+        .map_err(|status| from.failure(&status))?
+        .into_inner()
+        .services;
+    let mut table = output.table(&["service", "endpoint"]);
+    for one in &services {
+        table.add_rows(
+            one.endpoints
+                .iter()
+                .map(|endpoint| [&one.service, endpoint]),
+        );
+    }
+    let text = match services.first() {
+        None => "No process has announced such a service.".to_owned(),
+        Some(first) if !first.complete => format!(
+            "{}\nThe leader is new, so some may be missing.",
+            trimmed(&table)
+        ),
+        Some(_) => trimmed(&table),
+    };
+    let all = services.iter().map(
+        |one| json!({"service": one.service, "endpoints": one.endpoints, "complete": one.complete}),
+    );
+    output.write(&json!({"services": all.collect::<Vec<_>>()}), &text)
+}

@@ -1,0 +1,90 @@
+//! The key of work that takes effect once, and its result.
+
+use alloc::{boxed::Box, sync::Arc};
+
+use super::size;
+use crate::{
+    command::Commit,
+    handle::Context,
+    limits::{MAX_PAYLOAD_BYTES, MAX_PAYLOAD_BYTES_IN_ALL, MAX_TEXT_BYTES},
+    once::{Claim, ClaimKey, CommitWithResult, Once},
+    payload::Payload,
+    reply::{Decision, Rejection, Reply},
+};
+
+impl Context<'_> {
+    pub(crate) fn claim_key(&mut self, command: ClaimKey) -> Reply {
+        self.try_claim(command)
+            .map_or_else(Reply::Refused, Reply::Claimed)
+    }
+
+    fn try_claim(&mut self, ClaimKey { xid, key, content }: ClaimKey) -> Result<Claim, Rejection> {
+        size::check("a key", key.len(), MAX_TEXT_BYTES)?;
+        if let Some(decision) = self.known(xid)?.decision() {
+            return Err(Rejection::AlreadyDecided(decision));
+        }
+        let owner = self
+            .state
+            .once_keys
+            .get(&key)
+            .and_then(|owner| self.state.transaction(*owner));
+        #[cfg(feature = "planted-bugs")]
+        let owner = owner.filter(|owner| {
+            owner.decision() != Some(Decision::RollBack)
+                || !crate::planted::is(crate::planted::Bug::KeyFreedBeforeUndo)
+        });
+        if let Some((owner, once)) = owner.and_then(|owner| Some((owner, owner.once.as_ref()?))) {
+            return Ok(match owner.decision() {
+                _ if once.content != content => Claim::OtherContent,
+                _ if owner.xid == xid => Claim::Fresh,
+                Some(Decision::Commit) => Claim::Done(once.result.clone()),
+                Some(Decision::RollBack) | None => Claim::Running,
+            });
+        }
+        // Results stay long. They must leave room for the payloads of running transactions.
+        let limit = MAX_PAYLOAD_BYTES_IN_ALL / 2;
+        if self.state.payload_bytes > limit {
+            return Err(Rejection::PayloadsFull { limit });
+        }
+        let transaction = self.indexed(xid);
+        if transaction.once.is_some() || transaction.lock.is_some() {
+            return Err(Rejection::Malformed(
+                "a transaction has one key at most, and a lock has none",
+            ));
+        }
+        let once = Once {
+            key: Arc::clone(&key),
+            content,
+            result: Payload::default(),
+        };
+        transaction.once = Some(Box::new(once));
+        self.state.once_keys.insert(key, xid);
+        Ok(Claim::Fresh)
+    }
+
+    pub(crate) fn commit_with_result(
+        &mut self,
+        CommitWithResult { xid, result }: CommitWithResult,
+    ) -> Reply {
+        if let Err(rejection) = size::check("a result", result.len(), MAX_PAYLOAD_BYTES) {
+            return Reply::Refused(rejection);
+        }
+        let transaction = self.state.transactions.get_mut(xid);
+        if let Some(first) = transaction.filter(|t| t.decision().is_none() && !t.commit_asked()) {
+            let Some(once) = &mut first.once else {
+                return Reply::Refused(Rejection::Malformed("it has not claimed a key"));
+            };
+            self.state.payload_bytes += result.len() as u64;
+            once.result = result;
+        }
+        self.commit(&Commit { xid })
+    }
+
+    /// Its transaction is undone or forgotten.
+    pub(super) fn free_key(&mut self, once: Option<Box<Once>>) {
+        if let Some(once) = once {
+            self.state.once_keys.remove(&once.key);
+            self.state.payload_bytes -= once.result.len() as u64;
+        }
+    }
+}

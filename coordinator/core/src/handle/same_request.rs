@@ -1,0 +1,86 @@
+//! How the repeat of a register or check is told from another request with the same id.
+
+use core::hash::Hasher as _;
+
+use crate::{
+    command::{CheckLocks, Command, RegisterBranch},
+    hash::Folded,
+    lock_mode::LockMode,
+    mode::Mode,
+    row_lock::Wanted,
+};
+
+/// The same request once more; its wait limit may differ in a repeat, and the first one counts.
+pub(super) fn repeats(known: &Command, command: &Command) -> bool {
+    match (known, command) {
+        (Command::RegisterBranch(known), Command::RegisterBranch(c)) => {
+            let wait_limit_ms = c.wait_limit_ms;
+            let known = known.clone();
+            *c == RegisterBranch {
+                wait_limit_ms,
+                ..known
+            }
+        }
+        (Command::CheckLocks(known), Command::CheckLocks(c)) => {
+            let wait_limit_ms = c.wait_limit_ms;
+            let known = known.clone();
+            *c == CheckLocks {
+                wait_limit_ms,
+                ..known
+            }
+        }
+        (known, command) => known == command,
+    }
+}
+
+/// A digest of all that makes a request what it is; its wait limit may differ in a repeat.
+pub(super) fn digest(wanted: &Wanted) -> u64 {
+    let mut hash = Folded::default();
+    hash.write_u64(match wanted {
+        Wanted::Register(_) => 1,
+        Wanted::Check(_) => 2,
+    });
+    hash.write(wanted.resource().as_bytes());
+    for (key, mode) in wanted.locks() {
+        hash.write(key);
+        digest_mode(&mut hash, mode);
+    }
+    if let Wanted::Register(register) = wanted {
+        digest_end(&mut hash, register);
+    }
+    hash.finish()
+}
+
+/// A branch of AT adds nothing: what came before there were other modes keeps its digest.
+fn digest_end(hash: &mut Folded, register: &RegisterBranch) {
+    hash.write_u64(match register.mode {
+        Mode::At => return,
+        Mode::Xa => 1,
+        Mode::Tcc => 2,
+        Mode::Saga => 3,
+        Mode::ThreePhase => 4,
+        Mode::Message => 5,
+        Mode::Lock => 6,
+    });
+    hash.write(&register.payload);
+    if register.can_keep_open {
+        hash.write_u64(1);
+    }
+}
+
+/// An exclusive lock adds nothing: it is what keys are locked by unless told otherwise.
+fn digest_mode(hash: &mut Folded, mode: &LockMode) {
+    match mode {
+        LockMode::Exclusive => {}
+        LockMode::Shared => hash.write_u64(1),
+        LockMode::Escrow(deltas) => {
+            hash.write_u64(2);
+            for change in deltas.iter() {
+                hash.write(change.column.as_bytes());
+                for number in [change.delta, change.value, change.lower, change.upper] {
+                    hash.write_u64(number as u64);
+                }
+            }
+        }
+    }
+}

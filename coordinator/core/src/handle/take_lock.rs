@@ -1,0 +1,159 @@
+//! Taking and renewing a named lock.
+
+use alloc::{boxed::Box, sync::Arc};
+
+use super::size;
+use crate::{
+    handle::Context,
+    id::{BranchId, Xid},
+    limits::{
+        MAX_LOCK_WAIT_MS, MAX_PERMITS, MAX_TIMEOUT_MS, NO_TIMEOUT_MS, TOKENS_PER_MILLISECOND,
+    },
+    named_lock::{NamedLock, RenewLock, Sharing, TakeLock},
+    reply::{Decision, Rejection, Reply},
+    row_lock::Wanted,
+    status::BranchEvent,
+    worker::LATEST_BELIEVED_MS,
+};
+
+impl Context<'_> {
+    pub(crate) fn take_lock(&mut self, command: &TakeLock) -> Reply {
+        self.try_take_lock(command).unwrap_or_else(Reply::Refused)
+    }
+
+    fn try_take_lock(&mut self, command: &TakeLock) -> Result<Reply, Rejection> {
+        let xid = command.xid;
+        self.is_alive(xid)?;
+        match &self.indexed(xid).lock {
+            None => self.become_lock(command)?,
+            Some(lock) if (lock.sharing, lock.term_ms) == (command.sharing, command.term_ms) => {}
+            Some(_) => return Err(Rejection::DifferentContent),
+        }
+        let transaction = self.indexed(xid);
+        Ok(match transaction.token() {
+            Some(token) => Reply::LockHeld { token },
+            None => {
+                let branch = command.as_branch(&transaction.name);
+                self.want(Wanted::Register(branch))
+            }
+        })
+    }
+
+    pub(crate) fn renew_lock(&mut self, &RenewLock { xid }: &RenewLock) -> Reply {
+        if let Err(rejection) = self.is_alive(xid) {
+            return Reply::Refused(rejection);
+        }
+        let Some(token) = self.indexed(xid).token() else {
+            return Reply::Refused(Rejection::Malformed("it does not hold a lock"));
+        };
+        self.begin_term(xid, 0);
+        Reply::LockHeld { token }
+    }
+
+    /// Refuses a transaction that is decided, or only waits for its turn to be rolled back.
+    fn is_alive(&mut self, xid: Xid) -> Result<(), Rejection> {
+        let transaction = self.known(xid)?;
+        if let Some(decision) = transaction.decision() {
+            return Err(Rejection::AlreadyDecided(decision));
+        }
+        match transaction.lease_ended || self.state.has_lost_a_lock(xid) {
+            true => Err(Rejection::AlreadyDecided(Decision::RollBack)),
+            false => Ok(()),
+        }
+    }
+
+    fn become_lock(&mut self, command: &TakeLock) -> Result<(), Rejection> {
+        let &TakeLock {
+            xid,
+            sharing,
+            wait_ms,
+            term_ms,
+        } = command;
+        size::check(
+            "the term in milliseconds",
+            term_ms as usize,
+            MAX_TIMEOUT_MS as usize,
+        )?;
+        if let Sharing::Permits(permits) = sharing {
+            size::check(
+                "the number of permits",
+                permits as usize,
+                MAX_PERMITS as usize,
+            )?;
+        }
+        let transaction = self.indexed(xid);
+        if transaction.name.is_empty() || sharing == Sharing::Permits(0) {
+            return Err(Rejection::Malformed(
+                "a lock needs a name, and room for one holder",
+            ));
+        }
+        let is_used = !transaction.requests.is_empty()
+            || transaction.saga.is_some()
+            || transaction.keyed.is_some()
+            || transaction.once.is_some();
+        if is_used {
+            return Err(Rejection::Malformed(
+                "only a transaction that has just begun can become a lock",
+            ));
+        }
+        let (name, under) = (Arc::clone(&transaction.name), transaction.under);
+        // Taken again by its own holder: the outer lock keeps the name until this one has ended.
+        let covers =
+            |outer: &NamedLock| outer.sharing == sharing || outer.sharing == Sharing::Exclusive;
+        let token = self
+            .state
+            .locks_from(under)
+            .filter(|outer| outer.name == name)
+            .find_map(|outer| outer.lock.as_deref().filter(|lock| covers(lock))?.token);
+        self.indexed(xid).lock = Some(Box::new(NamedLock {
+            sharing,
+            term_ms,
+            token,
+        }));
+        let waits = if token.is_some() {
+            0
+        } else {
+            wait_ms.min(MAX_LOCK_WAIT_MS)
+        };
+        self.begin_term(xid, waits);
+        Ok(())
+    }
+
+    /// The branch of a lock has got the name.
+    pub(super) fn lock_is_granted(&mut self, xid: Xid, id: BranchId) {
+        // By the clock, so that a state out of an older backup does not repeat a token.
+        let by_clock = self.wall.since_xid_epoch().min(LATEST_BELIEVED_MS) * TOKENS_PER_MILLISECOND;
+        let token = by_clock.max(self.state.last_token.saturating_add(1));
+        #[cfg(feature = "planted-bugs")]
+        let token = match crate::planted::is(crate::planted::Bug::TokensFollowTheClock) {
+            true => by_clock,
+            false => token,
+        };
+        self.state.last_token = token;
+        let transaction = self.indexed(xid);
+        if let Some(lock) = &mut transaction.lock {
+            lock.token = Some(token);
+        }
+        if let Some(branch) = transaction.branch_mut(id) {
+            branch.was_done = true;
+            branch.turn(BranchEvent::Done);
+        }
+        self.note_done(xid, id);
+        if self.is_alive(xid).is_ok() {
+            self.begin_term(xid, 0);
+        }
+    }
+
+    fn begin_term(&mut self, xid: Xid, after_ms: u32) {
+        let ms = match self
+            .indexed(xid)
+            .lock
+            .as_ref()
+            .map_or(0, |lock| lock.term_ms)
+        {
+            0 => NO_TIMEOUT_MS,
+            term_ms => u64::from(term_ms) + u64::from(after_ms),
+        };
+        self.move_deadline(xid, self.now().plus(ms));
+    }
+}

@@ -1,0 +1,104 @@
+//! Work under a named lock: it commits only while the lock is held, and keeps the name until it has ended.
+
+use alloc::vec::Vec;
+
+use super::size;
+#[cfg(feature = "planted-bugs")]
+use crate::planted::{self, Bug};
+use crate::{
+    command::Begin,
+    handle::Context,
+    id::{BranchId, Xid},
+    limits::MAX_LOCK_DEPTH,
+    named_lock::BeginUnderLock,
+    reply::{Reply, RollBackReason},
+    status::{BranchEvent, Status},
+};
+
+/// A lock has no other branch.
+const NAME: BranchId = BranchId(1);
+
+impl Context<'_> {
+    pub(crate) fn begin_under_lock(
+        &mut self,
+        BeginUnderLock { begin, lock }: BeginUnderLock,
+    ) -> Reply {
+        let depth = self.state.locks_from(Some(lock)).count();
+        if let Err(rejection) = size::check("the number of locks around it", depth, MAX_LOCK_DEPTH)
+        {
+            return Reply::Refused(rejection);
+        }
+        // The holder of the lock waits for its work, which the search for deadlocks must know.
+        let parent = begin.parent.or(Some(lock));
+        self.begin_under(&Begin { parent, ..begin }, Some(lock))
+    }
+
+    /// A transaction has just begun.
+    pub(super) fn enter_lock(&mut self, xid: Xid, lock: Xid) {
+        let is_held = self
+            .state
+            .transaction(lock)
+            .is_some_and(|known| known.holds_lock());
+        if is_held && !self.state.has_lost_a_lock(lock) {
+            self.indexed(xid).under = Some(lock);
+            self.state.under_locks.entry(lock).or_default().insert(xid);
+        } else {
+            #[cfg(feature = "planted-bugs")]
+            if planted::is(Bug::WorkOutlivesItsLock) {
+                return;
+            }
+            self.decide_roll_back(xid, RollBackReason::LockLost);
+        }
+    }
+
+    /// Goes before every way to a commit.
+    pub(super) fn roll_back_without_lock(&mut self, xid: Xid) -> Option<Reply> {
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Bug::LockNotCheckedAtCommit) {
+            return None;
+        }
+        let is_lost = self.state.has_lost_a_lock(xid);
+        is_lost.then(|| self.decide_roll_back(xid, RollBackReason::LockLost))
+    }
+
+    /// A lock is decided. There may be very much work under it: each part becomes due now, and `Expire`
+    /// takes them in portions.
+    pub(super) fn end_work_under(&mut self, lock: Xid) {
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Bug::LockNotCheckedAtCommit) {
+            return;
+        }
+        for xid in self.state.work_under(lock).collect::<Vec<_>>() {
+            if self.indexed(xid).status == Status::Active {
+                self.move_deadline(xid, self.now());
+            }
+        }
+    }
+
+    /// Frees the name of a lock that is decided. False: work under it has not ended.
+    pub(super) fn pass_lock_on(&mut self, lock: Xid) -> bool {
+        let is_busy = self.state.under_locks.contains_key(&lock);
+        #[cfg(feature = "planted-bugs")]
+        if planted::is(Bug::LockPassesBeforeUndo) {
+            self.release_branch(lock, NAME);
+        }
+        let branch = self.indexed(lock).branch_mut(NAME);
+        if let Some(branch) = branch.filter(|branch| !is_busy && !branch.status.is_over()) {
+            branch.turn(BranchEvent::Finish);
+            self.note_over(lock, NAME);
+            self.release_branch(lock, NAME);
+        }
+        !is_busy
+    }
+
+    /// A transaction under this lock has ended.
+    pub(super) fn leave_lock(&mut self, xid: Xid, lock: Xid) {
+        if let Some(work) = self.state.under_locks.get_mut(&lock)
+            && work.remove(&xid)
+            && work.is_empty()
+        {
+            self.state.under_locks.remove(&lock);
+            self.end_if_over(lock);
+        }
+    }
+}

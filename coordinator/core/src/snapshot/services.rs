@@ -1,0 +1,76 @@
+//! Named locks, claimed keys and sequences in a snapshot.
+
+use alloc::{boxed::Box, sync::Arc};
+
+use super::sound;
+use crate::{
+    codec::{DecodeError, Reader, Writer, get_xid, put_xid},
+    named_lock::NamedLock,
+    once::Once,
+    state::State,
+    transaction::Transaction,
+};
+
+pub(super) fn put_counters(w: &mut Writer, state: &State) {
+    w.varint(state.last_token);
+    w.list(&state.sequences, |w, (name, last)| {
+        w.str(name);
+        w.varint(*last);
+    });
+}
+
+pub(super) fn get_counters(r: &mut Reader<'_>, state: &mut State) -> Result<(), DecodeError> {
+    state.last_token = r.varint()?;
+    let sequences = r.list(|r| Ok((Arc::from(r.str()?), r.varint()?)))?;
+    state.sequences = sequences.into_iter().collect();
+    Ok(())
+}
+
+pub(super) fn put(w: &mut Writer, transaction: &Transaction) {
+    w.option(transaction.under, put_xid);
+    w.option(transaction.lock.as_deref(), NamedLock::put);
+    w.option(transaction.once.as_deref(), |w, once| {
+        w.str(&once.key);
+        w.fixed(once.content);
+        w.bytes(&once.result);
+    });
+}
+
+pub(super) fn get(r: &mut Reader<'_>, transaction: &mut Transaction) -> Result<(), DecodeError> {
+    transaction.under = r.option(get_xid)?;
+    transaction.lock = r.option(NamedLock::get)?.map(Box::new);
+    transaction.once = r.option(|r| {
+        Ok(Box::new(Once {
+            key: r.str()?.into(),
+            content: r.fixed()?,
+            result: r.bytes()?.into(),
+        }))
+    })?;
+    Ok(())
+}
+
+/// Rebuilds which work is under which lock, and who has which key.
+pub(super) fn derive(state: &mut State) -> Result<(), DecodeError> {
+    for transaction in state.transactions.after(None) {
+        if let Some(lock) = transaction.under {
+            let is_lock = state
+                .transactions
+                .get(lock)
+                .is_some_and(|lock| lock.token().is_some());
+            sound(is_lock && transaction.ended_at.is_none(), "lock")?;
+            state
+                .under_locks
+                .entry(lock)
+                .or_default()
+                .insert(transaction.xid);
+        }
+        if let Some(once) = &transaction.once {
+            let other = state
+                .once_keys
+                .insert(Arc::clone(&once.key), transaction.xid);
+            sound(other.is_none(), "claimed key")?;
+            state.payload_bytes += once.result.len() as u64;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! Keys of work that takes effect once.
+
+use super::*;
+
+impl World {
+    pub(super) fn claim(&mut self, xid: Xid, key: &str, content: u64) -> Reply {
+        self.apply(Command::ClaimKey(ClaimKey {
+            xid,
+            key: key.into(),
+            content,
+        }))
+    }
+
+    pub(super) fn commit_with(&mut self, xid: Xid, result: &[u8]) -> Reply {
+        self.apply(Command::CommitWithResult(CommitWithResult {
+            xid,
+            result: result.into(),
+        }))
+    }
+}
+
+#[test]
+fn repeats_get_the_result_of_the_commit_until_it_is_forgotten() {
+    let mut w = World::new();
+    let (first, second) = (w.begin(), w.begin());
+    for (xid, content, claim) in [
+        (first, 1, Claim::Fresh),
+        (first, 1, Claim::Fresh),
+        (second, 1, Claim::Running),
+        (second, 2, Claim::OtherContent),
+    ] {
+        assert_eq!(w.claim(xid, "k", content), Reply::Claimed(claim));
+    }
+    for result in [b"first", b"other"] {
+        assert_eq!(
+            w.commit_with(first, result),
+            Reply::Decided(Decision::Commit, None)
+        );
+    }
+    assert_eq!(
+        w.claim(second, "k", 1),
+        Reply::Claimed(Claim::Done(b"first"[..].into()))
+    );
+    assert!(matches!(
+        w.commit_with(second, b""),
+        Reply::Refused(Rejection::Malformed(_))
+    ));
+    w.pass(limits::RETENTION_MS);
+    w.expire_now();
+    assert!(w.state.once_keys.is_empty());
+}
+
+#[test]
+fn a_key_is_free_when_the_undo_has_ended() {
+    let mut w = World::new();
+    let (first, second) = (w.begin(), w.begin());
+    w.claim(first, "k", 1);
+    let branch = w.branch(first, "a", &["7"]);
+    w.roll_back(first);
+    assert_eq!(w.claim(second, "k", 1), Reply::Claimed(Claim::Running));
+    w.finish(first, branch, Outcome::Finished);
+    assert_eq!(w.claim(second, "k", 2), Reply::Claimed(Claim::Fresh));
+}

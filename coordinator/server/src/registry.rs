@@ -1,0 +1,60 @@
+//! Where services listen, as their open sessions have announced it.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// The endpoints of a service, each with the number of sessions that have announced it. A process that
+/// connects again has two for a moment.
+pub(crate) type Announced = BTreeMap<String, usize>;
+
+/// A service is here while somebody serves or watches it.
+#[derive(Default)]
+pub(crate) struct Registry(Mutex<BTreeMap<String, watch::Sender<Announced>>>);
+
+impl Registry {
+    pub(crate) fn add(&self, service: &str, endpoint: &str) {
+        let mut services = self.0.lock();
+        let announced = services.entry(service.to_owned()).or_default();
+        announced.send_modify(|all| *all.entry(endpoint.to_owned()).or_default() += 1);
+    }
+
+    pub(crate) fn remove(&self, service: &str, endpoint: &str) {
+        if let Some(announced) = self.0.lock().get(service) {
+            announced.send_modify(|all| match all.get_mut(endpoint) {
+                Some(sessions @ 2..) => *sessions -= 1,
+                _ => drop(all.remove(endpoint)),
+            });
+        }
+        self.tidy(service);
+    }
+
+    /// Call [`Self::tidy`] after the result is dropped.
+    pub(crate) fn watch(&self, service: &str) -> watch::Receiver<Announced> {
+        self.0
+            .lock()
+            .entry(service.to_owned())
+            .or_default()
+            .subscribe()
+    }
+
+    pub(crate) fn tidy(&self, service: &str) {
+        let mut services = self.0.lock();
+        if services
+            .get(service)
+            .is_some_and(|all| all.is_closed() && all.borrow().is_empty())
+        {
+            services.remove(service);
+        }
+    }
+
+    /// The services that somebody serves.
+    pub(crate) fn list(&self) -> Vec<(String, Announced)> {
+        let services = self.0.lock();
+        let all = services
+            .iter()
+            .map(|(name, all)| (name.clone(), all.borrow().clone()));
+        all.filter(|(_, all)| !all.is_empty()).collect()
+    }
+}

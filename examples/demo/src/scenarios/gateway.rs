@@ -1,0 +1,186 @@
+//! Orders through a gateway, which begins and ends their transactions.
+
+use std::time::Duration;
+
+use accede_proto::v1::Status as Stand;
+use anyhow::{Result, ensure};
+use futures_util::future::join_all;
+use shop_api::v1::{Item, PlaceOrderRequest, PlaceOrderResponse};
+use tonic::{Code, Status};
+
+use super::{Placing, Scenario, item, last_step, plain, rolled_back, settled, settled_as};
+use crate::{
+    books::{CUP, POOR_USER, TEAPOT},
+    gateway::TOKEN,
+    shop::{Part, Shop},
+    wait::until,
+};
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+pub(super) const ALL: [Scenario; 6] = [
+    Scenario {
+        name: "committed-order",
+        about: "an order commits in all three services",
+        run: |shop| Box::pin(plain::committed(shop)),
+    },
+    Scenario {
+        name: "short-of-money",
+        about: "the account is short of money: all three roll back",
+        run: |shop| Box::pin(plain::short_of_money(shop)),
+    },
+    Scenario {
+        name: "double-click",
+        about: "an order is sent 16 times at once with one key",
+        run: |shop| Box::pin(double_click(shop)),
+    },
+    Scenario {
+        name: "answer-lost",
+        about: "an order commits, its answer is lost, and the gateway is killed",
+        run: |shop| Box::pin(answer_lost(shop)),
+    },
+    Scenario {
+        name: "gateway-killed",
+        about: "the gateway is killed in the middle of an order",
+        run: |shop| Box::pin(killed(shop)),
+    },
+    Scenario {
+        name: "new-routes",
+        about: "strangers and floods are refused, and so is a broken file of routes",
+        run: |shop| Box::pin(new_routes(shop)),
+    },
+];
+
+fn order(reference: &str, user: i64, items: &[Item]) -> PlaceOrderRequest {
+    PlaceOrderRequest {
+        reference: reference.to_owned(),
+        user,
+        items: items.to_vec(),
+        ..PlaceOrderRequest::default()
+    }
+}
+
+/// With its reference as the key.
+fn send(
+    shop: &Shop,
+    order: &PlaceOrderRequest,
+) -> impl Future<Output = Result<PlaceOrderResponse, Status>> + use<> {
+    shop.front
+        .clone()
+        .place_order_as(TOKEN, Some(order.reference.clone()), order.clone())
+}
+
+async fn repeat(shop: &Shop, order: &PlaceOrderRequest) -> Result<PlaceOrderResponse> {
+    until("the order is answered", LIMIT, async || {
+        Ok(send(shop, order).await?)
+    })
+    .await
+}
+
+async fn double_click(shop: &mut Shop) -> Result<String> {
+    let (before, order) = (settled(shop).await?, order("double", 2, &[item(CUP, 2)]));
+    let answers = join_all((0..16).map(|_| send(shop, &order))).await;
+    let placed = repeat(shop, &order).await?;
+    for answer in &answers {
+        let is_right = answer.as_ref().map_or_else(
+            |status| status.message().contains("has not ended"),
+            |one| *one == placed,
+        );
+        ensure!(is_right, "a click was answered {answer:?}");
+    }
+    let other = send(
+        shop,
+        &PlaceOrderRequest {
+            user: 3,
+            ..order.clone()
+        },
+    )
+    .await;
+    ensure!(
+        other.is_err_and(|status| status.message().contains("another request")),
+        "the key served another order"
+    );
+    settled_as(shop, before.with("double", 2, &order.items)).await?;
+    Ok(format!(
+        "one order, {}, and the same answer for its repeats",
+        placed.order
+    ))
+}
+
+async fn answer_lost(shop: &mut Shop) -> Result<String> {
+    let (before, order) = (settled(shop).await?, order("lost", 3, &[item(TEAPOT, 1)]));
+    let unheard = send(shop, &order).await?;
+    shop.operator
+        .until_stands(&unheard.xid, Stand::Committed)
+        .await?;
+    for part in [Part::Gateway, Part::Coordinator] {
+        shop.kill(part)?;
+    }
+    shop.mend().await?;
+    ensure!(
+        repeat(shop, &order).await? == unheard,
+        "the repeat got another answer"
+    );
+    settled_as(shop, before.with("lost", 3, &order.items)).await?;
+    Ok("a new gateway gave the first answer, from a new coordinator's log".to_owned())
+}
+
+async fn killed(shop: &mut Shop) -> Result<String> {
+    let before = settled(shop).await?;
+    let order = PlaceOrderRequest {
+        observer: shop.observers.url(),
+        ..order("half", 4, &[item(CUP, 1)])
+    };
+    let mut watch = shop.observers.watch("half");
+    let answer = tokio::spawn(send(shop, &order));
+    let held = watch.reach(last_step(shop, &order.items)).await?;
+    let xid = held.step.xid.clone();
+    shop.kill(Part::Gateway)?;
+    drop((held, watch));
+    ensure!(answer.await?.is_err(), "a dead gateway answered");
+    shop.mend().await?;
+    let placed = repeat(shop, &order).await?;
+    let reason = rolled_back(shop, &xid).await?;
+    settled_as(shop, before.with("half", 4, &order.items)).await?;
+    Ok(format!(
+        "rolled back ({reason}); then the repeat became order {}",
+        placed.order
+    ))
+}
+
+async fn new_routes(shop: &mut Shop) -> Result<String> {
+    let (before, gateway, items) = (settled(shop).await?, shop.gateway(), [item(TEAPOT, 1)]);
+    let stranger = shop
+        .front
+        .clone()
+        .place_order_as("guessed", None, order("stranger", 5, &items))
+        .await;
+    ensure!(
+        matches!(&stranger, Err(status) if status.code() == Code::Unauthenticated),
+        "a stranger was answered {stranger:?}"
+    );
+    let counted = async |line: &str| {
+        until(line, LIMIT, async || {
+            ensure!(gateway.metrics().await?.contains(line), "not yet");
+            Ok(())
+        })
+        .await
+    };
+    gateway.write_routes("timeout =", "timeuot =")?;
+    counted(r#"result="refused""#).await?;
+    Placing::start(shop, "still-served", 5, &items)
+        .ordered()
+        .await?;
+    gateway.write_routes("= 100", "= 1")?;
+    counted(r#"result="taken""#).await?;
+    join_all((0..8).map(|_| {
+        shop.front
+            .clone()
+            .place_order(order("flood", POOR_USER, &items))
+    }))
+    .await;
+    counted(r#"status="429""#).await?;
+    gateway.write_routes("", "")?;
+    settled_as(shop, before.with("still-served", 5, &items)).await?;
+    Ok("the former routes stayed; a new rate limit held without a restart".to_owned())
+}

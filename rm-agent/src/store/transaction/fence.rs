@@ -1,0 +1,69 @@
+//! How a local transaction refuses the former holder of a lock.
+
+use super::{AtConnection, State};
+use crate::{
+    error::Error,
+    store::{lease::name_in_sql, messages::missing, own_tables::OwnTables},
+};
+
+impl<DB: OwnTables> AtConnection<DB> {
+    /// Lets this transaction commit only if no later holder of the lock `name` has been here, and keeps later
+    /// ones waiting until it ends. The token may come from any lock whose tokens grow with each holder.
+    ///
+    /// Call it before the transaction reads anything: only then is a former holder barred from changing that.
+    ///
+    /// # Errors
+    /// [`Error::Fenced`], which [`Error::from_sqlx`] finds. After any error only a rollback is possible.
+    pub async fn fence(&mut self, name: &str, token: u64) -> Result<(), sqlx::Error> {
+        self.roll_back_dropped().await?;
+        if self.branch.is_none() {
+            self.write_deferred().await?;
+            self.begin_plainly().await?;
+        }
+        if self.usable()? == State::Idle {
+            self.begin_branch().await?;
+        }
+        self.raise_token(name, token)
+            .await
+            .map_err(|error| self.break_by(error))?;
+        self.state = State::Open;
+        Ok(())
+    }
+
+    /// Beside the application's own rows: an undo does not take it back.
+    async fn raise_token(&mut self, name: &str, token: u64) -> Result<(), sqlx::Error> {
+        if i64::try_from(token).is_err() {
+            return Err(Error::Configuration(format!(
+                "the token {token} is too large; tokens must be below 2^63"
+            ))
+            .into());
+        }
+        let (table, key) = (
+            DB::table(&self.pool, "accede_lease"),
+            name_in_sql::<DB>(name)?,
+        );
+        let higher = |old: &str| format!("CASE WHEN {old} < {token} THEN {token} ELSE {old} END");
+        let text = format!(
+            "INSERT INTO {table} (name, token) VALUES ({key}, {token}) {}; SELECT token FROM {table} WHERE name = {key}{}",
+            DB::or_set("accede_lease", "token", &higher),
+            DB::AS_LOCKED,
+        );
+        let rows = match self.branch.is_some() {
+            true => self.watch().over(DB::ask(self.held.get(), text)).await,
+            false => DB::ask(self.held.get(), text).await,
+        };
+        let rows = rows.map_err(missing::<DB>("accede_lease", "checking a token"))?;
+        if self.branch.is_some() {
+            DB::after_own_row(self);
+        }
+        match DB::read_int(rows.first().ok_or(sqlx::Error::RowNotFound)?, 0)?.unsigned_abs() {
+            highest if highest > token => Err(Error::Fenced {
+                name: name.to_owned(),
+                token,
+                highest,
+            }
+            .into()),
+            _ => Ok(()),
+        }
+    }
+}

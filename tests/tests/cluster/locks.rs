@@ -1,0 +1,29 @@
+//! Named locks and sequences when the leader changes.
+
+use accede_tm_client::{Error, Options, TransactionClient};
+use anyhow::Result;
+
+use crate::world::{SOON, World};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_and_its_queue_outlive_the_leader() -> Result<()> {
+    let mut world = World::new()?;
+    let leader = world.mend().await?;
+    let client = TransactionClient::connect(world.url(leader)).await?;
+    let lock = client.lock("job").await?;
+    let work = lock.run(client.begin(Options::new("work"))).await??;
+    let waiter = tokio::spawn(client.lock("job").wait(SOON).into_future());
+    world.until_says("lock list --waited-for", "job").await?;
+    let number = client.sequence("invoice", 0).next().await?;
+    world.kill(leader);
+
+    work.commit().await?;
+    let third = client.lock("job").try_now().await;
+    assert!(matches!(third, Err(Error::LockBusy { .. })), "{third:?}");
+    assert!(!waiter.is_finished());
+    assert!(client.sequence("invoice", 0).next().await? > number);
+    let token = lock.token();
+    lock.release().await?;
+    assert!(waiter.await??.token() > token);
+    Ok(())
+}

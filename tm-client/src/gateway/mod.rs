@@ -1,0 +1,143 @@
+//! A tower layer for the edge of a system: each request that may change something is one global transaction.
+
+mod refusal;
+mod request;
+
+use std::{
+    fmt,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use accede_link::{idempotency::Caller, propagate};
+use bytes::Bytes;
+use http::{Request, Response, header::CONNECTION, request::Parts};
+use tonic::body::Body;
+use tower_layer::Layer;
+use tower_service::Service;
+
+use crate::{Options, TransactionClient};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Begins a transaction for a request, and puts its XID into the request's headers. A success commits it,
+/// and any other answer rolls it back. No byte of the answer leaves before the decision.
+///
+/// A request with an `Idempotency-Key` takes effect once, and its repeats get the same answer. GET, HEAD,
+/// OPTIONS and TRACE pass without a transaction. An XID that comes from outside is always dropped.
+#[derive(Clone)]
+pub struct TransactionLayer {
+    client: TransactionClient,
+    options: Options,
+    requires_key: bool,
+    caller: Option<Arc<Caller>>,
+}
+
+impl TransactionLayer {
+    /// Its transactions are begun with these options.
+    #[must_use]
+    pub fn new(client: TransactionClient, options: Options) -> Self {
+        Self {
+            client,
+            options,
+            requires_key: false,
+            caller: None,
+        }
+    }
+
+    /// Refuses requests without an `Idempotency-Key`, except for those that pass without a transaction.
+    #[must_use]
+    pub fn require_key(self) -> Self {
+        Self {
+            requires_key: true,
+            ..self
+        }
+    }
+
+    /// Tells who calls, so that each caller has keys of its own. Without this all share them, and a repeat
+    /// gets its answer only with the same `Authorization` and `Cookie`.
+    #[must_use]
+    pub fn caller(self, caller: impl Fn(&Parts) -> String + Send + Sync + 'static) -> Self {
+        Self {
+            caller: Some(Arc::new(caller)),
+            ..self
+        }
+    }
+}
+
+impl fmt::Debug for TransactionLayer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TransactionLayer")
+            .field("options", &self.options)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<S> Layer<S> for TransactionLayer {
+    type Service = Transactional<S>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        Transactional {
+            inner,
+            layer: self.clone(),
+        }
+    }
+}
+
+/// A service behind a [`TransactionLayer`].
+#[derive(Clone, Debug)]
+pub struct Transactional<S> {
+    inner: S,
+    layer: TransactionLayer,
+}
+
+impl<S: tonic::server::NamedService> tonic::server::NamedService for Transactional<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S, In, Out> Service<Request<In>> for Transactional<S>
+where
+    S: Service<Request<Body>, Response = Response<Out>, Future: Send, Error: Send>
+        + Clone
+        + Send
+        + 'static,
+    In: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    Out: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, S::Error>> + Send>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<In>) -> Self::Future {
+        // The one that was found ready serves this request.
+        let Self { mut inner, layer } = std::mem::replace(self, self.clone());
+        let mut request = request.map(Body::new);
+        propagate::remove(request.headers_mut());
+        let is_grpc = propagate::is_grpc(request.headers());
+        Box::pin(async move {
+            if request.method().is_safe() {
+                return Ok(inner.call(request).await?.map(Body::new));
+            }
+            let answered = match layer.admit(request).await {
+                Ok(request::Admitted::New(mut request, open)) => {
+                    // A proxy drops the headers that this one names, and a caller could name ours.
+                    request.headers_mut().remove(CONNECTION);
+                    propagate::write(request.headers_mut(), Some(open.transaction.context()));
+                    let called = open
+                        .transaction
+                        .scope(async { Ok(inner.call(request).await?.map(Body::new)) });
+                    let response = called.await?;
+                    open.conclude(response, is_grpc).await
+                }
+                Ok(request::Admitted::Repeat(response)) => Ok(response),
+                Err(refusal) => Err(refusal),
+            };
+            Ok(answered.unwrap_or_else(|refusal| refusal.into_response(is_grpc)))
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! The way of one request: begin, claim its key, hold its answer back, decide.
+
+use accede_link::idempotency::{self, Answer, whole};
+use accede_proto::v1::{self, claim::State, transaction_event, transaction_request};
+use http::{Request, Response};
+use http_body_util::Full;
+use prost::Message as _;
+use tonic::body::Body;
+
+use super::{TransactionLayer, refusal::Refusal};
+use crate::{GlobalTransaction, limits::MAX_RESULT_BYTES};
+
+pub(super) enum Admitted {
+    New(Request<Body>, Open),
+    Repeat(Response<Body>),
+}
+
+/// The transaction of a request. It rolls back if the caller goes away, or the service fails.
+pub(super) struct Open {
+    pub(super) transaction: GlobalTransaction,
+    /// Of a request with a key.
+    digest: Option<Vec<u8>>,
+}
+
+impl TransactionLayer {
+    pub(super) async fn admit(&self, request: Request<Body>) -> Result<Admitted, Refusal> {
+        let (head, body) = request.into_parts();
+        let Some(key) = idempotency::key(&head)? else {
+            if self.requires_key {
+                return Err(Refusal::NoKey);
+            }
+            let open = Open {
+                transaction: self.client.begin(self.options.clone()).await?,
+                digest: None,
+            };
+            return Ok(Admitted::New(Request::from_parts(head, body), open));
+        };
+        let (body, _) = whole(body).await.ok_or(Refusal::RequestBody)?;
+        let caller = self.caller.as_ref().map(|caller| caller(&head));
+        let key = idempotency::id(caller.as_deref(), key).to_string();
+        let digest = idempotency::digest(&head, caller.as_deref(), &body);
+        let transaction = self.client.begin(self.options.clone()).await?;
+        let content = u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default());
+        let ask = transaction_request::Body::ClaimKey(v1::ClaimKey {
+            xid: transaction.xid().as_u64(),
+            key,
+            content,
+        });
+        let read = |answer| match answer {
+            transaction_event::Body::Claim(claim) => Some(claim),
+            _ => None,
+        };
+        let inner = &self.client.inner;
+        let claim = inner.request(ask, inner.patience.begin, read).await;
+        let claim = claim.map_err(|failed| failed.into_error("claim a key".to_owned()))?;
+        match claim.state() {
+            State::Fresh => {
+                let request = Request::from_parts(head, Body::new(Full::new(body)));
+                Ok(Admitted::New(
+                    request,
+                    Open {
+                        transaction,
+                        digest: Some(digest),
+                    },
+                ))
+            }
+            State::Done => {
+                let answer = Answer::decode(claim.result)
+                    .ok()
+                    .filter(|answer| answer.request == digest);
+                answer
+                    .map(|answer| Admitted::Repeat(answer.into_replay()))
+                    .ok_or(Refusal::OtherRequest)
+            }
+            State::OtherContent => Err(Refusal::OtherRequest),
+            State::Running | State::Unspecified => Err(Refusal::Running),
+        }
+    }
+}
+
+impl Open {
+    pub(super) async fn conclude(
+        self,
+        mut response: Response<Body>,
+        is_grpc: bool,
+    ) -> Result<Response<Body>, Refusal> {
+        let extensions = std::mem::take(response.extensions_mut());
+        let mut answer = self
+            .transaction
+            .scope(Answer::read(response))
+            .await
+            .ok_or(Refusal::AnswerBody)?;
+        // An answer of gRPC without its status has broken off.
+        if !answer.is_success() || (is_grpc && !answer.has_grpc_status()) {
+            // Its time-out does it if this fails.
+            let _ = self
+                .transaction
+                .roll_back(format!("the answer was not a success: {answer}"))
+                .await;
+        } else if let Some(digest) = self.digest {
+            answer.request = digest;
+            if answer.encoded_len() > MAX_RESULT_BYTES {
+                return Err(Refusal::AnswerTooLarge);
+            }
+            self.transaction
+                .commit_with(Some(answer.encode_to_vec()))
+                .await?;
+        } else {
+            self.transaction.commit().await?;
+        }
+        let mut response = answer.into_response();
+        *response.extensions_mut() = extensions;
+        Ok(response)
+    }
+}

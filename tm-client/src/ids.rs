@@ -1,0 +1,99 @@
+//! Ids for the application's own records, made as XIDs are.
+
+use std::sync::{Arc, Weak};
+
+use accede_proto::v1::{self, transaction_event, transaction_request::Body};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::{
+    Error, TransactionClient,
+    client::Inner,
+    clock, limits,
+    xid_maker::{LeaseTerms, XidMaker},
+};
+
+/// Makes ids that no process of the same cluster has made before, without a round trip. Clones share
+/// everything.
+#[derive(Clone, Debug)]
+pub struct Ids {
+    maker: Arc<Mutex<XidMaker>>,
+    /// Keeps the lease alive.
+    _client: TransactionClient,
+}
+
+impl Ids {
+    /// The next id: above 0 and below 2^63, and sorted by the time at which it was made.
+    ///
+    /// # Errors
+    /// [`Error::NoId`]: the coordinator has been away for as long as a lease lasts, or too many ids were
+    /// made of late.
+    #[inline]
+    pub fn next(&self) -> Result<u64, Error> {
+        let now = clock::now();
+        let made = self.maker.lock().make(now);
+        made.map(|id| id.as_u64()).map_err(Error::NoId)
+    }
+}
+
+impl TransactionClient {
+    /// The maker of ids. The first call takes a lease of its own for them, so that a burst of ids does not
+    /// hold up transactions.
+    ///
+    /// # Errors
+    /// [`Error::Unanswered`], [`Error::Refused`].
+    pub async fn ids(&self) -> Result<Ids, Error> {
+        let start = async || {
+            let (maker, process) = (Arc::new(Mutex::default()), rand::random::<u64>().max(1));
+            let renew_at = renew(&self.inner, &maker, process).await?;
+            tokio::spawn(keep_lease(
+                Arc::downgrade(&self.inner),
+                Arc::clone(&maker),
+                process,
+                renew_at,
+            ));
+            Ok::<_, Error>(maker)
+        };
+        let maker = Arc::clone(self.inner.ids.get_or_try_init(start).await?);
+        Ok(Ids {
+            maker,
+            _client: self.clone(),
+        })
+    }
+}
+
+async fn keep_lease(
+    inner: Weak<Inner>,
+    maker: Arc<Mutex<XidMaker>>,
+    process: u64,
+    mut renew_at: Instant,
+) {
+    loop {
+        sleep_until(renew_at).await;
+        let Some(inner) = inner.upgrade().filter(|inner| !inner.worker.is_shut_down()) else {
+            return;
+        };
+        match renew(&inner, &maker, process).await {
+            Ok(next) => renew_at = next,
+            Err(error) => tracing::warn!(%error, "trying again"),
+        }
+        drop(inner);
+        sleep(limits::RENEW_PAUSE).await;
+    }
+}
+
+/// Tells when to do it again. A lease that has ended is replaced by a new one.
+async fn renew(inner: &Inner, maker: &Mutex<XidMaker>, process: u64) -> Result<Instant, Error> {
+    let (ask, sent) = (
+        Body::LeaseForIds(v1::LeaseForIds { client: process }),
+        clock::now(),
+    );
+    let read = |answer| match answer {
+        transaction_event::Body::Lease(lease) => LeaseTerms::from_wire(&lease).ok(),
+        _ => None,
+    };
+    let terms = inner.request(ask, inner.patience.begin, read).await;
+    let terms = terms.map_err(|failed| failed.into_error("get a lease for ids".to_owned()))?;
+    maker.lock().grant(terms, sent);
+    Ok(sent + terms.ttl / limits::RENEW_AFTER_PART)
+}

@@ -1,0 +1,159 @@
+//! Finds where services listen.
+
+mod channel;
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use accede_proto::v1::{self, transaction_request::Body};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+pub use self::channel::ServiceChannel;
+use crate::{Error, TransactionClient, options::check_name};
+
+/// What this process announces and watches; each new connection hears it again.
+#[derive(Debug)]
+pub(crate) struct Registry {
+    announced: Vec<v1::Announce>,
+    watched: Mutex<HashMap<String, watch::Sender<Vec<String>>>>,
+}
+
+impl Registry {
+    pub(crate) fn new(announced: Vec<v1::Announce>) -> Self {
+        Self {
+            announced,
+            watched: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn frames(&self) -> Vec<Body> {
+        let watched = self.watched.lock();
+        let watches = watched
+            .keys()
+            .cloned()
+            .map(|service| Body::WatchService(v1::WatchService { service }));
+        self.announced
+            .iter()
+            .cloned()
+            .map(Body::Announce)
+            .chain(watches)
+            .collect()
+    }
+
+    pub(crate) fn heard(&self, news: v1::Endpoints) {
+        if let Some(list) = self.watched.lock().get(&news.service) {
+            list.send_if_modified(|list| {
+                let next = merged(list, news);
+                std::mem::replace(list, next) != *list
+            });
+        }
+    }
+}
+
+/// A coordinator that has lost sight of a service says less about it than an old list does.
+fn merged(known: &[String], news: v1::Endpoints) -> Vec<String> {
+    let mut next = news.endpoints;
+    if !news.complete || next.is_empty() {
+        next.extend_from_slice(known);
+    }
+    next.sort();
+    next.dedup();
+    next
+}
+
+impl TransactionClient {
+    /// Follows where the processes of a service listen, for as long as this client lives.
+    ///
+    /// # Errors
+    /// [`Error::InvalidOption`].
+    pub fn service(&self, name: &str) -> Result<Service, Error> {
+        check_name("the service's name", name)?;
+        let session = &self.inner.session;
+        let mut watched = self.inner.worker.registry.watched.lock();
+        let list = watched.entry(name.to_owned()).or_insert_with(|| {
+            let watch = Body::WatchService(v1::WatchService {
+                service: name.to_owned(),
+            });
+            if session
+                .try_send_slot()
+                .and_then(|slot| slot.send(watch))
+                .is_err()
+            {
+                session.reopen();
+            }
+            watch::Sender::default()
+        });
+        Ok(Service {
+            name: name.into(),
+            list: list.subscribe(),
+            turn: Arc::default(),
+            client: self.clone(),
+        })
+    }
+}
+
+/// The endpoints of a service. Once the list has one, it is never empty again, and it stays as it is while no
+/// coordinator answers.
+#[derive(Clone, Debug)]
+pub struct Service {
+    name: Arc<str>,
+    list: watch::Receiver<Vec<String>>,
+    turn: Arc<AtomicUsize>,
+    client: TransactionClient,
+}
+
+impl Service {
+    /// The list, now and from now on.
+    #[must_use]
+    pub fn endpoints(&self) -> watch::Receiver<Vec<String>> {
+        self.list.clone()
+    }
+
+    /// Each endpoint in turn, for a client of your own.
+    ///
+    /// # Errors
+    /// [`Error::NoEndpoint`]: none was ever announced, within the patience of a begin.
+    pub async fn pick(&self) -> Result<String, Error> {
+        let mut list = self.endpoints();
+        let known = tokio::time::timeout(
+            self.client.inner.patience.begin,
+            list.wait_for(|list| !list.is_empty()),
+        );
+        match known.await {
+            Ok(Ok(list)) => Ok(list[self.turn.fetch_add(1, Relaxed) % list.len()].clone()),
+            _ => Err(Error::NoEndpoint {
+                service: self.name.to_string(),
+                reason: "no process has announced it".to_owned(),
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_list_with_somebody_in_it_removes_endpoints() {
+        let list = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
+        for (told, complete, expected) in [
+            ("bc", true, "bc"),
+            ("bc", false, "abc"),
+            ("", true, "ab"),
+            ("", false, "ab"),
+        ] {
+            let news = v1::Endpoints {
+                service: String::new(),
+                endpoints: list(told),
+                complete,
+            };
+            assert_eq!(merged(&list("ab"), news), list(expected));
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Short numbers that are taken in segments, the next segment before the present one is used up.
+
+use std::{fmt, ops::Range, pin::Pin, sync::Arc};
+
+use accede_proto::v1::{self, transaction_event, transaction_request::Body};
+use tokio::{sync::Mutex, task::JoinHandle, time::Instant};
+
+use crate::{Error, TransactionClient, clock, limits};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+type Source =
+    dyn Fn(u32) -> Pin<Box<dyn Future<Output = Result<u64, BoxError>> + Send>> + Send + Sync;
+
+/// Hands out numbers that nobody has had before. They grow within a process. What it has not used when it
+/// ends is lost, so there are gaps. Clones share everything.
+#[derive(Clone)]
+pub struct Sequence {
+    source: Arc<Source>,
+    most_at_once: u32,
+    segments: Arc<Mutex<Segments>>,
+}
+
+#[derive(Default)]
+struct Segments {
+    present: Range<u64>,
+    /// How many numbers the last segment had, and when it was asked for.
+    last_asked: Option<(u32, Instant)>,
+    next: Option<JoinHandle<Result<Range<u64>, BoxError>>>,
+}
+
+impl TransactionClient {
+    /// The sequence of this name in the coordinator. Numbers up to `above` are left out; with 0 it begins at 1.
+    /// Make it once, and keep it.
+    #[must_use]
+    pub fn sequence(&self, name: &str, above: u64) -> Sequence {
+        let (inner, sequence) = (Arc::clone(&self.inner), name.to_owned());
+        Sequence::new(move |count| {
+            let doing = format!("take numbers of {sequence:?}");
+            let (inner, take) = (
+                Arc::clone(&inner),
+                v1::TakeNumbers {
+                    sequence: sequence.clone(),
+                    count,
+                    above,
+                },
+            );
+            let read = |answer| match answer {
+                transaction_event::Body::Numbers(numbers) => Some(numbers.last),
+                _ => None,
+            };
+            async move {
+                let last = inner
+                    .request(Body::TakeNumbers(take), inner.patience.begin, read)
+                    .await;
+                last.map_err(|failed| failed.into_error(doing))
+            }
+        })
+    }
+}
+
+impl Sequence {
+    /// A sequence with another source. `add` adds a count to a durable counter and returns its new value, as
+    /// `INCRBY` does in Redis.
+    pub fn new<F, E>(add: impl Fn(u32) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<u64, E>> + Send + 'static,
+        E: Into<BoxError>,
+    {
+        Self {
+            source: Arc::new(move |count| {
+                let added = add(count);
+                Box::pin(async move { added.await.map_err(Into::into) })
+            }),
+            most_at_once: limits::LARGEST_SEGMENT,
+            segments: Arc::default(),
+        }
+    }
+
+    /// Keeps the segments, and so the gaps, smaller than [`limits::LARGEST_SEGMENT`].
+    #[must_use]
+    pub fn most_at_once(self, count: u32) -> Self {
+        Self {
+            most_at_once: count.max(1),
+            ..self
+        }
+    }
+
+    /// The next number. Waits only if both segments are used up.
+    ///
+    /// # Errors
+    /// [`Error::NoNumber`]: the source has failed, or has gone back. The next call asks it again.
+    pub async fn next(&self) -> Result<u64, Error> {
+        let mut segments = self.segments.lock().await;
+        if segments.present.is_empty() {
+            let was_asked_ahead = segments.next.is_some();
+            let mut next = self.await_next(&mut segments).await;
+            if next.is_err() && was_asked_ahead {
+                // That failure may be long past.
+                next = self.await_next(&mut segments).await;
+            }
+            segments.present = next.map_err(|error| Error::NoNumber {
+                reason: error.to_string(),
+            })?;
+        }
+        let number = segments.present.start;
+        segments.present.start += 1;
+        let size = segments.last_asked.map_or(0, |(size, _)| u64::from(size));
+        // When a tenth is used, which leaves the source much time.
+        if (segments.present.end - segments.present.start).saturating_mul(10) <= size * 9 {
+            self.ask_ahead(&mut segments);
+        }
+        Ok(number)
+    }
+
+    async fn await_next(&self, segments: &mut Segments) -> Result<Range<u64>, BoxError> {
+        let next = self.ask_ahead(segments).await;
+        segments.next = None;
+        let (next, used) = (
+            next?.inspect_err(|_| segments.last_asked = None)?,
+            segments.present.end,
+        );
+        if next.start < used {
+            let text = format!(
+                "its source has gone back to {}, and has lost data; raise it to {used} or more",
+                next.start
+            );
+            return Err(text.into());
+        }
+        Ok(next)
+    }
+
+    fn ask_ahead<'a>(
+        &self,
+        segments: &'a mut Segments,
+    ) -> &'a mut JoinHandle<Result<Range<u64>, BoxError>> {
+        segments.next.get_or_insert_with(|| {
+            let now = clock::now();
+            let count = match segments.last_asked {
+                None => limits::FIRST_SEGMENT,
+                Some((size, at)) if now - at < limits::SEGMENT_LASTS => size.saturating_mul(2),
+                Some((size, at)) if now - at > 2 * limits::SEGMENT_LASTS => {
+                    (size / 2).max(limits::FIRST_SEGMENT)
+                }
+                Some((size, _)) => size,
+            };
+            let count = count.min(self.most_at_once);
+            segments.last_asked = Some((count, now));
+            let added = (self.source)(count);
+            tokio::spawn(async move {
+                let last = added.await?;
+                let range = last.checked_sub(count.into()).zip(last.checked_add(1));
+                let (before, end) = range
+                    .ok_or_else(|| format!("its source has answered {last} for {count} more"))?;
+                Ok(before + 1..end)
+            })
+        })
+    }
+}
+
+impl fmt::Debug for Sequence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sequence").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Counter {
+        value: AtomicU64,
+        is_down: AtomicBool,
+    }
+
+    fn counted() -> (Arc<Counter>, Sequence) {
+        let counter = Arc::new(Counter::default());
+        let own = Arc::clone(&counter);
+        let add = move |count| {
+            std::future::ready(match own.is_down.load(Relaxed) {
+                true => Err("it is down"),
+                false => Ok(own.value.fetch_add(u64::from(count), Relaxed) + u64::from(count)),
+            })
+        };
+        (counter, Sequence::new(add))
+    }
+
+    async fn expect(sequence: &Sequence, numbers: std::ops::RangeInclusive<u64>) {
+        for number in numbers {
+            assert_eq!(sequence.next().await.unwrap(), number);
+        }
+    }
+
+    #[tokio::test]
+    async fn both_segments_are_used_while_the_source_is_down() {
+        let (counter, sequence) = counted();
+        expect(&sequence, 1..=10).await;
+        counter.is_down.store(true, Relaxed);
+        expect(&sequence, 11..=300).await;
+        assert!(
+            sequence
+                .next()
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("it is down")
+        );
+        counter.is_down.store(false, Relaxed);
+        expect(&sequence, 301..=302).await;
+    }
+
+    #[tokio::test]
+    async fn a_source_that_has_lost_its_counter_is_refused() {
+        let (counter, sequence) = counted();
+        expect(&sequence, 1..=5).await;
+        counter.value.store(0, Relaxed);
+        let sequence = sequence.most_at_once(10);
+        expect(&sequence, 6..=100).await;
+        assert!(
+            sequence
+                .next()
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("gone back")
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn segments_shrink_when_they_last_long() {
+        let (counter, sequence) = counted();
+        expect(&sequence, 1..=100).await;
+        tokio::time::advance(3 * limits::SEGMENT_LASTS).await;
+        expect(&sequence, 101..=120).await;
+        assert_eq!(counter.value.load(Relaxed), 100 + 200 + 100);
+    }
+}
