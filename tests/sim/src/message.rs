@@ -122,7 +122,7 @@ impl Message {
         matches!(
             self,
             Self::Ask {
-                ask: Ask::Command(Command::Begin(_)),
+                ask: Ask::Command(Command::Begin(_) | Command::BeginUnderLock(_)),
                 ..
             }
         )

@@ -3,12 +3,13 @@
 
 mod saga;
 mod script;
+mod services;
 mod transaction;
 mod worker;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use accede_core::{Begin, Command, LeaseWorker, ProcessId, Reply, Xid};
+use accede_core::{Begin, BeginUnderLock, Command, LeaseWorker, ProcessId, Reply, Xid};
 
 pub(crate) use self::saga::CANNOT;
 use self::{transaction::Transaction, worker::Lease};
@@ -46,6 +47,15 @@ enum Call {
     Renew { sent: u64 },
     Begin(Xid),
     Outcome(Xid),
+    Service,
+}
+
+/// A begin that is sent again over each new connection until it is logged.
+#[derive(Clone, Debug)]
+struct Announced {
+    xid: Xid,
+    begin: Begin,
+    lock: Option<Xid>,
 }
 
 /// A client, in whichever life it is.
@@ -60,7 +70,7 @@ pub(crate) struct Client {
     /// Time part and sequence of the newest XID under this worker number.
     last: Option<(u64, u64)>,
     /// Announced, not known to be logged.
-    begins: VecDeque<Begin>,
+    begins: VecDeque<Announced>,
     calls: BTreeMap<u64, Call>,
     last_tag: u64,
     transactions: BTreeMap<Xid, Transaction>,
@@ -263,6 +273,7 @@ impl Client {
             (Call::Outcome(xid), Answer::Outcome(Outcome::Decided(decision))) => {
                 self.told(out, xid, decision);
             }
+            (Call::Service, answer) => self.service_answered(out, tag, &answer),
             // It is announced again over the next connection.
             (Call::Begin(_), _) => self.reopen(out),
             _ => {}
@@ -278,10 +289,14 @@ impl Client {
     }
 
     /// Sends a begin; nobody waits for its answer.
-    fn announce(&mut self, out: &mut Outside, begin: Begin) {
+    fn announce(&mut self, out: &mut Outside, Announced { xid, begin, lock }: Announced) {
         let tag = self.next_tag();
-        self.calls.insert(tag, Call::Begin(begin.xid));
-        out.ask(self.me(), tag, Ask::Command(Command::Begin(begin)));
+        self.calls.insert(tag, Call::Begin(xid));
+        let command = match lock {
+            Some(lock) => Command::BeginUnderLock(BeginUnderLock { begin, lock }),
+            None => Command::Begin(begin),
+        };
+        out.ask(self.me(), tag, Ask::Command(command));
         out.tell(&News::Memory {
             what: "begins of a client",
             count: self.begins.len(),

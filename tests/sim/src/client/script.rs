@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use accede_core::Mode;
 
-use super::saga::SagaScript;
+use super::{saga::SagaScript, services::Service};
 use crate::{
     outside::Outside,
     random::Random,
@@ -21,6 +21,8 @@ pub(super) struct Script {
     pub(super) timeout_ms: u32,
     /// What the coordinator does for it before the end.
     pub(super) saga: Option<SagaScript>,
+    /// The name that it holds, if it is a named lock.
+    pub(super) lock: Option<&'static str>,
 }
 
 /// One step.
@@ -30,6 +32,7 @@ pub(super) enum Step {
     Work(Vec<Work>),
     /// A transaction of its own in between.
     Nested(Box<Script>),
+    Ask(Service),
     Pause(u64),
 }
 
@@ -45,6 +48,19 @@ pub(super) enum Ending {
 }
 
 impl Script {
+    /// Of a transaction that is inside no other. Crowded worlds are about rows.
+    pub(super) fn draw_outermost(out: &mut Outside) -> Self {
+        if out.plan.crowded {
+            return Self::draw(out, 0);
+        }
+        if out.random.chance(150) {
+            return Self::draw_lock(out, 0);
+        }
+        let mut script = Self::draw(out, 0);
+        script.add_service(out);
+        script
+    }
+
     pub(super) fn draw(out: &mut Outside, depth: u32) -> Self {
         let (databases, rows) = (out.plan.databases as u64, out.plan.rows as u64);
         let crowded = out.plan.crowded;
@@ -84,7 +100,7 @@ impl Script {
         Self::ended(out, steps)
     }
 
-    fn ended(out: &mut Outside, steps: Vec<Step>) -> Self {
+    pub(super) fn ended(out: &mut Outside, steps: Vec<Step>) -> Self {
         let random = &mut out.random;
         let ending = match random.below(20) {
             0..=14 => Ending::Commit,
@@ -108,6 +124,7 @@ impl Script {
             ending,
             ignores_failures,
             timeout_ms: timeout_ms as u32,
+            lock: None,
             saga: saga.then(|| SagaScript::draw(out)),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use accede_core::{Begin, Command, Commit, Decision, Rejection, Reply, RollBack, Xid};
 
 use super::{
-    Call, Client, ClientEvent,
+    Announced, Call, Client, ClientEvent,
     script::{Ending, Script, Step},
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Milliseconds that a part may take.
-const WORK_TIMEOUT_MS: u64 = 9_000;
+pub(super) const WORK_TIMEOUT_MS: u64 = 9_000;
 /// Milliseconds after which an unanswered question is asked again.
 const ASK_AGAIN_MS: u64 = 1_000;
 /// Milliseconds of patience for a decision.
@@ -48,7 +48,7 @@ impl Client {
             .random
             .between(1, 2 * out.plan.calm_at / out.plan.transactions_per_client);
         out.client_later(ms, self.me(), ClientEvent::Next);
-        let script = Script::draw(out, 0);
+        let script = Script::draw_outermost(out);
         if self.begin(out, script, None).is_some() {
             self.left -= 1;
         }
@@ -56,7 +56,10 @@ impl Client {
 
     fn begin(&mut self, out: &mut Outside, script: Script, parent: Option<Xid>) -> Option<Xid> {
         let xid = self.make_xid(out)?;
-        let name = if parent.is_some() { "nested" } else { "order" }.into();
+        let plain = if parent.is_some() { "nested" } else { "order" };
+        let name = script.lock.unwrap_or(plain).into();
+        let around = |xid: &Xid| self.transactions.get(xid);
+        let lock = parent.filter(|xid| around(xid).is_some_and(|t| t.script.lock.is_some()));
         let timeout_ms = script.timeout_ms;
         let begin = Begin {
             process: self.process,
@@ -72,6 +75,7 @@ impl Client {
                 script.ending
             )
         });
+        let begin = Announced { xid, begin, lock };
         self.begins.push_back(begin.clone());
         if self.connected {
             self.announce(out, begin);
@@ -113,6 +117,10 @@ impl Client {
         match step {
             None => self.end(out, xid),
             Some(Step::Pause(ms)) => out.client_later(ms, me, ClientEvent::Go(xid)),
+            Some(Step::Ask(service)) => {
+                let tag = self.begin_part(xid);
+                self.ask_service(out, xid, tag, service);
+            }
             Some(Step::Nested(script)) => {
                 let nested = self.begin(out, *script, Some(xid));
                 match self.transactions.get_mut(&xid) {
@@ -123,10 +131,7 @@ impl Client {
             }
             Some(Step::Work(works)) => {
                 for work in works {
-                    let tag = self.next_tag();
-                    if let Some(transaction) = self.transactions.get_mut(&xid) {
-                        transaction.parts.insert(tag);
-                    }
+                    let tag = self.begin_part(xid);
                     let agent = out.agent_of(work.database);
                     let message = Message::Work {
                         from: me,
@@ -139,6 +144,15 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// The tag of a part that the transaction waits for from now on.
+    fn begin_part(&mut self, xid: Xid) -> u64 {
+        let tag = self.next_tag();
+        if let Some(transaction) = self.transactions.get_mut(&xid) {
+            transaction.parts.insert(tag);
+        }
+        tag
     }
 
     /// An agent has done its part, or not.
@@ -206,7 +220,10 @@ impl Client {
                     Some(command) => command,
                     None => return,
                 },
-                Ending::Commit => Command::Commit(Commit { xid }),
+                Ending::Commit => {
+                    let with_result = self.transactions[&xid].script.commit_with_result(xid);
+                    with_result.unwrap_or(Command::Commit(Commit { xid }))
+                }
                 Ending::RollBack | Ending::Silence => Command::RollBack(RollBack {
                     xid,
                     detail: "as it was meant".to_owned(),

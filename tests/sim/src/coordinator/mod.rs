@@ -313,7 +313,7 @@ impl Coordinator {
                     // Nobody waits for it here: an entry would change nothing.
                     return;
                 }
-                let begin = matches!(command, Command::Begin(_));
+                let begin = matches!(command, Command::Begin(_) | Command::BeginUnderLock(_));
                 if begin && process.sessions.get(&from.process) != Some(&from.session) {
                     // Of a connection that is gone.
                     return;

@@ -52,8 +52,9 @@ impl CommitNeedsDone {
     fn all_done(&self, facts: &Facts, xid: Xid) -> Result<(), String> {
         let transaction = facts.witness.transaction(xid);
         for branch in transaction.into_iter().flat_map(|t| t.branches()) {
-            // Steps of sagas have a rule of their own.
-            let counts = branch.status() != BranchStatus::Withdrawn && branch.mode() != Mode::Saga;
+            // Steps of sagas and named locks have rules of their own.
+            let counts = branch.status() != BranchStatus::Withdrawn
+                && !matches!(branch.mode(), Mode::Saga | Mode::Lock);
             if counts && !self.committed_locally.contains(&(xid, branch.id())) {
                 return Err(format!(
                     "{xid}: decided to commit, but branch {} on {} has not committed locally",

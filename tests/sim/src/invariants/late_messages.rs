@@ -27,8 +27,12 @@ impl LateMessages {
         let known = facts.witness.transaction(xid).is_some() && step.before.is_some();
         let accepted = !matches!(step.reply, Reply::Refused(_));
         // An operator may ask for the same again, and means it; a transaction that still stands
-        // still stands in the way of whoever has begun to wait since.
-        let repeatable = !matches!(step.command, Command::Repair(_) | Command::Blocked(_));
+        // still stands in the way of whoever has begun to wait since. Each renewal of a lock counts,
+        // and a key may have become free.
+        let repeatable = !matches!(
+            step.command,
+            Command::Repair(_) | Command::Blocked(_) | Command::RenewLock(_) | Command::ClaimKey(_)
+        );
         if known && accepted && repeatable {
             taken.push(bytes);
         }

@@ -23,6 +23,8 @@ mod messages_in_order;
 mod no_cycle;
 mod no_dirty_write;
 mod nothing_left;
+mod numbers_once;
+mod once_only;
 mod one_decision;
 mod one_holder;
 mod promises_kept;
@@ -34,9 +36,10 @@ mod saga_order;
 mod same_answer;
 mod same_ending;
 mod served_in_order;
-mod writers_never_wait;
-
+mod tokens_grow;
 mod unique_xids;
+mod work_needs_lock;
+mod writers_never_wait;
 
 use crate::{
     database::Database,
@@ -65,6 +68,10 @@ pub(crate) fn all(databases: &[Database]) -> Vec<Box<dyn Invariant>> {
         Box::new(reads_committed::ReadsCommitted::default()),
         Box::new(reads_repeat::ReadsRepeat::default()),
         Box::new(escrow_bounds::EscrowBounds::new(databases)),
+        Box::new(work_needs_lock::WorkNeedsLock::default()),
+        Box::new(tokens_grow::TokensGrow::default()),
+        Box::new(once_only::OnceOnly::default()),
+        Box::new(numbers_once::NumbersOnce::default()),
         Box::new(one_holder::OneHolder),
         Box::new(served_in_order::ServedInOrder),
         Box::new(no_cycle::NoCycle),

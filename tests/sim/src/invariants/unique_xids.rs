@@ -1,4 +1,4 @@
-//! No XID is made twice, whatever clocks, restarts and lost leases do: each new holder of a worker
+//! No XID and no id is made twice, whatever clocks, restarts and lost leases do: each new holder of a worker
 //! number gets a range above all that was leased before.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +48,9 @@ impl Invariant for UniqueXids {
             News::Applied(step) => match (step.command, step.reply) {
                 (Command::LeaseWorker(asked), Reply::Leased(lease)) => {
                     self.leased(asked.process, lease)
+                }
+                (Command::LeaseForIds(process), Reply::Leased(lease)) => {
+                    self.leased(*process, lease)
                 }
                 _ => Ok(()),
             },

@@ -61,7 +61,12 @@ impl Locks {
         let held = self.held.len();
         self.release(state);
         self.changed = held != self.held.len();
-        if let Command::Begin(begin) = step.command
+        let begin = match step.command {
+            Command::Begin(begin) => Some(begin),
+            Command::BeginUnderLock(under) => Some(&under.begin),
+            _ => None,
+        };
+        if let Some(begin) = begin
             && let Some(parent) = begin.parent
             && step.before.is_none()
             && step.reply == &Reply::Ok
@@ -73,21 +78,22 @@ impl Locks {
             .map(|(xid, request, reply)| (xid, request, reply.clone()))
             .collect();
         self.unpark(state);
-        let mut own = wish_of(step.command);
+        let mut own = wish_of(step);
         for (xid, request, reply) in answered {
             let asks = own.take_if(|wish| wish.request == request && wish.xid == xid);
             self.answered(state, (xid, request), &reply, asks);
         }
     }
 
-    /// Drops what the rules let go: at the decision to commit, else when the branch is over.
+    /// Drops what the rules let go: at the decision to commit, else when the branch is over. A named lock
+    /// stays beyond its commit while work under it goes on.
     fn release(&mut self, state: &State) {
         let over = |xid: Xid, branch: BranchId| {
             let Some(transaction) = state.transaction(xid) else {
                 return true;
             };
             let record = transaction.branches().get(branch.0 as usize - 1);
-            transaction.decision() == Some(Decision::Commit)
+            transaction.decision() == Some(Decision::Commit) && transaction.token().is_none()
                 || record.is_none_or(|branch| branch.status().is_over())
         };
         let gone: Vec<(Xid, BranchId)> = self
@@ -158,11 +164,20 @@ impl Locks {
         let granted = match reply {
             Reply::Registered { branch, .. } => Some(Some(*branch)),
             Reply::LocksFree => Some(None),
+            // A lock that its own holder takes again has no branch.
+            Reply::LockHeld { .. } => state
+                .transaction(xid)
+                .and_then(|lock| lock.branches().first())
+                .map(|name| Some(name.id())),
             _ => None,
         };
         if let Some(branch) = granted
             && self.granted.insert((xid, request))
         {
+            if matches!(reply, Reply::LockHeld { .. }) {
+                // One command may grant a lock, lose it with the lock around it, and grant it again.
+                self.release(state);
+            }
             self.take(&wish, branch);
             let grant = self.judge(wish, before);
             self.grants.push(grant);
@@ -350,7 +365,16 @@ impl Wish {
     }
 }
 
-fn wish_of(command: &Command) -> Option<Wish> {
+fn wish_of(step: &Step<'_>) -> Option<Wish> {
+    match step.command {
+        Command::TakeLock(take) => wish_in(&Command::RegisterBranch(
+            take.as_branch(step.before?.name()),
+        )),
+        command => wish_in(command),
+    }
+}
+
+fn wish_in(command: &Command) -> Option<Wish> {
     let (xid, request, resource, locks, takes) = match command {
         Command::RegisterBranch(c) => (c.xid, c.request, &c.resource, c.locks.clone(), true),
         Command::CheckLocks(c) => {

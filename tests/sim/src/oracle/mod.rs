@@ -170,6 +170,8 @@ pub(crate) struct Oracle {
     pub(crate) facts: Facts,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
+    /// Those that the witness knows.
+    named_locks: BTreeSet<Xid>,
     pub(crate) transactions: u64,
 }
 
@@ -187,6 +189,7 @@ impl Oracle {
             facts,
             invariants: all(databases),
             violation: None,
+            named_locks: BTreeSet::new(),
             transactions: 0,
         }
     }
@@ -263,7 +266,9 @@ impl Oracle {
     }
 
     fn applied(&mut self, now: u64, step: &Step<'_>) {
-        if let (Command::Begin(_), None, Reply::Ok) = (step.command, step.before, step.reply) {
+        if let (Command::Begin(_) | Command::BeginUnderLock(_), None, Reply::Ok) =
+            (step.command, step.before, step.reply)
+        {
             self.transactions += 1;
         }
         for effect in step.effects {
@@ -275,8 +280,15 @@ impl Oracle {
             locks,
             messages,
             witness,
+            ended,
             ..
         } = &mut self.facts;
+        // A named lock that was not lost ends without a word, and is forgotten at once.
+        if let (Command::TakeLock(take), Some(_)) = (step.command, step.before) {
+            self.named_locks.insert(take.xid);
+        }
+        let forgotten = |xid: &Xid| witness.transaction(*xid).is_none();
+        ended.extend(self.named_locks.extract_if(.., forgotten));
         locks.follow(witness, step);
         messages.follow(witness, step);
         self.hear(now, &News::Applied(step));
@@ -288,7 +300,7 @@ impl Oracle {
     }
 }
 
-/// The answers to registers and checks that a command brought, in order: its own and those of
+/// The answers to registers, checks and named locks that a command brought, in order: its own and those of
 /// others who waited.
 pub(crate) fn request_answers<'a>(
     step: &'a Step<'_>,
@@ -296,6 +308,7 @@ pub(crate) fn request_answers<'a>(
     let own = match step.command {
         Command::RegisterBranch(c) => Some((c.xid, c.request, step.reply)),
         Command::CheckLocks(c) => Some((c.xid, c.request, step.reply)),
+        Command::TakeLock(c) => Some((c.xid, accede_core::TakeLock::REQUEST, step.reply)),
         _ => None,
     };
     let others = step.effects.iter().filter_map(|effect| match effect {

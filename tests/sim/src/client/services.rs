@@ -1,0 +1,163 @@
+//! Named locks, keys and numbers in the scripts of transactions.
+
+use accede_core::{
+    Claim, ClaimKey, Command, CommitWithResult, RenewLock, Reply, Sharing, TakeLock, TakeNumbers,
+    Xid,
+};
+
+use super::{
+    Call, Client, ClientEvent,
+    script::{Ending, Script, Step},
+    transaction::WORK_TIMEOUT_MS,
+};
+use crate::{
+    message::{Answer, Ask},
+    outside::Outside,
+    work::WorkError,
+};
+
+/// What a transaction asks of the coordinator as one of its steps.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Service {
+    TakeLock {
+        sharing: Sharing,
+        wait_ms: u32,
+        term_ms: u32,
+    },
+    RenewLock,
+    ClaimKey {
+        key: u64,
+        content: u64,
+    },
+    TakeNumbers {
+        count: u32,
+        above: u64,
+    },
+    LeaseForIds,
+}
+
+/// Few, so that holders meet.
+const LOCK_NAMES: [&str; 3] = ["import", "import", "month-end"];
+/// Lets the begin arrive first, most of the time.
+const AFTER_BEGIN: Step = Step::Pause(30);
+
+impl Script {
+    /// A lock, with work or another lock under it.
+    pub(super) fn draw_lock(out: &mut Outside, depth: u32) -> Self {
+        let random = &mut out.random;
+        let sharings = [
+            Sharing::Exclusive,
+            Sharing::Exclusive,
+            Sharing::Shared,
+            Sharing::Permits(2),
+        ];
+        let take = Service::TakeLock {
+            sharing: *random.pick(&sharings).unwrap_or(&Sharing::Exclusive),
+            wait_ms: *random.pick(&[0, 2_000, 8_000, 8_000]).unwrap_or(&0),
+            term_ms: *random.pick(&[0, 150, 600, 3_000]).unwrap_or(&0),
+        };
+        let lock = random.pick(&LOCK_NAMES).copied();
+        let mut steps = vec![AFTER_BEGIN, Step::Ask(take)];
+        for _ in 0..random.between(1, 2) {
+            // The holder is suspended, perhaps beyond its term, and does not notice.
+            if out.random.chance(300) {
+                steps.push(Step::Pause(out.random.between(1, 1_500)));
+            }
+            let inside = match depth == 0 && out.random.chance(200) {
+                true => Self::draw_lock(out, depth + 1),
+                false => Self::draw(out, depth),
+            };
+            steps.push(Step::Nested(Box::new(inside)));
+            if out.random.chance(500) {
+                steps.push(Step::Ask(Service::RenewLock));
+            }
+        }
+        let mut script = Self::ended(out, steps);
+        script.lock = lock;
+        script.saga = None;
+        // A lock without a term would stay for as long as its client lives.
+        if script.ending == Ending::Silence && matches!(take, Service::TakeLock { term_ms: 0, .. })
+        {
+            script.ending = Ending::RollBack;
+        }
+        script
+    }
+
+    /// Lets some transactions claim a key first, or ask for numbers or for a lease for ids.
+    pub(super) fn add_service(&mut self, out: &mut Outside) {
+        let random = &mut out.random;
+        let service = match random.below(20) {
+            0..=3 => Service::ClaimKey {
+                // Repeats come soon after the first request.
+                key: out.now / 3_000,
+                content: u64::from(random.chance(100)),
+            },
+            4 => Service::TakeNumbers {
+                count: random.between(1, 50) as u32,
+                above: *random.pick(&[0, 0, 100]).unwrap_or(&0),
+            },
+            5 => Service::LeaseForIds,
+            _ => return,
+        };
+        self.ignores_failures = false;
+        // A saga may commit by itself, without a result.
+        self.saga = None;
+        self.steps.splice(0..0, [AFTER_BEGIN, Step::Ask(service)]);
+    }
+
+    /// The result of a transaction with a key is its XID.
+    pub(super) fn commit_with_result(&self, xid: Xid) -> Option<Command> {
+        let claims = |step: &Step| matches!(step, Step::Ask(Service::ClaimKey { .. }));
+        self.steps.iter().any(claims).then(|| {
+            let result = xid.to_string().as_bytes().into();
+            Command::CommitWithResult(CommitWithResult { xid, result })
+        })
+    }
+}
+
+impl Client {
+    /// Sends the question once. The network may repeat it or lose it.
+    pub(super) fn ask_service(&mut self, out: &mut Outside, xid: Xid, tag: u64, service: Service) {
+        let command = match service {
+            Service::TakeLock {
+                sharing,
+                wait_ms,
+                term_ms,
+            } => Command::TakeLock(TakeLock {
+                xid,
+                sharing,
+                wait_ms,
+                term_ms,
+            }),
+            Service::RenewLock => Command::RenewLock(RenewLock { xid }),
+            Service::ClaimKey { key, content } => Command::ClaimKey(ClaimKey {
+                xid,
+                key: key.to_string().into(),
+                content,
+            }),
+            Service::TakeNumbers { count, above } => Command::TakeNumbers(TakeNumbers {
+                sequence: "invoice".into(),
+                count,
+                above,
+            }),
+            Service::LeaseForIds => Command::LeaseForIds(out.new_process()),
+        };
+        self.calls.insert(tag, Call::Service);
+        out.ask(self.me(), tag, Ask::Command(command));
+        let too_late = ClientEvent::WorkTimeout(xid, tag);
+        out.client_later(WORK_TIMEOUT_MS, self.me(), too_late);
+    }
+
+    pub(super) fn service_answered(&mut self, out: &mut Outside, tag: u64, answer: &Answer) {
+        let result = match answer {
+            Answer::Reply(
+                Reply::LockHeld { .. }
+                | Reply::Claimed(Claim::Fresh)
+                | Reply::Numbers { .. }
+                | Reply::Leased(_),
+            ) => Ok(()),
+            _ => Err(WorkError::NoAnswer),
+        };
+        self.worked(out, tag, result);
+    }
+}

@@ -1,0 +1,38 @@
+//! No number of a sequence is given out twice, and none that the caller left out.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use accede_core::{Command, Reply};
+
+use super::Invariant;
+use crate::oracle::{Facts, News};
+
+#[derive(Default)]
+pub(super) struct NumbersOnce {
+    last: BTreeMap<Arc<str>, u64>,
+}
+
+impl Invariant for NumbersOnce {
+    fn name(&self) -> &'static str {
+        "numbers_once"
+    }
+
+    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
+        let News::Applied(step) = news else {
+            return Ok(());
+        };
+        let (Command::TakeNumbers(asked), &Reply::Numbers { last }) = (step.command, step.reply)
+        else {
+            return Ok(());
+        };
+        let given = self.last.insert(Arc::clone(&asked.sequence), last);
+        let used = given.unwrap_or(0).max(asked.above);
+        if last < used + u64::from(asked.count) {
+            return Err(format!(
+                "{}: {} numbers up to {last} are given out, but all up to {used} are used",
+                asked.sequence, asked.count
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,31 @@
+//! Each named lock that is granted gets a higher token than all before it, whatever clocks do.
+
+use super::Invariant;
+use crate::oracle::{Facts, News};
+
+#[derive(Default)]
+pub(super) struct TokensGrow {
+    highest: u64,
+}
+
+impl Invariant for TokensGrow {
+    fn name(&self) -> &'static str {
+        "tokens_grow"
+    }
+
+    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
+        let News::Applied(_) = news else {
+            return Ok(());
+        };
+        for xid in facts.locks.grants.iter().map(|grant| grant.wish.xid) {
+            let Some(token) = facts.witness.transaction(xid).and_then(|t| t.token()) else {
+                continue;
+            };
+            let highest = std::mem::replace(&mut self.highest, token);
+            if token <= highest {
+                return Err(format!("{xid}: gets token {token} after {highest}"));
+            }
+        }
+        Ok(())
+    }
+}

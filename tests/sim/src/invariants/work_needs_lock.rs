@@ -1,0 +1,100 @@
+//! Work under a named lock sets out to commit only while the lock is held, and the name goes to a holder
+//! that it excludes only when that work has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use accede_core::{Command, Decision, LOCKS, LockKey, LockMode, Reply, Status, Xid};
+
+use super::Invariant;
+use crate::oracle::{Facts, News, Step};
+
+#[derive(Default)]
+pub(super) struct WorkNeedsLock {
+    /// The lock that each transaction was begun under.
+    under: BTreeMap<Xid, Xid>,
+    /// Those of them that were active after the last command.
+    active: BTreeSet<Xid>,
+    /// The name that each lock was given, and whether it wanted to be alone.
+    granted: BTreeMap<Xid, (LockKey, bool)>,
+}
+
+impl WorkNeedsLock {
+    /// From the inside out.
+    fn locks_around(&self, xid: Xid) -> impl Iterator<Item = Xid> {
+        let around = |xid: &Xid| self.under.get(xid).copied();
+        std::iter::successors(around(&xid), around)
+    }
+
+    fn note_begin(&mut self, facts: &Facts, step: &Step<'_>) {
+        let (xid, lock) = match step.command {
+            Command::BeginUnderLock(under) => (under.begin.xid, Some(under.lock)),
+            Command::Begin(begin) => {
+                let open = begin.parent.filter(|xid| !facts.ended.contains(xid));
+                let lock = open.and_then(|parent| self.under.get(&parent));
+                (begin.xid, lock.copied())
+            }
+            _ => return,
+        };
+        if let (Some(lock), None, Reply::Ok) = (lock, step.before, step.reply) {
+            self.under.insert(xid, lock);
+            self.active.insert(xid);
+        }
+    }
+
+    fn commits_need_locks(&mut self, facts: &Facts) -> Result<(), String> {
+        let known = |xid: &Xid| facts.witness.transaction(*xid);
+        let is_active = |xid: &Xid| known(xid).is_some_and(|t| t.status() == Status::Active);
+        let moved: Vec<Xid> = self.active.extract_if(.., |xid| !is_active(xid)).collect();
+        // A lock that is released commits no work.
+        let commits = |xid: &Xid| {
+            known(xid)
+                .is_some_and(|t| t.decision() != Some(Decision::RollBack) && t.token().is_none())
+        };
+        for xid in moved.into_iter().filter(commits) {
+            let mut locks = self.locks_around(xid);
+            if let Some(lock) = locks.find(|lock| facts.decisions.contains_key(lock)) {
+                return Err(format!("{xid}: commits after its lock {lock} is gone"));
+            }
+        }
+        Ok(())
+    }
+
+    fn names_wait_for_work(&mut self, facts: &Facts) -> Result<(), String> {
+        let wishes = facts.locks.grants.iter().map(|grant| &grant.wish);
+        for wish in wishes.filter(|wish| *wish.resource == *LOCKS) {
+            let (name, alone) = (
+                &wish.locks[0].key,
+                wish.locks[0].mode == LockMode::Exclusive,
+            );
+            let excludes = |lock: &Xid| {
+                let theirs = self.granted.get(lock);
+                theirs.is_some_and(|(theirs, they_alone)| theirs == name && (alone || *they_alone))
+            };
+            for work in self.under.keys().filter(|xid| !facts.ended.contains(xid)) {
+                if let Some(lock) = self.locks_around(*work).find(excludes) {
+                    return Err(format!(
+                        "{}: gets the name of lock {lock}, whose work {work} has not ended",
+                        wish.xid
+                    ));
+                }
+            }
+            self.granted.insert(wish.xid, (name.clone(), alone));
+        }
+        Ok(())
+    }
+}
+
+impl Invariant for WorkNeedsLock {
+    fn name(&self) -> &'static str {
+        "work_needs_lock"
+    }
+
+    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
+        let News::Applied(step) = news else {
+            return Ok(());
+        };
+        self.note_begin(facts, step);
+        self.commits_need_locks(facts)?;
+        self.names_wait_for_work(facts)
+    }
+}
