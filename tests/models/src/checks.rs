@@ -13,6 +13,8 @@ use crate::{
     e3pc::E3pc,
     explorer::{Explored, Model, explore},
     limits::{self, Faults},
+    paxos::Paxos,
+    redlock::RedLock,
     rules::Finding,
     skeen::{Fault, Skeen},
     two_phase::TwoPhase,
@@ -157,6 +159,65 @@ fn accede() -> Vec<Check> {
     ]
 }
 
+fn paxos() -> Vec<Check> {
+    let paxos = |name, expected, model: Paxos| {
+        let nodes = match model.votes {
+            true => format!(
+                "{} participants, 1 node that takes over",
+                limits::PAXOS_PARTIES
+            ),
+            false => format!("{} proposers", model.ballots),
+        };
+        let nodes = format!("{} acceptors, {nodes}", limits::PAXOS_ACCEPTORS);
+        let faults = "messages late, repeated, lost; one acceptor stays down";
+        check(name, &nodes, faults, expected, model)
+    };
+    let one_value = |promises_only| Paxos {
+        votes: false,
+        ballots: 3,
+        promises_only,
+    };
+    let commit = Paxos {
+        votes: true,
+        ballots: 1,
+        promises_only: true,
+    };
+    vec![
+        paxos("paxos", None, one_value(true)),
+        paxos(
+            "paxos, planted: a promise overwrites what was accepted",
+            Some(Finding::Tear),
+            one_value(false),
+        ),
+        paxos("paxos commit", None, commit),
+    ]
+}
+
+fn redlock() -> Vec<Check> {
+    let nodes = format!(
+        "{} masters, {} attempts",
+        limits::REDLOCK_MASTERS,
+        limits::REDLOCK_ATTEMPTS
+    );
+    let redlock = |name, expected, checks_owner| {
+        check(
+            name,
+            &nodes,
+            "keys expire at any moment",
+            expected,
+            RedLock { checks_owner },
+        )
+    };
+    vec![
+        redlock("redlock with tokens", None, true),
+        redlock(
+            "redlock, planted: counts without its key",
+            Some(Finding::Contradiction),
+            false,
+        ),
+    ]
+}
+
 /// What came of a check.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Report {
@@ -209,7 +270,7 @@ impl Check {
 /// Explores every model, on all cores.
 #[must_use]
 pub fn explore_all() -> Vec<Report> {
-    let checks: Vec<Check> = [two_phase(), skeen(), e3pc(), accede()]
+    let checks: Vec<Check> = [two_phase(), skeen(), e3pc(), accede(), paxos(), redlock()]
         .into_iter()
         .flatten()
         .collect();

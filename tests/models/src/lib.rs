@@ -1,12 +1,15 @@
 //! Models of atomic commit protocols, small enough that everything that can happen is looked at:
-//! two-phase commit, the textbooks' three-phase commit, E3PC, and Accede's own three-phase commit.
-//! Known holes of the first two must be found, and bugs planted in the last two.
+//! two-phase commit, the textbooks' three-phase commit, E3PC, Accede's own three-phase commit, Paxos and
+//! Paxos Commit; and RedLock with fencing tokens. Known holes of the first two must be found, and bugs
+//! planted in the others.
 
 mod accede;
 mod checks;
 mod e3pc;
 mod explorer;
 mod limits;
+mod paxos;
+mod redlock;
 mod report;
 mod rules;
 mod skeen;

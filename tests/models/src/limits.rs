@@ -16,6 +16,18 @@ pub(crate) const E3PC_NODES: usize = 3;
 /// know each other.
 pub(crate) const BRANCHES: usize = 2;
 
+/// Acceptors of Paxos and of Paxos Commit. One of them may stay down.
+pub(crate) const PAXOS_ACCEPTORS: usize = 3;
+
+/// Learners of Paxos, and participants of Paxos Commit. Two are enough to disagree.
+pub(crate) const PAXOS_PARTIES: usize = 2;
+
+/// Redis masters of RedLock.
+pub(crate) const REDLOCK_MASTERS: usize = 3;
+
+/// Attempts to take a RedLock. Two are enough to get the same token.
+pub(crate) const REDLOCK_ATTEMPTS: usize = 2;
+
 /// What can go wrong with nodes that elect leaders, besides messages that arrive late, twice or
 /// never.
 #[derive(Clone, Copy)]
