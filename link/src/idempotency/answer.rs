@@ -3,9 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
-use tonic::{Code, Status, body::Body};
+use tonic::{Code, body::Body};
 
 use super::limits::MAX_IDEMPOTENT_BODY_BYTES;
 
@@ -120,18 +120,9 @@ impl fmt::Display for Answer {
     }
 }
 
-/// An answer of a layer itself, in the protocol of its request.
-pub fn plain((status, code): (StatusCode, Code), text: String, is_grpc: bool) -> Response<Body> {
-    if is_grpc {
-        return Status::new(code, text).into_http();
-    }
-    let mut response = Response::new(Body::new(text));
-    *response.status_mut() = status;
-    response.headers_mut().insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
-    response
+/// A refusal of either layer.
+pub fn plain(codes: (StatusCode, Code), text: String, is_grpc: bool) -> Response<Body> {
+    crate::propagate::plain_answer(codes, text, is_grpc, Body::new)
 }
 
 #[cfg(test)]

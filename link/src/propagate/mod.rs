@@ -43,6 +43,7 @@ pub use incoming::{IncomingFuture, IncomingXid, IncomingXidLayer, StrictIncoming
 pub use outgoing::{OutgoingXid, OutgoingXidLayer};
 #[doc(hidden)]
 pub use refusal::is_grpc;
+pub(crate) use refusal::plain_answer;
 #[cfg(feature = "reqwest")]
 pub use reqwest_client::{OutgoingXidMiddleware, StrictOutgoingXidMiddleware};
 pub use strict_outgoing::{StrictOutgoingFuture, StrictOutgoingXid, StrictOutgoingXidLayer};

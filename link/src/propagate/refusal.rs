@@ -35,19 +35,27 @@ impl Refusal {
 
     /// The answer, in the way that the caller understands.
     pub(super) fn answer<B>(&self, grpc: bool) -> Response<IncomingBody<B>> {
-        let (status, code) = self.codes();
-        let text = self.to_string();
-        if grpc {
-            return Status::new(code, text).into_http();
-        }
-        let mut response = Response::new(IncomingBody::refusal(text));
-        *response.status_mut() = status;
-        response.headers_mut().insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("text/plain; charset=utf-8"),
-        );
-        response
+        plain_answer(self.codes(), self.to_string(), grpc, IncomingBody::refusal)
     }
+}
+
+/// An answer of a layer itself, in the protocol of its request.
+pub(crate) fn plain_answer<B: Default>(
+    (status, code): (StatusCode, Code),
+    text: String,
+    grpc: bool,
+    body: fn(String) -> B,
+) -> Response<B> {
+    if grpc {
+        return Status::new(code, text).into_http();
+    }
+    let mut response = Response::new(body(text));
+    *response.status_mut() = status;
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
+    response
 }
 
 /// Whether these are the headers of a call by gRPC.
