@@ -54,6 +54,14 @@ pub(crate) fn process(number: u64) -> Checked<ProcessId> {
     Ok(ProcessId(number))
 }
 
+/// Refuses what is over a limit.
+pub(crate) fn at_most(what: &str, found: usize, limit: usize) -> Checked<()> {
+    match found <= limit {
+        true => Ok(()),
+        false => Err(refusal::too_large(what, found, limit).into()),
+    }
+}
+
 /// Checks a name that is shown to people.
 pub(crate) fn name(what: &str, text: String) -> Checked<String> {
     if text.len() > core_limits::MAX_NAME_BYTES {
@@ -78,13 +86,11 @@ pub(crate) fn resource(text: &str) -> Checked<Resource> {
     if text.is_empty() {
         return Err(Box::new(refusal::invalid("the resource's name is missing")));
     }
-    if text.len() > core_limits::MAX_NAME_BYTES {
-        return Err(Box::new(refusal::too_large(
-            "the resource's name (in bytes)",
-            text.len(),
-            core_limits::MAX_NAME_BYTES,
-        )));
-    }
+    at_most(
+        "the resource's name (in bytes)",
+        text.len(),
+        core_limits::MAX_NAME_BYTES,
+    )?;
     Ok(Arc::from(text))
 }
 
@@ -176,13 +182,11 @@ pub(crate) fn register(
     resource: Resource,
 ) -> Checked<core::RegisterBranch> {
     // Before it is copied.
-    if wire.payload.len() > core_limits::MAX_PAYLOAD_BYTES {
-        return Err(Box::new(refusal::too_large(
-            "the branch's payload (in bytes)",
-            wire.payload.len(),
-            core_limits::MAX_PAYLOAD_BYTES,
-        )));
-    }
+    at_most(
+        "the branch's payload (in bytes)",
+        wire.payload.len(),
+        core_limits::MAX_PAYLOAD_BYTES,
+    )?;
     Ok(core::RegisterBranch {
         xid: xid(wire.xid)?,
         request: request_id(wire.request)?,

@@ -9,7 +9,7 @@ use accede_proto::v1;
 use bytes::Bytes;
 
 use crate::{
-    convert::{self, Checked},
+    convert::{self, Checked, at_most},
     refusal,
 };
 
@@ -48,22 +48,18 @@ pub(crate) fn wanted(wire: &v1::RegisterBranch) -> Checked<Vec<RowLock>> {
 /// # Errors
 /// Says which is too large or has no sense.
 pub(crate) fn keys(wire: &[Bytes]) -> Checked<Vec<LockKey>> {
-    if wire.len() > core_limits::MAX_LOCKS_PER_BRANCH {
-        return Err(Box::new(refusal::too_large(
-            "the list of row locks",
-            wire.len(),
-            core_limits::MAX_LOCKS_PER_BRANCH,
-        )));
-    }
+    at_most(
+        "the list of row locks",
+        wire.len(),
+        core_limits::MAX_LOCKS_PER_BRANCH,
+    )?;
     let total = wire.iter().map(Bytes::len).sum();
     let mut keys = wire.iter().map(key).collect::<Checked<Vec<LockKey>>>()?;
-    if total > core_limits::MAX_LOCK_BYTES_PER_BRANCH {
-        return Err(Box::new(refusal::too_large(
-            "the list of row locks (in bytes)",
-            total,
-            core_limits::MAX_LOCK_BYTES_PER_BRANCH,
-        )));
-    }
+    at_most(
+        "the list of row locks (in bytes)",
+        total,
+        core_limits::MAX_LOCK_BYTES_PER_BRANCH,
+    )?;
     if !keys.is_sorted_by(|a, b| a < b) {
         keys.sort_unstable();
         keys.dedup();
@@ -75,13 +71,11 @@ fn key(wire: &Bytes) -> Checked<LockKey> {
     if wire.is_empty() {
         return Err(Box::new(refusal::invalid("a row lock has no bytes")));
     }
-    if wire.len() > core_limits::MAX_LOCK_KEY_BYTES {
-        return Err(Box::new(refusal::too_large(
-            "a row lock (in bytes)",
-            wire.len(),
-            core_limits::MAX_LOCK_KEY_BYTES,
-        )));
-    }
+    at_most(
+        "a row lock (in bytes)",
+        wire.len(),
+        core_limits::MAX_LOCK_KEY_BYTES,
+    )?;
     Ok(Arc::from(&wire[..]))
 }
 

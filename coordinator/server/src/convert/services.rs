@@ -3,7 +3,7 @@
 use accede_core::{self as core, Claim, Command, Rejection, Reply, Sharing, Xid, limits};
 use accede_proto::v1::{self, Refusal, claim::State, transaction_event::Body};
 
-use super::{Checked, name, xid};
+use super::{Checked, at_most, name, xid};
 use crate::{refusal, trouble::Answer};
 
 pub(crate) fn begin_under(begin: core::Begin, lock: Option<u64>) -> Checked<Command> {
@@ -65,13 +65,6 @@ pub(crate) fn take_numbers(wire: v1::TakeNumbers) -> Checked<Command> {
         count: wire.count,
         above: wire.above,
     }))
-}
-
-fn at_most(what: &str, found: usize, limit: usize) -> Checked<()> {
-    match found <= limit {
-        true => Ok(()),
-        false => Err(refusal::too_large(what, found, limit).into()),
-    }
 }
 
 /// What a session hears of its request for a lock, a key or numbers.

@@ -85,14 +85,11 @@ impl Listed {
 
     fn has_room_for(&self, service: String) -> Checked<String> {
         let count = self.announced.len() + self.watched.len() + 1;
-        if count > SERVICES_PER_SESSION {
-            return Err(refusal::too_large(
-                "the number of a session's services",
-                count,
-                SERVICES_PER_SESSION,
-            )
-            .into());
-        }
+        convert::at_most(
+            "the number of a session's services",
+            count,
+            SERVICES_PER_SESSION,
+        )?;
         convert::name("service's name", service)
     }
 }
