@@ -5,10 +5,13 @@ use std::time::Duration;
 use accede_proto::v1::Status as Stand;
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
-use shop_api::v1::{Item, PlaceOrderRequest, PlaceOrderResponse};
+use shop_api::v1::{PlaceOrderRequest, PlaceOrderResponse};
 use tonic::{Code, Status};
 
-use super::{Placing, Scenario, item, last_step, plain, rolled_back, settled, settled_as};
+use super::{
+    COMMITTED, Placing, SHORT_OF_MONEY, Scenario, item, last_step, order, rolled_back, settled,
+    settled_as,
+};
 use crate::{
     books::{CUP, POOR_USER, TEAPOT},
     gateway::TOKEN,
@@ -19,16 +22,8 @@ use crate::{
 const LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) const ALL: [Scenario; 6] = [
-    Scenario {
-        name: "committed-order",
-        about: "an order commits in all three services",
-        run: |shop| Box::pin(plain::committed(shop)),
-    },
-    Scenario {
-        name: "short-of-money",
-        about: "the account is short of money: all three roll back",
-        run: |shop| Box::pin(plain::short_of_money(shop)),
-    },
+    COMMITTED,
+    SHORT_OF_MONEY,
     Scenario {
         name: "double-click",
         about: "an order is sent 16 times at once with one key",
@@ -50,15 +45,6 @@ pub(super) const ALL: [Scenario; 6] = [
         run: |shop| Box::pin(new_routes(shop)),
     },
 ];
-
-fn order(reference: &str, user: i64, items: &[Item]) -> PlaceOrderRequest {
-    PlaceOrderRequest {
-        reference: reference.to_owned(),
-        user,
-        items: items.to_vec(),
-        ..PlaceOrderRequest::default()
-    }
-}
 
 /// With its reference as the key.
 fn send(

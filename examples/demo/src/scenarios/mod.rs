@@ -49,17 +49,21 @@ pub(crate) fn of(mode: ShopMode, on_cluster: bool, behind_gateway: bool) -> &'st
     }
 }
 
+const COMMITTED: Scenario = Scenario {
+    name: "committed-order",
+    about: "an order commits in all three services",
+    run: |shop| Box::pin(plain::committed(shop)),
+};
+
+const SHORT_OF_MONEY: Scenario = Scenario {
+    name: "short-of-money",
+    about: "the account is short of money: all three roll back",
+    run: |shop| Box::pin(plain::short_of_money(shop)),
+};
+
 const ALL: [Scenario; 7] = [
-    Scenario {
-        name: "committed-order",
-        about: "an order commits in all three services",
-        run: |shop| Box::pin(plain::committed(shop)),
-    },
-    Scenario {
-        name: "short-of-money",
-        about: "the account is short of money: all three roll back",
-        run: |shop| Box::pin(plain::short_of_money(shop)),
-    },
+    COMMITTED,
+    SHORT_OF_MONEY,
     Scenario {
         name: "service-killed",
         about: "a service is killed after its local commit, before the decision",
@@ -87,6 +91,15 @@ const ALL: [Scenario; 7] = [
     },
 ];
 
+fn order(reference: &str, user: i64, items: &[Item]) -> PlaceOrderRequest {
+    PlaceOrderRequest {
+        reference: reference.to_owned(),
+        user,
+        items: items.to_vec(),
+        ..PlaceOrderRequest::default()
+    }
+}
+
 /// An order that is being placed while the scenario watches its steps.
 struct Placing {
     reference: String,
@@ -109,11 +122,9 @@ impl Placing {
     ) -> Self {
         let watch = shop.observers.watch(reference);
         let order = PlaceOrderRequest {
-            reference: reference.to_owned(),
-            user,
-            items: items.to_vec(),
             observer: shop.observers.url(),
             patience_ms,
+            ..order(reference, user, items)
         };
         let answer = tokio::spawn(shop.front.clone().place_order(order));
         Self {
