@@ -67,6 +67,24 @@ async fn a_holder_that_lets_its_term_end_cannot_commit() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_release_commits_no_transaction() -> Result<()> {
+    let ground = Ground::new().await?;
+    let begin = json!({"name": "work", "timeout_ms": 60_000});
+    let work = done(&ground, "Transactions/Begin", &begin).await?;
+    let (status, answer) = post(&ground, "Locks/Release", &json!({"lock": work["xid"]})).await?;
+    assert_eq!(status, 400, "{answer}");
+    assert!(answer.to_string().contains("not a lock"), "{answer}");
+    let ended = done(
+        &ground,
+        "Transactions/RollBack",
+        &json!({"xid": work["xid"]}),
+    )
+    .await?;
+    assert!(ended.to_string().contains("ROLL_BACK"), "{ended}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn mistakes_are_named() -> Result<()> {
     let ground = Ground::new().await?;
     for (method, body, named) in [

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use accede_core::{
-    Command, Commit, Decision, Rejection, RenewLock, Reply, RollBack, Xid, limits::MAX_TIMEOUT_MS,
+    Command, Commit, Decision, Rejection, RenewLock, Reply, RollBack, Transaction, Xid,
+    limits::MAX_TIMEOUT_MS,
 };
 use accede_proto::v1::{
     BeginResponse, BeginUnderLockRequest, Empty, HeldLock, LockRequest, Numbers, TakeLock,
@@ -114,6 +115,13 @@ impl Locks for LocksDoor {
 
     async fn release(&self, request: Request<LockRequest>) -> Answered<Empty> {
         let xid = convert::xid(request.get_ref().lock).map_err(refused)?;
+        // Whoever has the number of a lock has been told it after it was logged.
+        let is_other = |known: &Transaction| known.token().is_none();
+        if self.hub.state.read().transaction(xid).is_some_and(is_other) {
+            return Err(Status::invalid_argument(format!(
+                "{xid} is a transaction and not a lock that was taken; release the lock that Take has answered, or end the transaction with Commit or RollBack"
+            )));
+        }
         let answer = match self.hub.ask(Command::Commit(Commit { xid })).await {
             // A lock that was released is forgotten at once.
             Ok(Reply::Decided(Decision::Commit, _) | Reply::Refused(Rejection::Forgotten)) => {
