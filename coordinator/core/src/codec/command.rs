@@ -2,6 +2,10 @@
 
 use super::{
     DecodeError, Reader, Writer,
+    id::{
+        get_asker, get_branch_id, get_process, get_request, get_worker, get_xid, put_request,
+        put_xid,
+    },
     message::{
         get_drop_message, get_prepare_message, get_publish, get_remove_subscription, get_subscribe,
         get_subscribe_url, put_drop_message, put_prepare_message, put_publish,
@@ -17,7 +21,7 @@ use crate::{
         EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem, Repair,
         RepairVerb, RollBack, TakeNumbers, TakeOffice, Trace, WithdrawBranch,
     },
-    id::{Attempt, BranchId, Epoch, ProcessId, RequestId, WorkerId, Xid},
+    id::{Attempt, BranchId, Epoch, Xid},
     keyed::{AddBranch, BeginKeyed},
     mode::Mode,
     named_lock::{BeginUnderLock, RenewLock, TakeLock},
@@ -479,48 +483,4 @@ fn put_branch(w: &mut Writer, tag: u8, xid: Xid, branch: BranchId) {
     w.u8(tag);
     put_xid(w, xid);
     w.varint(branch.0.into());
-}
-
-pub(crate) fn put_xid(w: &mut Writer, xid: Xid) {
-    w.fixed(xid.get());
-}
-
-pub(crate) fn get_xid(r: &mut Reader<'_>) -> Result<Xid, DecodeError> {
-    Xid::new(r.fixed()?).ok_or(DecodeError::OutOfRange {
-        what: "transaction id",
-    })
-}
-
-/// A transaction, or what stands for a local one outside of any.
-pub(crate) fn get_asker(r: &mut Reader<'_>) -> Result<Xid, DecodeError> {
-    Xid::of_asker(r.fixed()?).ok_or(DecodeError::OutOfRange {
-        what: "transaction id",
-    })
-}
-
-pub(crate) fn put_request(w: &mut Writer, request: RequestId) {
-    w.fixed(request.process.0);
-    w.varint(request.sequence);
-}
-
-pub(crate) fn get_request(r: &mut Reader<'_>) -> Result<RequestId, DecodeError> {
-    Ok(RequestId {
-        process: get_process(r)?,
-        sequence: r.varint()?,
-    })
-}
-
-pub(crate) fn get_process(r: &mut Reader<'_>) -> Result<ProcessId, DecodeError> {
-    r.fixed().map(ProcessId)
-}
-
-pub(crate) fn get_branch_id(r: &mut Reader<'_>) -> Result<BranchId, DecodeError> {
-    r.small("branch number").map(BranchId)
-}
-
-pub(crate) fn get_worker(r: &mut Reader<'_>) -> Result<WorkerId, DecodeError> {
-    match r.small("worker id").map(WorkerId)? {
-        worker if worker <= WorkerId::MAX => Ok(worker),
-        _ => Err(DecodeError::OutOfRange { what: "worker id" }),
-    }
 }

@@ -4,7 +4,8 @@ use alloc::vec::Vec;
 
 use super::{
     DecodeError, Reader, Writer,
-    command::{flags, get_flags, get_request, get_xid, put_request, put_xid},
+    command::{flags, get_flags},
+    id::{get_request, get_xid, put_request, put_xid},
 };
 use crate::{
     command::{Command, StartSaga},
