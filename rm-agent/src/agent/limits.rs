@@ -10,8 +10,8 @@ pub struct AgentLimits {
     /// How long a commit order waits for others, so that they share one DELETE. This delays nobody,
     /// because the decision to commit has already released the row locks.
     pub commit_gather: Duration,
-    /// Maximum number of AT branches that are rolled back in one local transaction, on databases
-    /// where that is possible. These are the branches whose orders came while the last such
+    /// Maximum number of AT branches that are rolled back in one local transaction.
+    /// These are the branches whose orders came while the last such
     /// transaction ran. A rollback never waits for further orders, because its rows stay locked
     /// meanwhile.
     pub rollback_batch: usize,

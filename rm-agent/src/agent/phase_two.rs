@@ -24,7 +24,7 @@ const TAKE: usize = 1024;
 
 /// Works until the agent stops.
 ///
-/// Commits of AT are done in batches, and so are rollbacks of AT as far as the database can. All
+/// Commits of AT are done in batches, and so are the rollbacks of AT that meet no obstacle. All
 /// else is done branch by branch, so that a rollback which waits for a local lock delays no other
 /// order; another resource has workers of its own.
 pub(super) fn start(

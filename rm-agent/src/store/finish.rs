@@ -211,11 +211,9 @@ pub(crate) trait Finishes: OwnTables {
     /// Durably undoes those of these branches that need neither patience nor explanations, in one
     /// local transaction, and says which.
     fn roll_back_together<'a>(
-        _: &'a AtPool<Self>,
-        _: &'a [BranchKey],
-    ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
+        pool: &'a AtPool<Self>,
+        branches: &'a [BranchKey],
+    ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>>;
 
     /// What ends branches that the database has prepared, if it prepares any.
     fn prepares(_: &AtPool<Self>) -> Option<&dyn Prepares> {

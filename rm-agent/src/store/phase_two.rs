@@ -1,6 +1,7 @@
 //! What all databases share when they undo a branch of AT. How rows are locked, read and changed back
 //! is a matter of each database.
 
+pub(super) mod joined;
 pub(super) mod report;
 
 use super::finish::{BranchKey, PhaseTwoError, UNDOABLE, UndoPolicy};

@@ -1,5 +1,7 @@
 //! How connections to MariaDB are made.
 
+use std::time::Duration;
+
 use sqlx::{MySql, MySqlConnection, Row as _, mysql::MySqlConnectOptions};
 
 use super::{plan::Planner, pool, session};
@@ -16,13 +18,22 @@ fn phase_two_settings() -> String {
     format!(
         "SET SESSION sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
          time_zone = '+00:00', foreign_key_checks = 1, unique_checks = 1, \
-         innodb_lock_wait_timeout = {lock_s}, \
          /*M!tx_isolation = 'READ-COMMITTED', max_statement_time = {statement_s}*/\
          /*!80000 transaction_isolation = 'READ-COMMITTED', \
-         max_execution_time = {statement_s}000, lock_wait_timeout = {statement_s}*/",
-        lock_s = limits::PHASE_TWO_LOCK_TIMEOUT.as_secs().max(1),
+         max_execution_time = {statement_s}000*/, {lock_waits}",
+        lock_waits = lock_waits(
+            limits::PHASE_TWO_LOCK_TIMEOUT,
+            limits::PHASE_TWO_STATEMENT_TIMEOUT
+        ),
         statement_s = limits::PHASE_TWO_STATEMENT_TIMEOUT.as_secs(),
     )
+}
+
+/// The settings for how long a statement waits for locks of rows and, on MySQL, of tables. They
+/// count whole seconds; MySQL takes one second for none.
+pub(super) fn lock_waits(rows: Duration, tables: Duration) -> String {
+    let (rows, tables) = (rows.as_secs(), tables.as_secs());
+    format!("innodb_lock_wait_timeout = {rows}/*!80000 , lock_wait_timeout = {tables}*/")
 }
 
 /// Prepares a connection that finishes branches.

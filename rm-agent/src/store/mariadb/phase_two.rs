@@ -9,15 +9,18 @@ mod references;
 mod report;
 mod rows;
 mod table;
+mod together;
 mod write;
 mod xa;
 
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use sqlx::{Executor as _, MySql, Row as _, mysql::MySqlRow};
 
+use self::table::Locked;
 use super::{AtPool, codes, connection::Held, error_number, own_tables::enter, session::send};
 use crate::store::{
     finish::{BranchKey, DEFENCE, Finishes, PhaseTwoError, Prepares, UNDONE, UndoPolicy},
+    own_tables::OwnTables as _,
     phase_two::{Verdict, judge},
 };
 
@@ -123,9 +126,24 @@ impl Finishes for MySql {
         Box::pin(roll_back(pool, branch, was_done, policy))
     }
 
+    fn roll_back_together<'a>(
+        pool: &'a AtPool,
+        branches: &'a [BranchKey],
+    ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
+        Box::pin(together::roll_back_together(pool, branches))
+    }
+
     fn prepares(pool: &AtPool) -> Option<&dyn Prepares> {
         Some(pool)
     }
+}
+
+/// A connection that is closed unless it is declared clean.
+async fn held(pool: &AtPool) -> Result<Held, PhaseTwoError> {
+    let connection = pool.phase_two().acquire().await;
+    let mut held = Held::new(connection.map_err(|error| failure(&error))?);
+    held.soil();
+    Ok(held)
 }
 
 /// Undoes a branch. Durable when it returns; a repeat finds the marker and does
@@ -137,13 +155,7 @@ pub(crate) async fn roll_back(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
-    let connection = pool
-        .phase_two()
-        .acquire()
-        .await
-        .map_err(|error| failure(&error))?;
-    let mut held = Held::new(connection);
-    held.soil();
+    let mut held = held(pool).await?;
     let result = match roll_back_inside(pool, &mut held, key, was_done, policy).await {
         Ok(end) => match send(held.get(), end).await {
             Ok(_) => Ok(()),
@@ -193,11 +205,17 @@ async fn roll_back_inside(
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
             let forced = policy == UndoPolicy::Forced;
-            rows::undo(held.get(), pool.planner(), record, forced).await?;
+            rows::undo(held.get(), pool.planner(), record, forced, Locked::Wait).await?;
         }
     }
-    Ok(format!(
-        "UPDATE undo_log SET log_status = {UNDONE}, rollback_info = '', log_created = SYSDATE(6) \
-         WHERE xid = {xid} AND branch_id = {branch}; COMMIT"
-    ))
+    Ok(mark(&[key]))
+}
+
+/// Notes that these branches are undone, for a repeat to find, and commits.
+fn mark(branches: &[BranchKey]) -> String {
+    format!(
+        "UPDATE undo_log FORCE INDEX (PRIMARY) \
+         SET log_status = {UNDONE}, rollback_info = '', log_created = SYSDATE(6) WHERE {}; COMMIT",
+        MySql::is_of_branches("undo_log", branches)
+    )
 }

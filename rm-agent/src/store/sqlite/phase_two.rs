@@ -18,8 +18,9 @@ use super::{AtPool, CONSTRAINT, connection::Held, error_number, session};
 use crate::{
     clock, limits,
     store::{
-        finish::{BranchKey, DEFENCE, Finishes, PhaseTwoError, UNDONE, UndoPolicy},
-        phase_two::{Verdict, judge},
+        finish::{BranchKey, DEFENCE, Finishes, PhaseTwoError, UNDOABLE, UNDONE, UndoPolicy},
+        own_tables::OwnTables as _,
+        phase_two::{Verdict, joined::Joined, judge},
     },
 };
 
@@ -94,6 +95,48 @@ impl Finishes for Sqlite {
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
         Box::pin(roll_back(pool, branch, was_done, policy))
     }
+
+    fn roll_back_together<'a>(
+        pool: &'a AtPool,
+        branches: &'a [BranchKey],
+    ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
+        Box::pin(async move {
+            let mut held = begin(pool).await?;
+            let undone = roll_back_joined(pool, &mut held, branches).await;
+            end(held, undone).await
+        })
+    }
+}
+
+/// Commits work that went well, and rolls back any other.
+async fn end<T>(mut held: Held, done: Result<T, PhaseTwoError>) -> Result<T, PhaseTwoError> {
+    if done.is_ok() {
+        commit(held).await?;
+    } else {
+        let _ = held.roll_back().await;
+    }
+    done
+}
+
+async fn roll_back_joined(
+    pool: &AtPool,
+    held: &mut Held,
+    branches: &[BranchKey],
+) -> Result<Vec<BranchKey>, PhaseTwoError> {
+    let records = format!(
+        "SELECT xid, branch_id, rollback_info FROM main.undo_log \
+         WHERE {} AND log_status = {UNDOABLE} AND length(rollback_info) <= {}",
+        Sqlite::is_of_branches("undo_log", branches),
+        limits::TOGETHER_UNDO_BYTES,
+    );
+    let found = sqlx::raw_sql(sqlx::AssertSqlSafe(records)).fetch_all(held.get());
+    let found = found.await.map_err(|error| failure(&error))?;
+    let joined = Joined::of(&found);
+    rows::undo(held.get(), pool, joined.record, false).await?;
+    for key in &joined.branches {
+        mark(held, *key, UNDONE).await?;
+    }
+    Ok(joined.branches)
 }
 
 /// Undoes a branch. Durable when it returns; a repeat finds the marker and does
@@ -106,13 +149,8 @@ pub(crate) async fn roll_back(
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
     let mut held = begin(pool).await?;
-    match roll_back_inside(pool, &mut held, key, was_done, policy).await {
-        Ok(()) => commit(held).await,
-        Err(error) => {
-            let _ = held.roll_back().await;
-            Err(error)
-        }
-    }
+    let undone = roll_back_inside(pool, &mut held, key, was_done, policy).await;
+    end(held, undone).await
 }
 
 async fn roll_back_inside(

@@ -33,6 +33,7 @@ mod savepoints;
 mod small_pools;
 pub(super) mod tcc;
 mod three_phase;
+mod together;
 mod way_back;
 pub(super) mod xa;
 
@@ -166,6 +167,12 @@ macro_rules! everywhere {
                 goes_by_the_table,
                 open_promises_are_found,
             }
+            together {
+                many_branches_are_undone_at_once,
+                branches_of_all_kinds_are_undone_at_once,
+                a_changed_row_keeps_only_its_own_branch_from_being_undone,
+                branches_of_one_row_are_not_undone_at_once,
+            }
             way_back { what_was_done_step_by_step_is_taken_back }
         }
     };
@@ -241,6 +248,7 @@ macro_rules! on_servers {
                 all_customers_of_hot_rows_are_served_by_one_connection,
             }
             large { documents_get_a_status_however_long_they_are }
+            together { a_locked_row_is_not_waited_for }
             tcc { a_lost_session_is_not_known, a_try_costs_two_trips_and_an_end_too }
             beside_at {
                 beside_at_a_prepared_branch_holds_its_rows,

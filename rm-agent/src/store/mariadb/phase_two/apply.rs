@@ -14,7 +14,7 @@ use super::{
     super::{Statement, codes, error_number, images, plan::Planner},
     PhaseTwoError, failure, references,
     rows::Step,
-    table::CurrentTable,
+    table::{CurrentTable, Locked},
     write::{ForeignKeys, Values},
 };
 use crate::{
@@ -280,7 +280,7 @@ impl CurrentTable {
             step.target.as_ref().or(current)
         });
         let images: Vec<&RowImage> = images.collect();
-        let found = self.read_rows(connection, &images).await?;
+        let found = self.lock_rows(connection, &images, Locked::Wait).await?;
         for step in steps {
             let Some(target) = &step.target else {
                 let gone = step.current.as_ref().is_none_or(|current| {

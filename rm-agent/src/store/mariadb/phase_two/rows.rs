@@ -12,7 +12,7 @@ use super::{
     PhaseTwoError,
     apply::apply_all,
     failure, report,
-    table::{CurrentTable, Found},
+    table::{CurrentTable, Found, Locked},
 };
 use crate::at::{
     codec::{UndoRecord, UndoRow},
@@ -39,6 +39,7 @@ pub(super) async fn undo(
     planner: &Planner,
     mut record: UndoRecord,
     forced: bool,
+    locked: Locked,
 ) -> Result<(), PhaseTwoError> {
     record
         .tables
@@ -60,7 +61,7 @@ pub(super) async fn undo(
         let mut table = CurrentTable::new(undo, &columns)?;
         let rows = std::mem::take(&mut table.undo.rows);
         let images: Vec<&RowImage> = rows.iter().map(image_of).collect::<Result<_, _>>()?;
-        let mut found = table.read_rows(connection, &images).await?;
+        let mut found = table.lock_rows(connection, &images, locked).await?;
         let keys: Vec<_> = images.iter().map(|image| table.key_of(image)).collect();
         for (row, key) in rows.into_iter().zip(keys) {
             let current = found.remove(&key);

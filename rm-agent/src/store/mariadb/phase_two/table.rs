@@ -27,6 +27,13 @@ use crate::at::{
 /// How many rows one statement reads.
 pub(super) const ROWS_AT_ONCE: usize = 256;
 
+/// What a read does at a row that somebody else has locked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Locked {
+    Wait,
+    Fail,
+}
+
 /// A table of the undo record, as it is now.
 pub(super) struct CurrentTable {
     pub(super) undo: UndoTable,
@@ -225,12 +232,13 @@ impl CurrentTable {
     }
 
     /// Reads the rows with the keys of these images, locked, by their keys.
-    pub(super) async fn read_rows(
+    pub(super) async fn lock_rows(
         &self,
         connection: &mut MySqlConnection,
         rows: &[&RowImage],
+        locked: Locked,
     ) -> Result<BTreeMap<Vec<Value>, Found>, PhaseTwoError> {
-        self.read(connection, &self.table, rows).await
+        self.read(connection, &self.table, rows, locked).await
     }
 
     /// A row with all that it holds, so that it can leave and come back.
@@ -239,7 +247,9 @@ impl CurrentTable {
         connection: &mut MySqlConnection,
         row: &Found,
     ) -> Result<Option<Found>, PhaseTwoError> {
-        let mut found = self.read(connection, &self.whole, &[&row.image]).await?;
+        let mut found = self
+            .read(connection, &self.whole, &[&row.image], Locked::Wait)
+            .await?;
         Ok(found.remove(&self.key_of(&row.image)))
     }
 
@@ -248,13 +258,17 @@ impl CurrentTable {
         connection: &mut MySqlConnection,
         table: &Table,
         rows: &[&RowImage],
+        locked: Locked,
     ) -> Result<BTreeMap<Vec<Value>, Found>, PhaseTwoError> {
         let mut found = BTreeMap::new();
         for rows in rows.chunks(ROWS_AT_ONCE) {
             let keys = RowKeys::of(table, rows);
             let mut arguments = MySqlArguments::default();
             keys.bind(&mut arguments).map_err(|error| failure(&error))?;
-            let sql = read_sql(table, &keys.condition(None));
+            let mut sql = read_sql(table, &keys.condition(None));
+            if locked == Locked::Fail {
+                sql.push_str(" NOWAIT");
+            }
             let reading = Statement::own(sql, arguments);
             let rows = read_images(connection, reading, table)
                 .await

@@ -1,10 +1,14 @@
 //! Round trips to the database, counted by a proxy.
 
+use sqlx::MySql;
+
 use super::{
     super::{catalog::read_table, phase_two::roll_back, server::Server},
     AtPool, BranchKey, Fixture, UndoPolicy, proxy, server, xid,
 };
-use crate::at::statement::TableName;
+use crate::{
+    at::statement::TableName, limits::PHASE_TWO_LOCK_TIMEOUT, store::finish::Finishes as _,
+};
 
 /// What a transaction of this one statement costs: plainly, and as a branch.
 async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
@@ -149,6 +153,40 @@ async fn a_rollback_needs_six_round_trips() {
     ] {
         assert_eq!(trips_of_rollback(&f, setup, sql).await, trips, "{sql}");
     }
+}
+
+#[tokio::test]
+async fn many_rollbacks_share_those_trips_and_leave_the_connection_patient() {
+    let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY);").await;
+    let (url, counter) = proxy::start(&f.url).await;
+    let pool = f.another(&url, |builder| builder);
+    let settled = async || {
+        while pool.phase_two().num_idle() < pool.phase_two().size() as usize {
+            tokio::task::yield_now().await;
+        }
+    };
+    let mut trips = 0;
+    // The first round prepares the statements.
+    for first in [1, 101] {
+        let mut keys = Vec::new();
+        for n in first..first + 40 {
+            let insert = format!("INSERT INTO t VALUES ({n})");
+            f.branch(xid(n), &[&insert]).await.expect("commit");
+            keys.push(BranchKey {
+                xid: xid(n),
+                branch: 1,
+            });
+        }
+        counter.take();
+        assert_eq!(MySql::roll_back_together(&pool, &keys).await, Ok(keys));
+        settled().await;
+        trips = counter.take();
+    }
+    // The driver looks at a connection that comes back, and at one that has been idle for a while.
+    assert!((6 + 1..=6 + 2).contains(&trips), "{trips}");
+    let patience = sqlx::query_scalar("SELECT CAST(@@innodb_lock_wait_timeout AS UNSIGNED)");
+    let seconds: u64 = patience.fetch_one(pool.phase_two()).await.expect("told");
+    assert_eq!(seconds, PHASE_TWO_LOCK_TIMEOUT.as_secs());
 }
 
 /// Each pool reads descriptions again and again, so it must be cheap.

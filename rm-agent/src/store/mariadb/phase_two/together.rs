@@ -1,0 +1,71 @@
+//! Undoes many branches in one local transaction.
+//!
+//! Other rollbacks wait meanwhile, so it gives up where a row is locked. Whatever goes wrong, each
+//! branch is then undone in a local transaction of its own.
+
+use sqlx::{AssertSqlSafe, MySql};
+
+use super::{
+    super::{AtPool, builder::lock_waits, connection::Held, session::send},
+    failure, held, mark, rows,
+    table::Locked,
+};
+use crate::{
+    limits,
+    store::{
+        finish::{BranchKey, PhaseTwoError, UNDOABLE},
+        own_tables::OwnTables as _,
+        phase_two::joined::Joined,
+    },
+};
+
+/// Undoes those of these branches that can be undone so, and says which. Durable when it returns.
+pub(super) async fn roll_back_together(
+    pool: &AtPool,
+    branches: &[BranchKey],
+) -> Result<Vec<BranchKey>, PhaseTwoError> {
+    let mut held = held(pool).await?;
+    let undone = roll_back_inside(pool, &mut held, branches).await;
+    let patient = lock_waits(
+        limits::PHASE_TWO_LOCK_TIMEOUT,
+        limits::PHASE_TWO_STATEMENT_TIMEOUT,
+    );
+    let end = match &undone {
+        Ok(undone) if !undone.is_empty() => format!("SET SESSION {patient}; {}", mark(undone)),
+        _ => format!("SET SESSION {patient}; ROLLBACK"),
+    };
+    if let Err(error) = send(held.get(), end).await {
+        held.close().await;
+        return undone.and(Err(failure(&error)));
+    }
+    held.clean();
+    undone
+}
+
+async fn roll_back_inside(
+    pool: &AtPool,
+    held: &mut Held,
+    branches: &[BranchKey],
+) -> Result<Vec<BranchKey>, PhaseTwoError> {
+    let begin = format!(
+        "SET SESSION {}; START TRANSACTION; \
+         SELECT xid, branch_id, rollback_info FROM undo_log FORCE INDEX (PRIMARY) \
+         WHERE {} AND log_status = {UNDOABLE} AND LENGTH(rollback_info) <= {} FOR UPDATE NOWAIT",
+        lock_waits(limits::TOGETHER_LOCK_TIMEOUT, limits::TOGETHER_LOCK_TIMEOUT),
+        MySql::is_of_branches("undo_log", branches),
+        limits::TOGETHER_UNDO_BYTES,
+    );
+    let found = sqlx::raw_sql(AssertSqlSafe(begin)).fetch_all(held.get());
+    let found = found.await.map_err(|error| failure(&error))?;
+    let joined = Joined::of(&found);
+    let connection = held.get();
+    rows::undo(
+        connection,
+        pool.planner(),
+        joined.record,
+        false,
+        Locked::Fail,
+    )
+    .await?;
+    Ok(joined.branches)
+}
