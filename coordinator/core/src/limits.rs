@@ -92,11 +92,14 @@ pub const MAX_OPEN_TRANSACTIONS: usize = 1_048_576;
 /// Default of the setting `retention_transactions`: how many ended transactions are remembered. The
 /// oldest are forgotten first.
 pub const RETENTION_TRANSACTIONS: u64 = 100_000;
+/// How many of the transactions that ended last stay ready to be read, for callers that wait for
+/// them and for the archive. Earlier ones are packed into bytes.
+pub const ENDED_UNPACKED: usize = 1024;
 /// Smallest value of the setting `retention_transactions`. Clients that lost an answer may still
 /// ask about these transactions.
 pub const MIN_RETENTION_TRANSACTIONS: u64 = 1_000;
-/// Largest value of the setting `retention_transactions`. At about 1 KiB each, these transactions
-/// take 1 GiB.
+/// Largest value of the setting `retention_transactions`. At about 300 bytes each, these
+/// transactions take 300 MiB, and up to 1 GiB more when a search has read all of them.
 pub const MAX_RETENTION_TRANSACTIONS: u64 = 1_048_576;
 /// Default of the setting `retention`, in milliseconds: how long an ended transaction is
 /// remembered.

@@ -34,10 +34,10 @@ impl State {
     }
 
     /// A transaction that needs a resource, if there is one; [outside](Xid::outside) of any, if a
-    /// local one does. Looks at all that are known: for what is rarely asked.
+    /// local one does. Looks at all that are open: for what is rarely asked.
     #[must_use]
     pub fn needs(&self, name: &Resource) -> Option<Xid> {
-        let known = self.transactions.after(None);
+        let known = self.transactions.open();
         let mut open = known.filter(|t| t.open_places().any(|place| place == name));
         let mut waiting = self.locks.tickets().map(|(_, ticket)| &ticket.wanted);
         // A request that comes before its begin would join what the name stands for by then.

@@ -19,8 +19,7 @@ impl State {
             return Effects::new();
         }
         self.transactions
-            .after(None)
-            .filter(|t| !t.status.has_ended())
+            .open()
             .flat_map(|t| {
                 t.branches
                     .iter()

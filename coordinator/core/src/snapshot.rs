@@ -5,26 +5,30 @@ mod records;
 mod services;
 mod subscriptions;
 mod timeline;
+mod transaction;
 
 use alloc::vec::Vec;
 
-use self::records::{
-    get_parked, get_ticket, get_transaction, get_worker_record, put_parked, put_ticket,
-    put_transaction, put_worker_record,
+pub(crate) use self::transaction::{pack, unpack};
+use self::{
+    records::{
+        get_parked, get_ticket, get_worker_record, put_parked, put_ticket, put_worker_record,
+    },
+    subscriptions::{get_subscriptions, put_subscriptions},
+    transaction::{TYPICAL_BYTES, Timeline},
 };
-use self::subscriptions::{get_subscriptions, put_subscriptions};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
     codec::{DecodeError, Reader, Writer, get_worker, get_xid, put_xid},
     deadline::Timer,
     id::{Epoch, Resource, Timestamp},
-    keyed::Keyed,
     mode::Mode,
     retention::{Retention, get_retention, put_retention},
     state::State,
     status::Status,
     transaction::Transaction,
+    transactions::Walk,
 };
 
 /// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
@@ -50,18 +54,18 @@ impl State {
     /// The state as bytes. Equal states have equal bytes, so they serve to compare replicas too.
     #[must_use]
     pub fn to_snapshot(&self) -> Vec<u8> {
-        self.to_bytes(timeline::put)
+        self.to_bytes(Timeline::With)
     }
 
     /// Bytes that are equal for states that decide alike: a snapshot without the timelines, which
     /// no decision reads. It serves searches through all states, and cannot be read back.
     #[must_use]
     pub fn fingerprint(&self) -> Vec<u8> {
-        self.to_bytes(|_, _| {})
+        self.to_bytes(Timeline::Without)
     }
 
-    fn to_bytes(&self, put_timeline: impl Fn(&mut Writer, &Transaction)) -> Vec<u8> {
-        let mut w = Writer::with_capacity(1024 + self.transactions.len() * 256);
+    fn to_bytes(&self, timeline: Timeline) -> Vec<u8> {
+        let mut w = Writer::with_capacity(1024 + self.transactions.len() * TYPICAL_BYTES);
         w.u8(SNAPSHOT_VERSION);
         w.varint(self.now.0);
         w.varint(self.epoch.0);
@@ -79,11 +83,14 @@ impl State {
         put_subscriptions(&mut w, &self.subscriptions);
         services::put_counters(&mut w, self);
         w.varint(self.transactions.len() as u64);
-        for transaction in self.transactions.after(None) {
-            put_transaction(&mut w, transaction);
-            put_timeline(&mut w, transaction);
-            w.option(transaction.keyed(), Keyed::put);
-            services::put(&mut w, transaction);
+        for xid in self.transactions.xids(&Status::ALL, Walk::Up(None)) {
+            if let Some(bytes) = self.transactions.packed(xid)
+                && timeline == Timeline::With
+            {
+                w.raw(bytes);
+            } else if let Some(known) = self.transactions.get(xid) {
+                transaction::put(&mut w, known, timeline);
+            }
         }
         w.varint(self.locks.next_ticket());
         let tickets: Vec<_> = self.locks.tickets().collect();
@@ -166,28 +173,19 @@ impl State {
     }
 
     fn read_transaction(&mut self, r: &mut Reader<'_>, version: u8) -> Result<(), DecodeError> {
-        let mut transaction = get_transaction(r, version)?;
-        if version >= WITH_TIMELINES {
-            timeline::get(r, &mut transaction)?;
-        }
-        if version >= WITH_KEYS
-            && let Some(keyed) = r.option(Keyed::get)?
-        {
+        let transaction = transaction::get(r, version)?;
+        if let Some(keyed) = transaction.keyed() {
             sound(
                 self.transaction_by_key(&keyed.key).is_none(),
                 "key of a transaction",
             )?;
             self.payload_bytes += keyed.options.len() as u64;
-            transaction.keyed = Some(keyed.into());
-        }
-        if version >= WITH_SERVICES {
-            services::get(r, &mut transaction)?;
         }
         sound(
             !self.transactions.contains(transaction.xid),
             "transaction id",
         )?;
-        self.transactions.insert(transaction);
+        self.transactions.restore(transaction);
         Ok(())
     }
 
@@ -208,8 +206,8 @@ impl State {
         }
         self.reserve_again()?;
         let transactions = core::mem::take(&mut self.transactions);
-        for transaction in transactions.after(None) {
-            self.derive_from(transaction)?;
+        for transaction in transactions.glance() {
+            self.derive_from(&transaction)?;
         }
         self.transactions = transactions;
         services::derive(self)

@@ -1,39 +1,83 @@
 //! The known transactions: found by XID at once, looked through in order.
 
 use alloc::{
+    borrow::Cow,
     boxed::Box,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     vec::Vec,
 };
 use core::ops::Bound;
 
-use crate::{hash::HashMap, id::Xid, reply::Decision, status::Status, transaction::Transaction};
+use hashbrown::hash_map::Entry;
+use once_cell::race::OnceBox;
+
+use crate::{
+    hash::HashMap,
+    id::Xid,
+    limits::ENDED_UNPACKED,
+    reply::Decision,
+    snapshot::{pack, unpack},
+    status::Status,
+    transaction::Transaction,
+};
 
 /// Every transaction from its begin until it is forgotten.
 ///
 /// Nearly every command looks one up several times, and with a million of them the path through a
 /// tree costs more than all else a command does; the order is needed by snapshots and people only.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+///
+/// Most of them have ended, and nobody will ask for them again. Those are kept as bytes, in a fraction
+/// of the room. No answer depends on which ones these are, so replicas may differ in that.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Transactions {
     by_xid: HashMap<Xid, Box<Transaction>>,
+    /// Ended ones in `by_xid`, in the order in which they will be packed.
+    to_pack: VecDeque<Xid>,
+    /// A tree, because they come at one end of it and go at the other, which both stay in the cache.
+    packed: BTreeMap<Xid, Packed>,
     /// Apart, so that a list of the few that are stuck costs what it finds.
     by_status: [BTreeSet<Xid>; Status::ALL.len()],
     /// A tree, because callers choose the keys and the hasher is fixed.
     by_key: BTreeMap<Arc<str>, Xid>,
 }
 
+#[derive(Clone, Debug)]
+struct Packed {
+    bytes: Box<[u8]>,
+    /// Filled for the first who reads it. Readers share the state, and borrow from it.
+    read: OnceBox<Transaction>,
+}
+
+impl PartialEq for Transactions {
+    fn eq(&self, other: &Self) -> bool {
+        self.by_status == other.by_status
+            && self.by_key == other.by_key
+            && self.glance().eq(other.glance())
+    }
+}
+
+impl Eq for Transactions {}
+
 impl Transactions {
     pub(crate) fn len(&self) -> usize {
-        self.by_xid.len()
+        self.by_xid.len() + self.packed.len()
     }
 
     pub(crate) fn contains(&self, xid: Xid) -> bool {
-        self.by_xid.contains_key(&xid)
+        self.by_xid.contains_key(&xid) || self.packed.contains_key(&xid)
     }
 
     pub(crate) fn get(&self, xid: Xid) -> Option<&Transaction> {
-        self.by_xid.get(&xid).map(Box::as_ref)
+        self.by_xid.get(&xid).map(Box::as_ref).or_else(|| {
+            let Packed { bytes, read } = self.packed.get(&xid)?;
+            Some(read.get_or_init(|| Box::new(unpack(bytes))))
+        })
+    }
+
+    /// Its part of a snapshot, if it is kept in that form.
+    pub(crate) fn packed(&self, xid: Xid) -> Option<&[u8]> {
+        Some(&self.packed.get(&xid)?.bytes)
     }
 
     pub(crate) fn with_key(&self, key: &str) -> Option<&Transaction> {
@@ -41,7 +85,14 @@ impl Transactions {
     }
 
     pub(crate) fn get_mut(&mut self, xid: Xid) -> Option<&mut Transaction> {
-        self.by_xid.get_mut(&xid).map(Box::as_mut)
+        match self.by_xid.entry(xid) {
+            Entry::Occupied(known) => Some(known.into_mut()),
+            Entry::Vacant(place) => {
+                let packed = self.packed.remove(&xid)?;
+                self.to_pack.push_back(xid);
+                Some(place.insert(Box::new(unpack(&packed.bytes))))
+            }
+        }
     }
 
     pub(crate) fn count(&self, status: Status) -> u64 {
@@ -61,10 +112,39 @@ impl Transactions {
     pub(crate) fn turned(&mut self, xid: Xid, from: Status, to: Status) {
         self.by_status[slot(from)].remove(&xid);
         self.by_status[slot(to)].insert(xid);
+        if to.has_ended() {
+            self.to_pack.push_back(xid);
+            self.pack_beyond(ENDED_UNPACKED);
+        }
     }
 
-    pub(crate) fn remove(&mut self, xid: Xid) -> Option<Box<Transaction>> {
-        let transaction = self.by_xid.remove(&xid)?;
+    /// Takes one from a snapshot.
+    pub(crate) fn restore(&mut self, transaction: Transaction) {
+        if transaction.status.has_ended() {
+            self.to_pack.push_back(transaction.xid);
+        }
+        self.insert(transaction);
+        self.pack_beyond(0);
+    }
+
+    fn pack_beyond(&mut self, kept: usize) {
+        let surplus = self.to_pack.len().saturating_sub(kept);
+        for xid in self.to_pack.drain(..surplus) {
+            // It may be forgotten by now.
+            if let Some(ended) = self.by_xid.remove(&xid) {
+                // A copy, because an allocator need not give back the spare room of a vector.
+                let bytes = pack(&ended).as_slice().into();
+                let read = OnceBox::new();
+                self.packed.insert(xid, Packed { bytes, read });
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, xid: Xid) -> Option<Transaction> {
+        let transaction = match self.by_xid.remove(&xid) {
+            Some(transaction) => *transaction,
+            None => unpack(&self.packed.remove(&xid)?.bytes),
+        };
         self.by_status[slot(transaction.status)].remove(&xid);
         if let Some(keyed) = transaction.keyed() {
             self.by_key.remove(&keyed.key);
@@ -77,11 +157,35 @@ impl Transactions {
         self.walk(&Status::ALL, Walk::Up(after))
     }
 
+    /// All, in ascending order. Those that are packed take room only while they are looked at.
+    pub(crate) fn glance(&self) -> impl Iterator<Item = Cow<'_, Transaction>> {
+        let look = |xid| match self.packed(xid) {
+            Some(bytes) => Some(Cow::Owned(unpack(bytes))),
+            None => self.get(xid).map(Cow::Borrowed),
+        };
+        self.xids(&Status::ALL, Walk::Up(None)).filter_map(look)
+    }
+
+    /// Those that have not ended, in ascending order.
+    pub(crate) fn open(&self) -> impl Iterator<Item = &Transaction> {
+        let mut statuses = Status::ALL.to_vec();
+        statuses.retain(|status| !status.has_ended());
+        self.walk(&statuses, Walk::Up(None))
+    }
+
     pub(crate) fn walk<'a>(
         &'a self,
         statuses: &[Status],
         walk: Walk,
     ) -> impl Iterator<Item = &'a Transaction> + use<'a> {
+        self.xids(statuses, walk).filter_map(|xid| self.get(xid))
+    }
+
+    pub(crate) fn xids<'a>(
+        &'a self,
+        statuses: &[Status],
+        walk: Walk,
+    ) -> impl Iterator<Item = Xid> + use<'a> {
         let slots: BTreeSet<usize> = statuses.iter().copied().map(slot).collect();
         let sets = slots
             .into_iter()
@@ -98,7 +202,7 @@ impl Transactions {
                 Walk::Up(_) => heads.min_by_key(|(xid, _)| *xid),
                 Walk::Down(_) => heads.max_by_key(|(xid, _)| *xid),
             }?;
-            self.get(*first.next()?)
+            first.next().copied()
         })
     }
 }
@@ -151,5 +255,70 @@ const fn slot(status: Status) -> usize {
         Status::Stuck(Decision::Commit | Decision::RollBack) => 5,
         Status::PreCommitted => 6,
         Status::Delegated => 7,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Timestamp, WallTime};
+
+    const MANY: u64 = 3 * ENDED_UNPACKED as u64;
+
+    fn xid(number: u64) -> Xid {
+        Xid::new(number).expect("not zero")
+    }
+
+    fn ended(number: u64) -> Transaction {
+        let name = alloc::format!("number {number}").into();
+        Transaction {
+            status: Status::Committed,
+            ended_at: Some(Timestamp(number + 1)),
+            ..Transaction::new(xid(number), name, Timestamp(number), WallTime(7))
+        }
+    }
+
+    fn many() -> Transactions {
+        let mut known = Transactions::default();
+        for number in 1..=MANY {
+            known.insert(ended(number));
+            known.turned(xid(number), Status::Committing, Status::Committed);
+        }
+        known
+    }
+
+    #[test]
+    fn all_but_the_last_that_ended_are_packed_and_read_as_before() {
+        let known = many();
+        assert_eq!(
+            (known.by_xid.len(), known.len() as u64),
+            (ENDED_UNPACKED, MANY)
+        );
+        assert!(
+            known
+                .glance()
+                .map(Cow::into_owned)
+                .eq((1..=MANY).map(ended))
+        );
+        assert!(
+            known
+                .packed
+                .values()
+                .all(|packed| packed.read.get().is_none())
+        );
+        assert!(known.after(None).cloned().eq((1..=MANY).map(ended)));
+    }
+
+    #[test]
+    fn a_packed_one_can_be_changed_and_forgotten() {
+        let mut known = many();
+        assert_eq!(known.get(xid(1)), Some(&ended(1)));
+        known.get_mut(xid(1)).expect("known").lease_ended = true;
+        assert_ne!(known, many());
+        known.pack_beyond(0);
+        assert!(known.get(xid(1)).is_some_and(|changed| changed.lease_ended));
+        assert_eq!(known.remove(xid(2)), Some(ended(2)));
+        assert!(!known.contains(xid(2)) && known.contains(xid(3)));
+        assert_eq!(known.count(Status::Committed), MANY - 1);
     }
 }

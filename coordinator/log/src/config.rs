@@ -23,7 +23,7 @@ pub const MAX_SEGMENT_BYTES: u64 = 1024 * 1024 * 1024;
 pub const MAX_ENTRY_BYTES: usize = 16 * 1024 * 1024;
 /// Default size of the cache for recent entries, in bytes. Entries that are not written yet take
 /// memory in addition.
-pub const DEFAULT_CACHE_BYTES: usize = 32 * 1024 * 1024;
+pub const DEFAULT_CACHE_BYTES: usize = 2 * 1024 * 1024;
 /// Number of snapshots kept on disk. The log reaches back to the older one, so that one of them may
 /// be lost.
 pub const SNAPSHOTS_KEPT: usize = 2;

@@ -51,7 +51,7 @@ pub(super) fn get(r: &mut Reader<'_>, transaction: &mut Transaction) -> Result<(
 
 /// Rebuilds which work is under which lock, and who has which key.
 pub(super) fn derive(state: &mut State) -> Result<(), DecodeError> {
-    for transaction in state.transactions.after(None) {
+    for transaction in state.transactions.glance() {
         if let Some(lock) = transaction.under {
             let is_lock = state
                 .transactions

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use memmap2::MmapMut;
 use parking_lot::Mutex;
 
 use super::format::{BadHeader, HEADER_BYTES, SegmentHeader, VERSION};
@@ -162,7 +163,16 @@ struct OpenSegment {
     generation: u64,
     path: PathBuf,
     file: Arc<dyn FsFile>,
-    content: Vec<u8>,
+    content: MmapMut,
+}
+
+/// Into memory that goes back to the system when it is dropped. An allocator would keep it for a
+/// daemon that never needs so much again.
+fn read_whole(file: &dyn FsFile) -> std::io::Result<MmapMut> {
+    let size = usize::try_from(file.size()?).map_err(std::io::Error::other)?;
+    let mut content = MmapMut::map_anon(size)?;
+    fs::read_exact_at(file, &mut content, 0)?;
+    Ok(content)
 }
 
 /// Where writing goes on.
@@ -221,7 +231,7 @@ impl<'a> Reading<'a> {
         let file = fs
             .open(&path, Mode::Write)
             .map_err(OpenError::io("open", &path))?;
-        let content = fs::read_file(fs, &path).map_err(OpenError::io("read", &path))?;
+        let content = read_whole(file.as_ref()).map_err(OpenError::io("read", &path))?;
         let damaged = |what: &str| OpenError::DamagedMiddle {
             file: path.clone(),
             offset: 0,

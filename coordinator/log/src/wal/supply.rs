@@ -15,8 +15,9 @@ use crate::fs::{Fs, FsFile, Mode, write_all_at};
 use crate::planted::{self, Bug};
 use crate::stats::Counters;
 
-/// Zeros are written in pieces of this size.
-const ZERO_CHUNK: usize = 1024 * 1024;
+/// Zeros are written in pieces of this size. Linux caches a file in pieces as large as they were
+/// written, and each later forced write walks through all blocks of its piece.
+const ZERO_CHUNK: usize = 16 * 1024;
 const NEW_SEGMENT: &str = "segment.tmp";
 
 /// File name of a segment in use.

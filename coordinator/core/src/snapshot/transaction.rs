@@ -1,0 +1,58 @@
+//! All that a snapshot holds of one transaction. Ended transactions lie in memory in the same form.
+
+use alloc::{boxed::Box, vec::Vec};
+
+use super::{
+    SNAPSHOT_VERSION, WITH_KEYS, WITH_SERVICES, WITH_TIMELINES,
+    records::{get_transaction, put_transaction},
+    services, timeline,
+};
+use crate::{
+    codec::{DecodeError, Reader, Writer},
+    keyed::Keyed,
+    transaction::Transaction,
+};
+
+/// More than a transaction of a few branches takes.
+pub(super) const TYPICAL_BYTES: usize = 256;
+
+/// Whether its timeline is written, too.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Timeline {
+    With,
+    Without,
+}
+
+pub(super) fn put(w: &mut Writer, transaction: &Transaction, timeline: Timeline) {
+    put_transaction(w, transaction);
+    if timeline == Timeline::With {
+        timeline::put(w, transaction);
+    }
+    w.option(transaction.keyed(), Keyed::put);
+    services::put(w, transaction);
+}
+
+pub(super) fn get(r: &mut Reader<'_>, version: u8) -> Result<Transaction, DecodeError> {
+    let mut transaction = get_transaction(r, version)?;
+    if version >= WITH_TIMELINES {
+        timeline::get(r, &mut transaction)?;
+    }
+    if version >= WITH_KEYS {
+        transaction.keyed = r.option(Keyed::get)?.map(Box::new);
+    }
+    if version >= WITH_SERVICES {
+        services::get(r, &mut transaction)?;
+    }
+    Ok(transaction)
+}
+
+pub(crate) fn pack(transaction: &Transaction) -> Vec<u8> {
+    let mut w = Writer::with_capacity(TYPICAL_BYTES);
+    put(&mut w, transaction, Timeline::With);
+    w.into_bytes()
+}
+
+pub(crate) fn unpack(bytes: &[u8]) -> Transaction {
+    let transaction = get(&mut Reader::new(bytes), SNAPSHOT_VERSION);
+    transaction.expect("this process has packed it")
+}
