@@ -181,10 +181,11 @@ async fn a_two_branch_transaction_costs_what_the_architecture_says() -> anyhow::
         "one round trip for each register, none for done"
     );
     let forced = after.forced_writes - before.forced_writes;
-    // Two registers and the commit are waited for; begin and done ride along, the finishes do so
-    // with what the next transaction waits for. The worker's lease is renewed meanwhile.
+    // Two registers and the commit are waited for; begin and done ride along, in whichever order
+    // the two streams deliver them. The finishes take one forced write, or two if they come apart.
+    // The worker's lease is renewed meanwhile.
     assert!(
-        (3 * ALONE..=4 * ALONE + 5).contains(&forced),
+        (3 * ALONE..=5 * ALONE + 5).contains(&forced),
         "{forced} for {ALONE}"
     );
 

@@ -13,6 +13,7 @@ use crate::{
     deadline::Deadlines,
     id::{DatabaseId, Epoch, LockKey, ProcessId, Resource, Timestamp, WorkerId, Xid},
     lock_mode::LockMode,
+    mode::Mode,
     reply::Whereabouts,
     retention::Retention,
     row_lock::{RowLocks, Ticket, TicketId},
@@ -328,6 +329,14 @@ impl State {
     pub fn is_awaited(&self, xid: Xid) -> bool {
         let commits = self.transaction(xid).is_some_and(Transaction::commit_asked);
         commits || self.parked.contains_key(&xid)
+    }
+
+    /// Whether this transaction is undecided, and has a branch that has yet to report its local commit.
+    #[must_use]
+    pub fn awaits_done(&self, xid: Xid) -> bool {
+        let reports = |b: &Branch| b.status == BranchStatus::Registered && b.mode != Mode::Saga;
+        self.transaction(xid)
+            .is_some_and(|t| t.status == Status::Active && t.branches.iter().any(reports))
     }
 
     /// Whether this transaction is committed, its row locks are free, and all that is left to do

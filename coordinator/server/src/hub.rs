@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use accede_core::{Blocked, Command, Epoch, Reply, State};
+use accede_core::{Blocked, Command, Epoch, Reply, State, Whereabouts};
 use accede_log::{Log, cluster::Member};
 use accede_proto::v1::{Refusal, StartSagaRequest};
 use bytes::Bytes;
@@ -192,18 +192,22 @@ impl Hub {
     /// state may lag behind by what is under way: who begins to wait after this look makes the
     /// driver hurry.
     pub(crate) fn job(&self, command: Command, to: ReplyTo) -> Job {
-        let announced = match &command {
-            Command::Begin(begin) => !self.state.read().is_awaited(begin.xid),
-            Command::BeginUnderLock(under) => !self.state.read().is_awaited(under.begin.xid),
-            Command::BranchDone(done) => !self.state.read().is_awaited(done.xid),
-            Command::FinishBranch(finish) => self.state.read().only_cleans_up(finish.xid),
-            Command::Trace(_) => true,
-            _ => false,
+        let state = self.state.read();
+        let kind = match &command {
+            Command::Begin(begin) if !state.is_awaited(begin.xid) => Job::Announced,
+            Command::BeginUnderLock(under) if !state.is_awaited(under.begin.xid) => Job::Announced,
+            Command::BranchDone(done) if !state.is_awaited(done.xid) => Job::Announced,
+            Command::FinishBranch(finish) if state.only_cleans_up(finish.xid) => Job::Announced,
+            Command::Trace(_) => Job::Announced,
+            Command::RegisterBranch(register)
+                if state.whereabouts(register.xid) == Whereabouts::NotBegun =>
+            {
+                Job::Ahead
+            }
+            Command::Commit(commit) if state.awaits_done(commit.xid) => Job::Ahead,
+            _ => Job::Command,
         };
-        match announced {
-            true => Job::Announced(command, to),
-            false => Job::Command(command, to),
-        }
+        kind(command, to)
     }
 
     /// Reads a plan, whose callbacks must be allowed.

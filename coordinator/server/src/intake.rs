@@ -1,23 +1,21 @@
 //! The queue in front of the driver: what the doors want to have logged.
 
+mod due;
 mod size;
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use accede_core::{Command, State};
 use parking_lot::Mutex;
-use tokio::{
-    sync::Notify,
-    time::{Instant, timeout_at},
-};
+use tokio::{sync::Notify, time::timeout_at};
 
-use self::size::size;
+use self::{
+    due::{Due, Schedule},
+    size::size,
+};
 use crate::{
     clock,
-    limits::{
-        ANNOUNCED_WAIT, BATCH_BYTES, BATCH_COMMANDS, QUEUE_FOR_ALL, QUEUE_FOR_BRANCHES,
-        QUEUE_FOR_NEW_WORK,
-    },
+    limits::{BATCH_BYTES, BATCH_COMMANDS, QUEUE_FOR_ALL, QUEUE_FOR_BRANCHES, QUEUE_FOR_NEW_WORK},
     reply_to::ReplyTo,
     trouble::Trouble,
 };
@@ -30,8 +28,11 @@ pub(crate) enum Job {
     /// To be logged.
     Command(Command, ReplyTo),
     /// The same, but nobody waits for it: it shares the entry, and the forced write, of the next
-    /// thing that somebody waits for, or goes after [`ANNOUNCED_WAIT`].
+    /// thing that somebody waits for, if that comes soon.
     Announced(Command, ReplyTo),
+    /// Somebody waits for it, but it has no answer before a begin or a done branch of its
+    /// transaction is logged. That is announced on another stream, and may arrive a moment later.
+    Ahead(Command, ReplyTo),
     /// To be answered from the state.
     Read(Read),
 }
@@ -66,22 +67,8 @@ pub(crate) struct Intake {
 
 struct Queue {
     jobs: VecDeque<Job>,
-    /// When they are to be taken: at once if somebody waits for one of them.
-    due: Due,
-    /// Of late, finishes met commands that somebody waits for, so that it pays to wait for those.
-    finishes_meet_others: bool,
-    /// The last batch was finishes only and is being written.
-    finishes_in_flight: bool,
+    schedule: Schedule,
     gate: Gate,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
-    /// There is nothing.
-    Never,
-    /// All of it was announced.
-    At(Instant),
-    Now,
 }
 
 impl Intake {
@@ -89,9 +76,7 @@ impl Intake {
         Self {
             queue: Mutex::new(Queue {
                 jobs: VecDeque::new(),
-                due: Due::Never,
-                finishes_meet_others: false,
-                finishes_in_flight: false,
+                schedule: Schedule::new(),
                 gate: Gate::Open,
             }),
             filled: Notify::new(),
@@ -104,14 +89,14 @@ impl Intake {
         let mut shed = Vec::new();
         let sooner = {
             let mut queue = self.queue.lock();
-            let before = queue.due;
+            let before = queue.schedule.due();
             for job in jobs {
                 match queue.refuses(&job) {
                     None => queue.push(job),
                     Some(trouble) => shed.push((job, trouble)),
                 }
             }
-            queue.due != before
+            queue.schedule.due() != before
         };
         if sooner {
             self.filled.notify_one();
@@ -123,10 +108,7 @@ impl Intake {
 
     /// Somebody began to wait: what was announced may be what for.
     pub(crate) fn hurry(&self) {
-        let mut queue = self.queue.lock();
-        if matches!(queue.due, Due::At(_)) {
-            queue.due = Due::Now;
-            drop(queue);
+        if self.queue.lock().schedule.hurry() {
             self.filled.notify_one();
         }
     }
@@ -142,25 +124,27 @@ impl Intake {
         }
     }
 
-    /// What was taken last has been written.
-    pub(crate) fn written(&self) {
-        self.queue.lock().finishes_in_flight = false;
+    /// An entry took so long from its proposal until it was applied.
+    pub(crate) fn written_in(&self, time: Duration) {
+        self.queue.lock().schedule.written_in(time);
+    }
+
+    /// All that was taken has come to an end. For the driver, which calls [`Self::filled`] next.
+    pub(crate) fn log_is_idle(&self) {
+        self.queue.lock().schedule.log_is_idle();
     }
 
     /// Waits until there is something to take and it is time to.
     pub(crate) async fn filled(&self) {
         loop {
             let told = self.filled.notified();
-            let due = self.queue.lock().due;
+            let due = self.queue.lock().schedule.due();
             match due {
                 Due::Now => return,
-                Due::At(at) if at <= clock::now() => {
-                    self.queue.lock().finishes_meet_others = false;
-                    return;
-                }
+                Due::At(at) if at <= clock::now() => return,
                 // Told or not, the queue says what is next.
                 Due::At(at) => drop(timeout_at(at, told).await),
-                Due::Never => told.await,
+                Due::Never | Due::WhenIdle => told.await,
             }
         }
     }
@@ -172,7 +156,11 @@ impl Intake {
         let mut queue = self.queue.lock();
         while drained.commands.len() < BATCH_COMMANDS && bytes < BATCH_BYTES {
             match queue.jobs.pop_front() {
-                Some(Job::Command(command, to) | Job::Announced(command, to)) => {
+                Some(
+                    Job::Command(command, to)
+                    | Job::Announced(command, to)
+                    | Job::Ahead(command, to),
+                ) => {
                     bytes += size(&command);
                     drained.commands.push(command);
                     drained.callers.push(to);
@@ -181,15 +169,10 @@ impl Intake {
                 None => break,
             }
         }
-        queue.finishes_in_flight =
-            drained.reads.is_empty() && drained.commands.iter().all(is_finish);
-        queue.due = match queue.jobs.is_empty() {
-            true => Due::Never,
-            false => Due::Now,
-        };
-        let has_room = queue.jobs.len() < QUEUE_FOR_ALL;
+        let left = queue.jobs.len();
+        queue.schedule.taken(left);
         drop(queue);
-        if has_room {
+        if left < QUEUE_FOR_ALL {
             self.room.notify_waiters();
         }
         drained
@@ -204,7 +187,7 @@ impl Intake {
         let mut queue = self.queue.lock();
         queue.gate = queue.gate.max(to);
         let left = if to == Gate::Shut {
-            queue.due = Due::Never;
+            queue.schedule.taken(0);
             std::mem::take(&mut queue.jobs)
         } else {
             VecDeque::new()
@@ -224,7 +207,9 @@ impl Intake {
 impl Job {
     fn refuse(self, trouble: Trouble) {
         match self {
-            Self::Command(_, to) | Self::Announced(_, to) => to.answer(Err(trouble)),
+            Self::Command(_, to) | Self::Announced(_, to) | Self::Ahead(_, to) => {
+                to.answer(Err(trouble))
+            }
             Self::Read(read) => read(Err(trouble)),
         }
     }
@@ -232,32 +217,15 @@ impl Job {
 
 impl Queue {
     fn push(&mut self, job: Job) {
-        let may_wait = self.may_wait(&job) && self.jobs.len() + 1 < BATCH_COMMANDS;
+        self.schedule.add(&job, &self.jobs);
         self.jobs.push_back(job);
-        self.due = match self.due {
-            Due::Never if may_wait => Due::At(clock::now() + ANNOUNCED_WAIT),
-            Due::At(at) if may_wait => Due::At(at),
-            _ => Due::Now,
-        };
-    }
-
-    /// Whether a job is to wait for the company of one that somebody waits for. After a begin or a
-    /// done branch that one always comes. After a finish it comes if there is a next transaction
-    /// that does not itself wait for this finish: what came of late tells.
-    fn may_wait(&mut self, job: &Job) -> bool {
-        match job {
-            Job::Announced(command, _) => !is_finish(command) || self.finishes_meet_others,
-            Job::Command(..) | Job::Read(_) => {
-                // It has to wait until they are written, and could have gone with them.
-                self.finishes_meet_others |= self.finishes_in_flight;
-                false
-            }
-        }
     }
 
     fn refuses(&self, job: &Job) -> Option<Trouble> {
         let limit = match job {
-            Job::Command(command, _) | Job::Announced(command, _) => shed_from(command),
+            Job::Command(command, _) | Job::Announced(command, _) | Job::Ahead(command, _) => {
+                shed_from(command)
+            }
             Job::Read(_) => None,
         };
         if self.gate == Gate::Shut || (limit.is_some() && self.gate == Gate::Finishing) {
@@ -265,10 +233,6 @@ impl Queue {
         }
         (self.jobs.len() >= limit?).then_some(Trouble::Overloaded)
     }
-}
-
-fn is_finish(command: &Command) -> bool {
-    matches!(command, Command::FinishBranch(_))
 }
 
 /// The length of the queue from which a command is shed. A renewed lease never is: its transactions

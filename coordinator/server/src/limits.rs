@@ -10,10 +10,13 @@ pub const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum number of log entries that are proposed but not yet applied: one is being written, and
 /// one is queued behind it. Further commands wait, so that they share the next entry.
 pub const ENTRIES_IN_FLIGHT: usize = 2;
-/// Longest time that a command which nobody waits for stays in the queue. If a command that
-/// somebody waits for arrives meanwhile, both share one forced write to disk. A few forced writes
-/// take this long, so the wait saves about that many.
+/// A begin or a done branch, which nobody waits for, shares the forced write of the next request. If
+/// none comes in the time that so many log entries have lately taken, it is written alone.
+pub const ANNOUNCED_ENTRIES: u32 = 4;
+/// The same time, as long as no log entry has been timed.
 pub const ANNOUNCED_WAIT: Duration = Duration::from_millis(2);
+/// The most that this time can be, however slow the disk has been.
+pub const ANNOUNCED_WAIT_LONGEST: Duration = Duration::from_millis(50);
 /// Begins and messages are refused once this many commands are queued. The rest of the queue is
 /// reserved for transactions that have begun.
 pub const QUEUE_FOR_NEW_WORK: usize = 16_384;

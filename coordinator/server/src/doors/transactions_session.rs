@@ -217,7 +217,7 @@ fn job(
         }
         Some(Body::Commit(commit)) => convert::xid(commit.xid).map(|xid| {
             let command = Command::Commit(Commit { xid });
-            Job::Command(
+            hub.job(
                 command,
                 call(TransactionAsk::Decide(xid, Some(clock::now()))),
             )

@@ -144,6 +144,9 @@ impl Driver {
     }
 
     fn note_idle(&self) {
+        if self.in_flight.is_empty() {
+            self.hub.intake.log_is_idle();
+        }
         let idle = self.in_flight.is_empty() && self.hub.intake.len() == 0;
         self.idle
             .send_if_modified(|was| std::mem::replace(was, idle) != idle);
@@ -218,9 +221,6 @@ impl Driver {
         let Some(entry) = self.in_flight.pop_front() else {
             return;
         };
-        if self.in_flight.is_empty() {
-            self.hub.intake.written();
-        }
         let InFlight {
             callers,
             reads,
@@ -233,10 +233,9 @@ impl Driver {
         match done {
             Done::Applied(applied) => {
                 if let Pending::Entry(_, proposed) = pending {
-                    self.hub
-                        .metrics
-                        .times
-                        .record(Timed::LogEntry, clock::now() - proposed);
+                    let took = clock::now() - proposed;
+                    self.hub.metrics.times.record(Timed::LogEntry, took);
+                    self.hub.intake.written_in(took);
                 }
                 self.applied(applied, callers, kind);
                 self.answer_reads(reads);

@@ -88,7 +88,6 @@ impl Driver {
             let queued = self.hub.intake.take();
             refuse(queued.callers, queued.reads, &Trouble::NotLeader);
         }
-        self.hub.intake.written();
         (self.deadline, self.armed) = (None, None);
         (self.expire_due, self.expire_in_flight) = (false, false);
     }

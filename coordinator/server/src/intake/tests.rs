@@ -1,9 +1,13 @@
 //! What the queue takes, and when it lets go of it.
 
 use super::*;
-use crate::convert;
+use crate::{
+    convert,
+    limits::{ANNOUNCED_ENTRIES, ANNOUNCED_WAIT, ANNOUNCED_WAIT_LONGEST},
+};
 use accede_core::{Commit, RollBack, Xid};
 use accede_proto::v1::{CheckRowLocks, RequestId};
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
 fn xid() -> Xid {
@@ -133,29 +137,80 @@ fn finish(intake: &Intake) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finishes_wait_for_company_where_it_came_of_late() {
+async fn a_finish_waits_for_the_disk_and_for_nothing_else() {
     let intake = Intake::new();
     finish(&intake);
-    assert!(waited(&intake).await.is_zero(), "nobody came yet");
-    intake.take();
-    intake.written();
-    fill(&intake, 1);
+    assert!(waited(&intake).await.is_zero());
     intake.take();
     finish(&intake);
-    assert!(waited(&intake).await.is_zero(), "that one came after it");
-    intake.take();
-    // This one must wait until the finish is written, and could have gone with it.
-    fill(&intake, 1);
-    intake.take();
-    intake.written();
     finish(&intake);
-    assert!(!waited(&intake).await.is_zero(), "it pays to wait");
-    intake.take();
-    intake.written();
+    let meanwhile = tokio::time::timeout(ANNOUNCED_WAIT_LONGEST, intake.filled()).await;
+    assert!(meanwhile.is_err(), "the first one is being written");
+    intake.log_is_idle();
+    assert!(waited(&intake).await.is_zero());
+    assert_eq!(intake.take().commands.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finish_goes_with_the_request_that_a_begin_promises() {
+    let intake = Intake::new();
+    announce(&intake);
     finish(&intake);
+    assert!(!waited(&intake).await.is_zero());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_request_follows_the_disk() {
+    let intake = Intake::new();
+    for entry_ms in [10, 1, 60_000] {
+        let entry = Duration::from_millis(entry_ms);
+        (0..100).for_each(|_| intake.written_in(entry));
+        announce(&intake);
+        let expected = ANNOUNCED_WAIT_LONGEST.min(entry * ANNOUNCED_ENTRIES);
+        // Timers count whole milliseconds.
+        assert!(waited(&intake).await.abs_diff(expected) <= Duration::from_millis(1));
+        intake.take();
+    }
+}
+
+fn ahead(intake: &Intake) {
+    intake.submit([Job::Ahead(commit(), ReplyTo::Nobody)]);
+}
+
+fn done(intake: &Intake, xid: Xid) {
+    let branch = accede_core::BranchId(1);
+    let done = Command::BranchDone(accede_core::BranchDone { xid, branch });
+    intake.submit([Job::Announced(done, ReplyTo::Nobody)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_and_its_news_share_an_entry_in_either_order() {
+    let intake = Intake::new();
+    ahead(&intake);
+    done(&intake, Xid::new(2 << 22).expect("an id"));
+    assert!(
+        intake.filled().now_or_never().is_none(),
+        "that is another's news"
+    );
+    done(&intake, xid());
+    assert!(waited(&intake).await.is_zero());
+    assert_eq!(intake.take().commands.len(), 3);
+    intake.log_is_idle();
+    done(&intake, xid());
+    ahead(&intake);
+    assert!(waited(&intake).await.is_zero());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_whose_news_does_not_come_goes_alone() {
+    let intake = Intake::new();
+    ahead(&intake);
+    assert!(!waited(&intake).await.is_zero());
+    intake.take();
+    ahead(&intake);
     assert!(
         waited(&intake).await.is_zero(),
-        "the last one waited in vain"
+        "its news may be in the entry that is written"
     );
 }
 

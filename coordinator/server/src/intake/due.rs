@@ -1,0 +1,133 @@
+//! When the queue becomes a log entry: at once if that brings somebody an answer, and otherwise so
+//! that it shares a forced write.
+
+use std::{collections::VecDeque, time::Duration};
+
+use accede_core::{Command, Xid};
+use tokio::time::Instant;
+
+use super::Job;
+use crate::{
+    clock,
+    limits::{ANNOUNCED_ENTRIES, ANNOUNCED_WAIT, ANNOUNCED_WAIT_LONGEST, BATCH_COMMANDS},
+};
+
+/// A queue of more jobs is worth a forced write of its own, and is not searched.
+const SEARCHED: usize = 64;
+/// The time of one entry counts for one part in so many of the usual time.
+const SMOOTHING: u32 = 8;
+
+/// When the queue is to be taken; the more urgent, the less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
+    Now,
+    /// When all that was taken before has been written.
+    WhenIdle,
+    At(Instant),
+    /// There is nothing.
+    Never,
+}
+
+pub(super) struct Schedule {
+    due: Due,
+    /// Something that was taken is still being written.
+    is_busy: bool,
+    /// What an entry has lately taken.
+    entry_time: Duration,
+    /// The transactions whose requests are queued ahead of their news.
+    ahead: Vec<Xid>,
+}
+
+impl Schedule {
+    pub(super) fn new() -> Self {
+        Self {
+            due: Due::Never,
+            is_busy: false,
+            entry_time: ANNOUNCED_WAIT / ANNOUNCED_ENTRIES,
+            ahead: Vec::new(),
+        }
+    }
+
+    pub(super) fn due(&self) -> Due {
+        match self.due {
+            Due::WhenIdle if !self.is_busy => Due::Now,
+            due => due,
+        }
+    }
+
+    /// A job comes behind those that are `queued`.
+    pub(super) fn add(&mut self, job: &Job, queued: &VecDeque<Job>) {
+        if self.due != Due::Now {
+            let due = self.due_of(job, queued);
+            self.due = self.due.min(due);
+        }
+    }
+
+    fn due_of(&mut self, job: &Job, queued: &VecDeque<Job>) -> Due {
+        match job {
+            _ if queued.len() + 1 >= BATCH_COMMANDS => Due::Now,
+            // It is the last of its transaction, so it starts no wait for a next request.
+            Job::Announced(Command::FinishBranch(_), _) if self.due == Due::Never => Due::WhenIdle,
+            Job::Announced(news, _) if xid_of(news).is_some_and(|x| self.ahead.contains(&x)) => {
+                Due::Now
+            }
+            Job::Announced(..) => self.with_the_next(),
+            // While the log is busy, the news may be in what is being written.
+            Job::Ahead(request, _) if !self.is_busy && lacks_news(request, queued) => {
+                self.ahead.extend(xid_of(request));
+                self.with_the_next()
+            }
+            Job::Ahead(..) | Job::Command(..) | Job::Read(_) => Due::Now,
+        }
+    }
+
+    fn with_the_next(&self) -> Due {
+        match self.due {
+            Due::Never => Due::At(clock::now() + self.entry_time * ANNOUNCED_ENTRIES),
+            due => due,
+        }
+    }
+
+    /// Somebody began to wait for what may be queued. Whether it is now due sooner.
+    pub(super) fn hurry(&mut self) -> bool {
+        let lingers = !matches!(self.due, Due::Now | Due::Never);
+        if lingers {
+            self.due = Due::Now;
+        }
+        lingers
+    }
+
+    /// The driver has taken all jobs but those that are `left`.
+    pub(super) fn taken(&mut self, left: usize) {
+        self.due = if left == 0 { Due::Never } else { Due::Now };
+        self.is_busy = true;
+        self.ahead.clear();
+    }
+
+    pub(super) fn log_is_idle(&mut self) {
+        self.is_busy = false;
+    }
+
+    pub(super) fn written_in(&mut self, time: Duration) {
+        let time = time.min(ANNOUNCED_WAIT_LONGEST / ANNOUNCED_ENTRIES);
+        self.entry_time = (self.entry_time * (SMOOTHING - 1) + time) / SMOOTHING;
+    }
+}
+
+fn lacks_news(request: &Command, queued: &VecDeque<Job>) -> bool {
+    let xid = xid_of(request);
+    let is_news = |job: &Job| matches!(job, Job::Announced(news, _) if xid_of(news) == xid);
+    queued.len() <= SEARCHED && !queued.iter().any(is_news)
+}
+
+/// The transaction of news, or of a request that may be ahead of news.
+fn xid_of(command: &Command) -> Option<Xid> {
+    match command {
+        Command::Begin(begin) => Some(begin.xid),
+        Command::BeginUnderLock(under) => Some(under.begin.xid),
+        Command::BranchDone(done) => Some(done.xid),
+        Command::RegisterBranch(register) => Some(register.xid),
+        Command::Commit(commit) => Some(commit.xid),
+        _ => None,
+    }
+}
