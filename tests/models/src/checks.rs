@@ -15,6 +15,7 @@ use crate::{
     limits::{self, Faults},
     paxos::Paxos,
     redlock::RedLock,
+    registration::{Registration, Safeguard},
     rules::Finding,
     skeen::{Fault, Skeen},
     two_phase::TwoPhase,
@@ -218,6 +219,46 @@ fn redlock() -> Vec<Check> {
     ]
 }
 
+fn registration() -> Vec<Check> {
+    let nodes = format!("1 coordinator, {} databases", limits::BRANCHES);
+    let faults = "crashes that lose what was not forced; late local commits";
+    let early = |name, expected, without| {
+        check(
+            name,
+            &nodes,
+            faults,
+            expected,
+            Registration::Early { without },
+        )
+    };
+    let (tear, dirty) = (Some(Finding::Tear), Some(Finding::Contradiction));
+    vec![
+        check(
+            "registration, durable first",
+            &nodes,
+            faults,
+            None,
+            Registration::Durable,
+        ),
+        early(
+            "registration, early, late commits not barred",
+            tear,
+            Some(Safeguard::Bar),
+        ),
+        early(
+            "registration, early, only changed rows recorded",
+            dirty,
+            Some(Safeguard::AllLocks),
+        ),
+        early(
+            "registration, early, decisions forgotten",
+            tear,
+            Some(Safeguard::KeptDecisions),
+        ),
+        early("registration, early, with three safeguards", None, None),
+    ]
+}
+
 /// What came of a check.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Report {
@@ -270,10 +311,18 @@ impl Check {
 /// Explores every model, on all cores.
 #[must_use]
 pub fn explore_all() -> Vec<Report> {
-    let checks: Vec<Check> = [two_phase(), skeen(), e3pc(), accede(), paxos(), redlock()]
-        .into_iter()
-        .flatten()
-        .collect();
+    let checks: Vec<Check> = [
+        two_phase(),
+        skeen(),
+        e3pc(),
+        accede(),
+        paxos(),
+        redlock(),
+        registration(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
     let next = AtomicUsize::new(0);
     let reports = Mutex::new(Vec::new());
     let work = || {

@@ -1,7 +1,7 @@
 //! Models of atomic commit protocols, small enough that everything that can happen is looked at:
 //! two-phase commit, the textbooks' three-phase commit, E3PC, Accede's own three-phase commit, Paxos and
-//! Paxos Commit; and RedLock with fencing tokens. Known holes of the first two must be found, and bugs
-//! planted in the others.
+//! Paxos Commit; RedLock with fencing tokens; and registrations that are answered before they are durable.
+//! Known holes of the first two must be found, and bugs planted in the others.
 
 mod accede;
 mod checks;
@@ -10,6 +10,7 @@ mod explorer;
 mod limits;
 mod paxos;
 mod redlock;
+mod registration;
 mod report;
 mod rules;
 mod skeen;

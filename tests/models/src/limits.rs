@@ -113,3 +113,6 @@ impl Faults {
         text
     }
 }
+
+/// Crashes of the coordinator in the model of registrations. The second one may cut the reports short.
+pub(crate) const REGISTRATION_CRASHES: u8 = 2;

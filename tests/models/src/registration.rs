@@ -1,0 +1,264 @@
+//! When a registration may be answered. One transaction has a branch of AT on each of two databases, and
+//! another one wants their rows. The coordinator crashes, and forgets what it has not forced to disk.
+//!
+//! Accede answers when the registration is durable. The other variants answer at once, and give the
+//! row locks of a database after a crash only when an agent has reported its undo records.
+
+use std::fmt;
+
+use crate::{
+    explorer::{Model, Next},
+    limits::{BRANCHES, REGISTRATION_CRASHES},
+    rules::{Outcome, Party},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Registration {
+    Durable,
+    /// Answered at once; with all three safeguards, or without one of them.
+    Early {
+        without: Option<Safeguard>,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Safeguard {
+    /// A report bars the local commits of branches that were answered before the crash.
+    Bar,
+    /// An undo record names all row locks of its branch, also those of rows that it did not change.
+    AllLocks,
+    /// No decision is forgotten while a database has not reported.
+    KeptDecisions,
+}
+
+/// The two rows that a branch locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Row {
+    Changed,
+    /// Its undo needs this one, as the parent of a row that it deleted.
+    Needed,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Local {
+    #[default]
+    Unregistered,
+    /// By the coordinator after so many crashes.
+    Answered(u8),
+    Committed,
+    Ended(Outcome),
+}
+
+/// What the coordinator knows of a branch.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Known {
+    is_durable: bool,
+    has_all_locks: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+struct Database {
+    local: Local,
+    known: Option<Known>,
+    owes_report: bool,
+    /// Answers from before so many crashes allow no local commit.
+    barred_below: u8,
+    /// What the other transaction holds.
+    taken: Option<Row>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct State {
+    databases: [Database; BRANCHES],
+    decision: Option<Outcome>,
+    is_forgotten: bool,
+    crashes: u8,
+}
+
+impl State {
+    /// A forced write takes everything along that came before it.
+    fn force(&mut self) {
+        for known in self.databases.iter_mut().flat_map(|d| &mut d.known) {
+            known.is_durable = true;
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    Register(usize),
+    CommitLocally(usize),
+    GiveUp(usize),
+    Report(usize),
+    Take(usize, Row),
+    Finish(usize),
+    Force,
+    Decide(Outcome),
+    Forget,
+    Crash,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Register(b) => write!(f, "branch {} hears that it is registered", b + 1),
+            Self::CommitLocally(b) => write!(f, "branch {} commits locally", b + 1),
+            Self::GiveUp(b) => write!(f, "branch {} rolls back locally", b + 1),
+            Self::Report(b) => write!(f, "database {} reports its undo records", b + 1),
+            Self::Take(b, row) => write!(f, "another gets the row {row:?} of database {}", b + 1),
+            Self::Finish(b) => write!(f, "branch {} is finished", b + 1),
+            Self::Force => f.write_str("the log is forced"),
+            Self::Decide(outcome) => write!(f, "the coordinator decides: {outcome:?}"),
+            Self::Forget => f.write_str("the coordinator forgets the transaction"),
+            Self::Crash => f.write_str("the coordinator crashes"),
+        }
+    }
+}
+
+impl Registration {
+    fn has(self, safeguard: Safeguard) -> bool {
+        self != Self::Early {
+            without: Some(safeguard),
+        }
+    }
+
+    fn branch_steps(self, state: &State, b: usize, next: &mut Next<Self>) {
+        let database = state.databases[b];
+        let mut add = |step, change: &dyn Fn(&mut Database)| {
+            next.add(state, step, |s| change(&mut s.databases[b]));
+        };
+        let is_free = !database.owes_report && database.taken.is_none();
+        match database.local {
+            Local::Unregistered if is_free && state.decision.is_none() => {
+                add(Step::Register(b), &|d| {
+                    d.local = Local::Answered(state.crashes);
+                    d.known = Some(Known {
+                        is_durable: self == Self::Durable,
+                        has_all_locks: true,
+                    });
+                });
+            }
+            Local::Answered(crashes) => {
+                add(Step::GiveUp(b), &|d| {
+                    d.local = Local::Ended(Outcome::Aborted)
+                });
+                if crashes >= database.barred_below || !self.has(Safeguard::Bar) {
+                    add(Step::CommitLocally(b), &|d| d.local = Local::Committed);
+                }
+            }
+            _ => {}
+        }
+        if database.owes_report {
+            add(Step::Report(b), &|d| self.report(state, d));
+        }
+        for row in [Row::Changed, Row::Needed] {
+            let is_held = state.decision != Some(Outcome::Committed)
+                && database
+                    .known
+                    .is_some_and(|known| known.has_all_locks || row == Row::Changed);
+            if is_free && !is_held {
+                add(Step::Take(b, row), &|d| d.taken = Some(row));
+            }
+        }
+        if let (Some(_), Some(outcome)) = (database.known, state.decision) {
+            add(Step::Finish(b), &|d| {
+                (d.local, d.known) = (Local::Ended(outcome), None)
+            });
+        }
+    }
+
+    fn report(self, state: &State, database: &mut Database) {
+        (database.owes_report, database.barred_below) = (false, state.crashes);
+        if database.local != Local::Committed || database.known.is_some() {
+            return;
+        }
+        if state.is_forgotten {
+            // A guess; to commit would be wrong just as often.
+            database.local = Local::Ended(Outcome::Aborted);
+        } else {
+            let has_all_locks = self.has(Safeguard::AllLocks);
+            database.known = Some(Known {
+                is_durable: false,
+                has_all_locks,
+            });
+        }
+    }
+}
+
+impl Model for Registration {
+    type State = State;
+    type Step = Step;
+
+    fn start(&self) -> State {
+        State::default()
+    }
+
+    fn steps(&self, state: &State, next: &mut Next<Self>) {
+        for b in 0..BRANCHES {
+            self.branch_steps(state, b, next);
+        }
+        let all = |is: fn(&Database) -> bool| state.databases.iter().all(is);
+        next.add(state, Step::Force, State::force);
+        for outcome in [Outcome::Committed, Outcome::Aborted] {
+            // The caller asks for the commit when all its calls have succeeded.
+            let may = outcome == Outcome::Aborted || all(|d| d.local == Local::Committed);
+            if may && state.decision.is_none() {
+                next.add(state, Step::Decide(outcome), |s| {
+                    s.decision = Some(outcome);
+                    s.force();
+                });
+            }
+        }
+        let may_forget = all(|d| !d.owes_report) || !self.has(Safeguard::KeptDecisions);
+        if may_forget && state.decision.is_some() && all(|d| d.known.is_none()) {
+            next.add(state, Step::Forget, |s| s.is_forgotten = true);
+        }
+        if state.crashes < REGISTRATION_CRASHES {
+            next.add(state, Step::Crash, |s| {
+                s.crashes += 1;
+                for database in &mut s.databases {
+                    database.known.take_if(|known| !known.is_durable);
+                    database.owes_report = *self != Self::Durable;
+                }
+            });
+        }
+    }
+
+    fn parties(&self, state: &State) -> Vec<Party> {
+        let ended = state.databases.iter().map(|database| match database.local {
+            Local::Ended(outcome) => Some(outcome),
+            _ => None,
+        });
+        let party = |decided| Party {
+            decided,
+            said_yes: true,
+        };
+        ended.chain([state.decision]).map(party).collect()
+    }
+
+    /// Another transaction holds a row of a branch that may still have to be undone.
+    fn contradicts(&self, state: &State) -> bool {
+        let is_exposed = |d: &Database| d.local == Local::Committed && d.taken.is_some();
+        state.decision != Some(Outcome::Committed) && state.databases.iter().any(is_exposed)
+    }
+
+    fn has_ended(&self, state: &State) -> bool {
+        let is_over = |d: &Database| matches!(d.local, Local::Unregistered | Local::Ended(_));
+        state.decision.is_some() && state.databases.iter().all(is_over)
+    }
+
+    fn helps(&self, _: &State, step: Step) -> bool {
+        step != Step::Crash
+    }
+
+    fn describe(&self, state: &State) -> String {
+        let (branches, taken) = (
+            state.databases.map(|d| d.local),
+            state.databases.map(|d| d.taken),
+        );
+        format!(
+            "decided: {:?}; branches: {branches:?}; another holds: {taken:?}",
+            state.decision
+        )
+    }
+}
