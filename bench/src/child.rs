@@ -79,14 +79,24 @@ impl Running {
 
     /// How long the program has run, on Linux.
     pub(crate) fn on_cpu(&self) -> anyhow::Result<Duration> {
+        on_cpu(&[self.program()?])
+    }
+
+    /// The megabytes of the program that are in memory, its code included, on Linux.
+    pub(crate) fn resident_mb(&self) -> anyhow::Result<f64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.program()?))?;
+        let mut words = status
+            .split_whitespace()
+            .skip_while(|word| *word != "VmRSS:");
+        let kib: f64 = words.nth(1).context("it has ended")?.parse()?;
+        Ok(kib * 1024.0 / 1e6)
+    }
+
+    /// The id of its process.
+    fn program(&self) -> anyhow::Result<String> {
         let watcher = self.watcher.id().context("it has ended")?;
-        let children = std::fs::read_to_string(format!("/proc/{watcher}/task/{watcher}/children"))?;
-        on_cpu(
-            &children
-                .split_whitespace()
-                .map(str::to_owned)
-                .collect::<Vec<_>>(),
-        )
+        let child = std::fs::read_to_string(format!("/proc/{watcher}/task/{watcher}/children"))?;
+        Ok(child.trim().to_owned())
     }
 
     /// The last lines that the program wrote, for an error message.
@@ -114,15 +124,6 @@ impl Running {
             Err(_) => bail!("{} does not end; {}", self.name, self.tail()),
         }
     }
-}
-
-/// A port of 127.0.0.1 that is free now.
-///
-/// # Errors
-/// When there is none.
-pub(crate) fn free_port() -> anyhow::Result<u16> {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").context("no free port")?;
-    Ok(listener.local_addr()?.port())
 }
 
 /// How long these processes have run, on Linux.

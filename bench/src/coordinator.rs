@@ -9,15 +9,13 @@ use accede_proto::{
         operator_client::OperatorClient,
     },
 };
+use accede_tests::daemon::free_port;
 use anyhow::{Context as _, bail};
 use futures_util::future::try_join_all;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{
-    child::{Running, free_port},
-    clock,
-};
+use crate::{child::Running, clock};
 
 /// How long it may take to come up.
 const START: Duration = Duration::from_secs(30);
@@ -54,7 +52,7 @@ impl Coordinator {
     /// As [`Self::start`].
     pub(crate) async fn start_three(program: &Path, signal: &str) -> anyhow::Result<Vec<Self>> {
         let mut names =
-            [free_port()?, free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
+            [free_port(), free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
         // The first by name founds the cluster, and leads it.
         names.sort();
         let members = names.join(",");
@@ -75,7 +73,7 @@ impl Coordinator {
             );
         }
         let folder = TempDir::with_prefix("accede-bench-")?;
-        let listen = format!("127.0.0.1:{}", free_port()?);
+        let listen = format!("127.0.0.1:{}", free_port());
         let data = folder.path().join("data");
         let words = [
             program.as_os_str(),

@@ -55,6 +55,8 @@ enum What {
     Messages(messages::Options),
     /// The ports for clients of Seata and DTM, beside those servers themselves.
     Doors(doors::Options),
+    /// The same transaction on Accede, Seata and DTM, each by its own protocol.
+    Peers(doors::peers::Options),
     /// Locks beside those of Redis and ZooKeeper, ids beside UUIDs, and the gateway's layer.
     Services(services::Options),
     /// AT branches beside plain and hand-made transactions on a throw-away database.
@@ -80,6 +82,7 @@ fn main() -> ExitCode {
         | What::Cluster(_)
         | What::Console(_)
         | What::Doors(_)
+        | What::Peers(_)
         | What::Services(_)
         | What::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
         // Services have as many as there are cores.
@@ -119,6 +122,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
             messages::run(options, &accede(arguments)?, arguments.json).await
         }
         What::Doors(options) => doors::run(options, &accede(arguments)?, arguments.json).await,
+        What::Peers(options) => {
+            doors::peers::run(options, &accede(arguments)?, arguments.json).await
+        }
         What::Services(options) => {
             services::run(options, &accede(arguments)?, arguments.json).await
         }

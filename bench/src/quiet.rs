@@ -31,6 +31,8 @@ const WRITES_PER_FILE: u64 = 1024;
 pub(crate) struct Gate {
     file: NamedTempFile,
     best: f64,
+    /// Forced writes per second in the last burst.
+    pub(crate) last: f64,
     patience: Duration,
     noisy: u32,
     waits: u32,
@@ -51,6 +53,7 @@ impl Gate {
         let mut gate = Self {
             file,
             best: 0.0,
+            last: 0.0,
             patience,
             noisy: 0,
             waits: 0,
@@ -101,7 +104,7 @@ impl Gate {
         let rate = tokio::task::spawn_blocking(move || burst(&file, clock::now() + BURST))
             .await
             .context("the probe of the disk panicked")??;
-        self.best = self.best.max(rate);
+        (self.best, self.last) = (self.best.max(rate), rate);
         Ok(rate)
     }
 }

@@ -5,7 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod console;
 mod echo;
 mod ids;
-mod load;
+pub(crate) mod load;
 pub(crate) mod outbox;
 
 use std::{
@@ -14,13 +14,14 @@ use std::{
     time::Duration,
 };
 
+use accede_tests::daemon::free_port;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use serde::Serialize;
 use tempfile::TempDir;
 
 use crate::{
-    child::{Running, free_port},
+    child::Running,
     clock,
     coordinator::Coordinator,
     quiet::Gate,
@@ -69,6 +70,8 @@ directory in the system's temporary folder; client and server share this machine
 
   transactions_per_s            transactions whose branches are finished
   p50_us, p99_us                begin until the answer to commit, what the caller waits for
+  p50_in_forced_writes          p50_us divided by the time of a bare write and fdatasync on this
+                                disk, measured just before
   forced_writes_per_transaction fdatasync calls of the coordinator's log
   messages_per_transaction      sent and received, on both streams
   log_entries_per_transaction   an entry holds all commands that came while the one before it
@@ -81,6 +84,7 @@ directory in the system's temporary folder; client and server share this machine
   share_of_limit                transactions_per_s divided by the tighter limit: the smaller of
                                 echo_messages_per_s / messages_per_transaction and
                                 log_entries_per_s / 4
+  idle_mb, loaded_mb            resident memory of the coordinator, before and after all rounds; Linux
 
 The three measurements take turns; figures are medians of rounds. Rounds in which one started on a
 noisy disk count only where there is no other.";
@@ -91,12 +95,15 @@ struct Figures {
     transactions_per_s: f64,
     p50_us: f64,
     p99_us: f64,
+    p50_in_forced_writes: f64,
     forced_writes_per_transaction: f64,
     messages_per_transaction: f64,
     log_entries_per_transaction: f64,
     echo_messages_per_s: f64,
     log_entries_per_s: f64,
     share_of_limit: f64,
+    idle_mb: Option<f64>,
+    loaded_mb: Option<f64>,
 }
 
 impl Row for Figures {
@@ -106,27 +113,34 @@ impl Row for Figures {
             "transactions/s",
             "p50 µs",
             "p99 µs",
+            "p50 in writes",
             "forced writes each",
             "messages each",
             "log entries each",
             "echo messages/s",
             "log entries/s",
             "share of limit",
+            "MB idle",
+            "MB loaded",
         ]
     }
 
     fn cells(&self) -> Vec<String> {
+        let whole = |mb: Option<f64>| mb.map(|mb| format!("{mb:.0}")).unwrap_or_default();
         vec![
             self.in_flight.to_string(),
             format!("{:.0}", self.transactions_per_s),
             format!("{:.0}", self.p50_us),
             format!("{:.0}", self.p99_us),
+            format!("{:.1}", self.p50_in_forced_writes),
             format!("{:.3}", self.forced_writes_per_transaction),
             format!("{:.2}", self.messages_per_transaction),
             format!("{:.3}", self.log_entries_per_transaction),
             format!("{:.0}", self.echo_messages_per_s),
             format!("{:.0}", self.log_entries_per_s),
             format!("{:.2}", self.share_of_limit),
+            whole(self.idle_mb),
+            whole(self.loaded_mb),
         ]
     }
 }
@@ -136,6 +150,7 @@ impl Row for Figures {
 struct Round {
     noisy: bool,
     coordinator: Measured,
+    forced_writes_per_s: f64,
     echo_messages_per_s: f64,
     log_entries_per_s: f64,
 }
@@ -166,9 +181,11 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     for &in_flight in &options.in_flight {
         let places = usize::try_from(in_flight).context("too many transactions in flight")?;
         let coordinator = Coordinator::start(accede).await?;
-        let mut rounds = Vec::new();
+        let resident_mb = || coordinator.running.resident_mb().ok().map(rounded);
+        let (idle_mb, mut rounds) = (resident_mb(), Vec::new());
         for round in 1..=options.rounds {
             let mut noisy = gate.wait().await?;
+            let forced_writes_per_s = gate.last;
             let time = Duration::from_secs(options.seconds);
             let measured = with_load(
                 &coordinator.address,
@@ -189,12 +206,17 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
             rounds.push(Round {
                 noisy,
                 coordinator: measured,
+                forced_writes_per_s,
                 echo_messages_per_s: echoed.messages_per_s,
                 log_entries_per_s: appended,
             });
         }
+        rows.push(Figures {
+            idle_mb,
+            loaded_mb: resident_mb(),
+            ..figures(in_flight, &rounds)
+        });
         coordinator.stop().await?;
-        rows.push(figures(in_flight, &rounds));
     }
     echo_server.stop().await?;
     gate.summary();
@@ -204,7 +226,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
 /// Starts this program's echo server in a process of its own.
 async fn start_echo() -> anyhow::Result<(String, Running)> {
     let program: PathBuf = std::env::current_exe().context("this program has no path")?;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?));
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let folder = TempDir::with_prefix("accede-bench-")?;
     let port = address.to_string();
     let words = [program.as_os_str(), "echo".as_ref(), port.as_ref()];
@@ -272,12 +294,17 @@ fn figures(in_flight: u64, rounds: &[Round]) -> Figures {
         transactions_per_s: rounded(transactions_per_s),
         p50_us: rounded(of(|round| round.coordinator.p50_us)),
         p99_us: rounded(of(|round| round.coordinator.p99_us)),
+        p50_in_forced_writes: rounded(of(|round| {
+            round.coordinator.p50_us * round.forced_writes_per_s / 1e6
+        })),
         forced_writes_per_transaction: rounded(of(|round| round.coordinator.forced_writes_each)),
         messages_per_transaction: rounded(messages_each),
         log_entries_per_transaction: rounded(of(|round| round.coordinator.log_entries_each)),
         echo_messages_per_s: rounded(echo_messages_per_s),
         log_entries_per_s: rounded(log_entries_per_s),
         share_of_limit: rounded(transactions_per_s / limit),
+        idle_mb: None,
+        loaded_mb: None,
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) async fn count(database: &Database, work: Work) -> anyhow::Result<Cou
         proxy,
         statements: match database.kind {
             Kind::Postgres => Some(PgConnection::connect(&database.url()).await?),
-            Kind::MariaDb => None,
+            Kind::MariaDb | Kind::MySql => None,
         },
     };
     let (plain_round_trips, _) = counter.count(store.as_ref(), counted, plain).await?;

@@ -29,6 +29,8 @@ pub(crate) enum Kind {
     Postgres,
     #[value(name = "mariadb")]
     MariaDb,
+    #[value(name = "mysql")]
+    MySql,
 }
 
 impl Kind {
@@ -37,6 +39,7 @@ impl Kind {
         match self {
             Self::Postgres => "postgres",
             Self::MariaDb => "mariadb",
+            Self::MySql => "mysql",
         }
     }
 }
@@ -60,6 +63,7 @@ impl Database {
         match kind {
             Kind::Postgres => postgres::start().await,
             Kind::MariaDb => mariadb::start().await,
+            Kind::MySql => mariadb::start_mysql().await,
         }
     }
 

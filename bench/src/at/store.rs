@@ -134,7 +134,7 @@ pub(super) async fn with_agent(
     let agent = RmAgent::builder("bench").coordinator(&coordinator.address);
     match kind {
         Kind::Postgres => postgres::with_agent(agent, url, connections).await,
-        Kind::MariaDb => mariadb::with_agent(agent, url, connections).await,
+        Kind::MariaDb | Kind::MySql => mariadb::with_agent(agent, url, connections).await,
     }
 }
 
@@ -151,11 +151,11 @@ pub(super) fn local(
 ) -> anyhow::Result<(Arc<dyn Store>, JoinHandle<()>)> {
     let (registrar, task) = match kind {
         Kind::Postgres => LocalRegistrar::start(postgres::finisher(phase_two)?),
-        Kind::MariaDb => LocalRegistrar::start(mariadb::finisher(phase_two)?),
+        Kind::MariaDb | Kind::MySql => LocalRegistrar::start(mariadb::finisher(phase_two)?),
     };
     let store: Arc<dyn Store> = match kind {
         Kind::Postgres => Arc::new(postgres::local(registrar, url, connections)?),
-        Kind::MariaDb => Arc::new(mariadb::local(registrar, url, connections)?),
+        Kind::MariaDb | Kind::MySql => Arc::new(mariadb::local(registrar, url, connections)?),
     };
     Ok((store, task))
 }

@@ -93,7 +93,7 @@ async fn are_counted(kind: Kind, expected: [(Work, f64, f64); 3]) {
         match kind {
             // BEGIN, two settings, the statement, the undo record, COMMIT.
             Kind::Postgres => assert_eq!(counts.statements, Some(5.0), "{counts:?}"),
-            Kind::MariaDb => assert_eq!(counts.statements, None),
+            Kind::MariaDb | Kind::MySql => assert_eq!(counts.statements, None),
         }
     }
     database.stop().await.unwrap();

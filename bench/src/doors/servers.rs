@@ -17,6 +17,8 @@ use crate::child::Running;
 
 const START: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(100);
+/// Where Accede listens for its own protocol.
+pub(super) const ACCEDE: &str = "http://127.0.0.1:7700";
 /// Seata's and DTM's own ports.
 const THEIRS: (u16, u16) = (8091, 36789);
 

@@ -89,18 +89,18 @@ struct Shared {
 }
 
 /// A running load.
-pub(super) struct Load {
+pub(crate) struct Load {
     shared: Arc<Shared>,
     readers: JoinSet<()>,
 }
 
 /// Counters at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct Counts {
+pub(crate) struct Counts {
     /// When they were read.
-    pub(super) at: Instant,
+    pub(crate) at: Instant,
     /// Transactions that are over.
-    pub(super) completed: u64,
+    pub(crate) completed: u64,
     /// Messages sent and received.
     pub(super) messages: u64,
 }
@@ -110,7 +110,7 @@ impl Load {
     ///
     /// # Errors
     /// When the address does not answer as a coordinator would.
-    pub(super) async fn start(address: &str, in_flight: usize) -> anyhow::Result<Self> {
+    pub(crate) async fn start(address: &str, in_flight: usize) -> anyhow::Result<Self> {
         let open = Self::open(address, in_flight);
         let load = timeout(PATIENCE, open)
             .await
@@ -198,12 +198,12 @@ impl Load {
     }
 
     /// A copy of the latencies, begin to the commit's answer, in microseconds.
-    pub(super) fn latency(&self) -> Histogram<u64> {
+    pub(crate) fn latency(&self) -> Histogram<u64> {
         self.shared.latency.lock().clone()
     }
 
     /// The counters now.
-    pub(super) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> Counts {
         let shared = &self.shared;
         Counts {
             at: clock::now(),
@@ -218,7 +218,7 @@ impl Load {
     ///
     /// # Errors
     /// The first thing that went wrong meanwhile.
-    pub(super) async fn run_for(&self, time: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn run_for(&self, time: Duration) -> anyhow::Result<()> {
         let _ = timeout(time, self.until(|shared| shared.failure.lock().is_some())).await;
         self.failure()
     }
@@ -227,7 +227,7 @@ impl Load {
     ///
     /// # Errors
     /// When something went wrong, or transactions do not end.
-    pub(super) async fn stop(mut self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         let shared = &self.shared;
         shared.stopping.store(true, SeqCst);
         let over =

@@ -52,7 +52,7 @@ async fn many_transactions_in_flight_all_end() {
 
 #[tokio::test]
 async fn a_server_that_is_not_there_is_an_error() {
-    let port = free_port().unwrap();
+    let port = free_port();
     let error = Load::start(&format!("http://127.0.0.1:{port}"), 1)
         .await
         .err();
@@ -74,6 +74,7 @@ fn the_share_is_of_the_tighter_limit() {
     let round = |echo_messages_per_s, log_entries_per_s| Round {
         noisy: false,
         coordinator: measured,
+        forced_writes_per_s: 5_000.0,
         echo_messages_per_s,
         log_entries_per_s,
     };
@@ -105,6 +106,7 @@ fn json_has_the_agreed_names() {
     let round = Round {
         noisy: true,
         coordinator: measured,
+        forced_writes_per_s: 5_000.0,
         echo_messages_per_s: 1.0,
         log_entries_per_s: 1.0,
     };
@@ -125,6 +127,9 @@ fn json_has_the_agreed_names() {
         "echo_messages_per_s",
         "log_entries_per_s",
         "share_of_limit",
+        "p50_in_forced_writes",
+        "idle_mb",
+        "loaded_mb",
     ];
     expected.sort_unstable();
     assert_eq!(names, expected);

@@ -1,31 +1,28 @@
-//! A throw-away MariaDB.
+//! A throw-away MariaDB or MySQL.
 
-use std::path::PathBuf;
+use std::{ffi::OsString, path::PathBuf};
 
 use accede_rm_agent::schema;
+use accede_tests::daemon::free_port;
 use anyhow::{Context as _, bail};
 use sqlx::{Connection as _, MySqlConnection};
 use tempfile::TempDir;
 
 use super::{Database, Kind, LOOK, ROWS, START, folder_of, other_user, run};
-use crate::{
-    child::{Running, free_port},
-    clock,
-};
+use crate::{child::Running, clock};
 
 /// Where its programs are that are not on every user's path.
 const FOLDERS: [&str; 3] = ["/usr/bin", "/usr/sbin", "/usr/local/sbin"];
 
+/// Runs the MySQL that `./dev` has unpacked.
+const MYSQL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/mysql-server");
+
 /// Everything that makes a commit durable stays on; without a binary log, as there is no replica.
-const SETTINGS: [&str; 7] = [
+const SETTINGS: [&str; 4] = [
     "--bind-address=127.0.0.1",
     "--innodb-flush-log-at-trx-commit=1",
     "--max-connections=300",
     "--innodb-buffer-pool-size=512M",
-    "--innodb-log-file-size=512M",
-    "--skip-name-resolve",
-    // Its files go with it.
-    "--innodb-fast-shutdown=3",
 ];
 
 pub(super) async fn start() -> anyhow::Result<Database> {
@@ -39,17 +36,53 @@ pub(super) async fn start() -> anyhow::Result<Database> {
     install.extend(["--no-defaults", "--skip-test-db", &data, &temporary].map(Into::into));
     install.push("--auth-root-authentication-method=normal".into());
     run(&install).await?;
-    let port = free_port()?;
+    let port = free_port();
     let mut words = as_user;
     words.push(program("mariadbd")?.into());
     words.extend(["--no-defaults", &data, &temporary].map(Into::into));
     words.push(format!("--socket={path}/socket").into());
     words.push(format!("--pid-file={path}/pid").into());
     words.push(format!("--port={port}").into());
+    words.push("--skip-name-resolve".into());
+    // Its files go with it.
+    words.extend(["--innodb-log-file-size=512M", "--innodb-fast-shutdown=3"].map(Into::into));
+    serve(Kind::MariaDb, folder, words, port).await
+}
+
+pub(super) async fn start_mysql() -> anyhow::Result<Database> {
+    let installed = std::env::var_os("ACCEDE_MYSQL")
+        .context("ACCEDE_MYSQL names no folder; `./dev bench at` unpacks MySQL and sets it")?;
+    let (folder, port) = (TempDir::with_prefix("accede-bench-")?, free_port());
+    // The script changes to that user by itself.
+    other_user(&["nobody"], &folder).await?;
+    let data = folder.path().join("data").into();
+    let mut words = vec![
+        MYSQL.into(),
+        "run".into(),
+        installed,
+        data,
+        port.to_string().into(),
+    ];
+    words.extend(
+        [
+            "--innodb-redo-log-capacity=512M",
+            "--innodb-fast-shutdown=2",
+        ]
+        .map(Into::into),
+    );
+    serve(Kind::MySql, folder, words, port).await
+}
+
+async fn serve(
+    kind: Kind,
+    folder: TempDir,
+    mut words: Vec<OsString>,
+    port: u16,
+) -> anyhow::Result<Database> {
     words.extend(SETTINGS.map(Into::into));
     let database = Database {
-        running: Running::start("MariaDB", "TERM", folder, words)?,
-        kind: Kind::MariaDb,
+        running: Running::start(kind.name(), "TERM", folder, words)?,
+        kind,
         address: format!("127.0.0.1:{port}"),
         around: ("mysql://root@", "/bench"),
     };
@@ -65,11 +98,12 @@ async fn fill(database: &Database) -> anyhow::Result<()> {
             Ok(connection) => break connection,
             Err(error) if clock::now() >= until => {
                 let tail = database.running.tail();
-                bail!("MariaDB does not come up: {error}; {tail}");
+                bail!("the database does not come up: {error}; {tail}");
             }
             Err(_) => tokio::time::sleep(LOOK).await,
         }
     };
+    let row = |n| format!("({n}, 'product {n}', 1000000, 0, 'shelf {}')", n % 100);
     let fill = format!(
         "CREATE DATABASE bench CHARACTER SET utf8mb4;
          CREATE TABLE bench.stock (
@@ -78,10 +112,9 @@ async fn fill(database: &Database) -> anyhow::Result<()> {
          CREATE TABLE bench.deliveries (
              id BIGINT PRIMARY KEY, product BIGINT NOT NULL, count BIGINT NOT NULL) ENGINE = InnoDB;
          INSERT INTO bench.stock
-             SELECT seq, CONCAT('product ', seq), 1000000, 0, CONCAT('shelf ', seq MOD 100)
-             FROM seq_1_to_{ROWS}"
+             VALUES {}",
+        Vec::from_iter((1..=ROWS).map(row)).join(", ")
     );
-    // The generator of numbers stands in no database, so it is asked for in one that is used.
     sqlx::raw_sql(sqlx::AssertSqlSafe(fill))
         .execute(&mut connection)
         .await

@@ -3,15 +3,13 @@
 use std::{ffi::OsString, path::PathBuf};
 
 use accede_rm_agent::schema;
+use accede_tests::daemon::free_port;
 use anyhow::{Context as _, bail};
 use sqlx::{Connection as _, PgConnection};
 use tempfile::TempDir;
 
 use super::{Database, Kind, LOOK, ROWS, START, folder_of, other_user, run};
-use crate::{
-    child::{Running, free_port},
-    clock,
-};
+use crate::{child::Running, clock};
 
 /// Where Debian puts PostgreSQL's programs.
 const DEBIAN: &str = "/usr/lib/postgresql";
@@ -43,7 +41,7 @@ pub(super) async fn start() -> anyhow::Result<Database> {
     let plain = "-U bench --auth=trust --encoding=UTF8 --no-locale --no-sync";
     initdb.extend(plain.split(' ').map(OsString::from));
     run(&initdb).await?;
-    let port = free_port()?.to_string();
+    let port = free_port().to_string();
     let mut words = as_user;
     words.push(bin.join("postgres").into());
     words.extend(["-D".into(), data.into(), "-p".into(), (&port).into()]);
