@@ -106,14 +106,17 @@ async fn a_compensation_that_forgets_is_found() {
 
 #[tokio::test]
 async fn what_takes_effect_outside_of_the_local_transaction_is_found() {
+    // What a dead handler had sent may take effect while a later call is looked at.
     for broken in found(Fault::BooksOutside).await {
         assert!(
-            matches!(broken.rule, Rule::SameAsUndisturbed { .. }),
+            matches!(
+                broken.rule,
+                Rule::SameAsUndisturbed { .. } | Rule::Compensated(_) | Rule::TooLate(_)
+            ),
             "{broken}"
         );
     }
     for broken in found(Fault::CancelsOutside).await {
-        // What a dead handler had sent may take effect while the step's repeat is looked at.
         assert!(
             matches!(broken.rule, Rule::Compensated(_) | Rule::TooLate(_)),
             "{broken}"
