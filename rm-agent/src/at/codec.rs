@@ -183,6 +183,12 @@ fn unpack(packed: &[u8]) -> Result<Vec<u8>, DecodeError> {
 }
 
 impl UndoTable {
+    /// The values of the primary key in an image of one of its rows.
+    pub(crate) fn key_of(&self, image: &RowImage) -> Vec<Value> {
+        let key = self.key.iter();
+        key.map(|&column| image.values[column].clone()).collect()
+    }
+
     fn encode(&self, out: &mut Vec<u8>, has_ways: bool) {
         put_bytes(out, self.schema.as_bytes());
         put_bytes(out, self.name.as_bytes());

@@ -91,7 +91,6 @@ fn shape(table: &UndoTable) -> impl PartialEq {
 
 fn name_of(table: &UndoTable, row: &UndoRow) -> Option<RowName> {
     let image = row.before.as_ref().or(row.after.as_ref())?;
-    let key = table.key.iter().map(|&column| image.values[column].clone());
     let (schema, name) = (Arc::clone(&table.schema), Arc::clone(&table.name));
-    Some((schema, name, key.collect()))
+    Some((schema, name, table.key_of(image)))
 }

@@ -226,9 +226,7 @@ impl CurrentTable {
     }
 
     pub(super) fn key_of(&self, image: &RowImage) -> Vec<Value> {
-        let key = self.table.key.iter();
-        key.map(|&position| image.values[position].clone())
-            .collect()
+        self.undo.key_of(image)
     }
 
     /// Reads the rows with the keys of these images, locked, by their keys.

@@ -249,8 +249,7 @@ pub(super) async fn run(
 
 impl CurrentTable {
     pub(super) fn key_of(&self, image: &RowImage) -> Vec<Value> {
-        let key = self.undo.key.iter();
-        key.map(|&column| image.values[column].clone()).collect()
+        self.undo.key_of(image)
     }
 
     /// These rows, by their keys.

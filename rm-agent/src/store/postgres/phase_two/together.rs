@@ -245,7 +245,7 @@ impl Together {
             return false;
         };
         (may_delete || !matches!(work, Work::Delete { .. }))
-            && self.keys.insert((name_of(table), key_of(table, after)))
+            && self.keys.insert((name_of(table), table.key_of(after)))
     }
 
     fn add(&mut self, branch: BranchKey, mut table: UndoTable) -> Result<(), PhaseTwoError> {
@@ -284,11 +284,6 @@ impl Together {
 
 fn name_of(table: &UndoTable) -> Name {
     (Arc::clone(&table.schema), Arc::clone(&table.name))
-}
-
-fn key_of(table: &UndoTable, image: &RowImage) -> Vec<Value> {
-    let key = table.key.iter();
-    key.map(|&column| image.values[column].clone()).collect()
 }
 
 impl Alike {
