@@ -182,10 +182,11 @@ async fn a_two_branch_transaction_costs_what_the_architecture_says() -> anyhow::
     );
     let forced = after.forced_writes - before.forced_writes;
     // Two registers and the commit are waited for; begin and done ride along, in whichever order
-    // the two streams deliver them. The finishes take one forced write, or two if they come apart.
+    // the two streams deliver them. The finishes ride along with the next transaction, unless they come
+    // before it.
     // The worker's lease is renewed meanwhile.
     assert!(
-        (3 * ALONE..=5 * ALONE + 5).contains(&forced),
+        (3 * ALONE..=4 * ALONE + 5).contains(&forced),
         "{forced} for {ALONE}"
     );
 

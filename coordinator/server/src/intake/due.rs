@@ -36,6 +36,8 @@ pub(super) struct Schedule {
     entry_time: Duration,
     /// The transactions whose requests are queued ahead of their news.
     ahead: Vec<Xid>,
+    /// The latest request registered a branch, so that its caller has another one to send.
+    more_to_come: bool,
 }
 
 impl Schedule {
@@ -45,6 +47,7 @@ impl Schedule {
             is_busy: false,
             entry_time: ANNOUNCED_WAIT / ANNOUNCED_ENTRIES,
             ahead: Vec::new(),
+            more_to_come: false,
         }
     }
 
@@ -57,6 +60,9 @@ impl Schedule {
 
     /// A job comes behind those that are `queued`.
     pub(super) fn add(&mut self, job: &Job, queued: &VecDeque<Job>) {
+        if let Job::Command(request, _) | Job::Ahead(request, _) = job {
+            self.more_to_come = matches!(request, Command::RegisterBranch(_));
+        }
         if self.due != Due::Now {
             let due = self.due_of(job, queued);
             self.due = self.due.min(due);
@@ -66,8 +72,12 @@ impl Schedule {
     fn due_of(&mut self, job: &Job, queued: &VecDeque<Job>) -> Due {
         match job {
             _ if queued.len() + 1 >= BATCH_COMMANDS => Due::Now,
-            // It is the last of its transaction, so it starts no wait for a next request.
-            Job::Announced(Command::FinishBranch(_), _) if self.due == Due::Never => Due::WhenIdle,
+            // It is the last of its transaction, so only another transaction can bring a next request.
+            Job::Announced(Command::FinishBranch(_), _)
+                if self.due == Due::Never && !self.more_to_come =>
+            {
+                Due::WhenIdle
+            }
             Job::Announced(news, _) if xid_of(news).is_some_and(|x| self.ahead.contains(&x)) => {
                 Due::Now
             }

@@ -160,6 +160,34 @@ async fn a_finish_goes_with_the_request_that_a_begin_promises() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_finish_goes_with_the_request_that_follows_a_registration() {
+    let register = Command::RegisterBranch(accede_core::RegisterBranch {
+        xid: Xid::new(2 << 22).expect("an id"),
+        request: accede_core::RequestId {
+            process: accede_core::ProcessId(1),
+            sequence: 1,
+        },
+        agent: accede_core::ProcessId(1),
+        resource: "db".into(),
+        mode: accede_core::Mode::At,
+        locks: Vec::new(),
+        payload: accede_core::Payload::default(),
+        wait_limit_ms: 0,
+        holds_local_locks: false,
+        can_keep_open: false,
+    });
+    let intake = Intake::new();
+    for (request, waits) in [(register, true), (commit(), false)] {
+        intake.submit([Job::Command(request, ReplyTo::Nobody)]);
+        intake.take();
+        intake.log_is_idle();
+        finish(&intake);
+        assert_eq!(!waited(&intake).await.is_zero(), waits);
+        intake.take();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_wait_for_a_request_follows_the_disk() {
     let intake = Intake::new();
     for entry_ms in [10, 1, 60_000] {
