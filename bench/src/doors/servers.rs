@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::dtm::BRANCHES;
-use crate::child::Running;
+use crate::{child::Running, plain_http};
 
 const START: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(100);
@@ -38,9 +38,15 @@ impl Server {
             "serve --data-dir data --seata-listen 127.0.0.1:{seata} --dtm-listen 127.0.0.1:{dtm} \
              --saga-callbacks http://{BRANCHES}"
         );
-        Self::start("Accede", &[&existing(program)?], &flags, (seata, dtm))?
+        let server = Self::start("Accede", &[&existing(program)?], &flags, (seata, dtm))?
             .listening(dtm)
+            .await?;
+        // This port answers once the daemon leads. Its own port refuses until then.
+        let door = plain_http::Client::new(([127, 0, 0, 1], dtm).into());
+        door.post("/api/ping", "")
             .await
+            .with_context(|| server.running.tail())?;
+        Ok(server)
     }
 
     pub(super) async fn seata(libraries: &Path) -> anyhow::Result<Self> {
