@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::Full;
-use prost::Message as _;
 use tonic::body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
@@ -134,10 +133,10 @@ impl<DB: Notes> IdempotencyLayer<DB> {
 }
 
 fn repeat(kept: Option<Vec<u8>>, digest: &[u8]) -> Result<Response<Body>, Refusal> {
-    let answer = kept
-        .and_then(|kept| Answer::decode(&kept[..]).ok())
+    let (request, answer) = kept
+        .and_then(|kept| Answer::from_kept(&kept))
         .ok_or(Refusal::AnswerForgotten)?;
-    if answer.request != digest {
+    if request != digest {
         return Err(Refusal::OtherRequest);
     }
     Ok(answer.into_replay())
@@ -147,21 +146,17 @@ fn repeat(kept: Option<Vec<u8>>, digest: &[u8]) -> Result<Response<Body>, Refusa
 async fn conclude<DB: Notes>(
     once: Once<DB>,
     claim: Option<Claim>,
-    mut response: Response<Body>,
+    response: Response<Body>,
 ) -> Result<Response<Body>, Refusal> {
     let Some(mut tx) = once.end().await else {
         return Ok(response);
     };
-    let extensions = std::mem::take(response.extensions_mut());
-    let mut answer = Answer::read(response).await.ok_or(Refusal::AnswerBody)?;
+    let answer = Answer::read(response).await.ok_or(Refusal::AnswerBody)?;
     if answer.is_success() {
         if let Some(claim) = claim {
-            answer.request = claim.digest;
-            DB::keep_answer(&mut tx, claim.id, &answer.encode_to_vec()).await?;
+            DB::keep_answer(&mut tx, claim.id, &answer.to_kept(claim.digest)).await?;
         }
         tx.commit().await?;
     }
-    let mut response = answer.into_response();
-    *response.extensions_mut() = extensions;
-    Ok(response)
+    Ok(answer.into_response())
 }

@@ -4,7 +4,6 @@ use accede_link::idempotency::{self, Answer, whole};
 use accede_proto::v1::{self, claim::State, transaction_event, transaction_request};
 use http::{Request, Response};
 use http_body_util::Full;
-use prost::Message as _;
 use tonic::body::Body;
 
 use super::{TransactionLayer, refusal::Refusal};
@@ -64,14 +63,10 @@ impl TransactionLayer {
                     },
                 ))
             }
-            State::Done => {
-                let answer = Answer::decode(claim.result)
-                    .ok()
-                    .filter(|answer| answer.request == digest);
-                answer
-                    .map(|answer| Admitted::Repeat(answer.into_replay()))
-                    .ok_or(Refusal::OtherRequest)
-            }
+            State::Done => Answer::from_kept(&claim.result)
+                .filter(|(request, _)| *request == digest)
+                .map(|(_, answer)| Admitted::Repeat(answer.into_replay()))
+                .ok_or(Refusal::OtherRequest),
             State::OtherContent => Err(Refusal::OtherRequest),
             State::Running | State::Unspecified => Err(Refusal::Running),
         }
@@ -81,11 +76,10 @@ impl TransactionLayer {
 impl Open {
     pub(super) async fn conclude(
         self,
-        mut response: Response<Body>,
+        response: Response<Body>,
         is_grpc: bool,
     ) -> Result<Response<Body>, Refusal> {
-        let extensions = std::mem::take(response.extensions_mut());
-        let mut answer = self
+        let answer = self
             .transaction
             .scope(Answer::read(response))
             .await
@@ -98,18 +92,14 @@ impl Open {
                 .roll_back(format!("the answer was not a success: {answer}"))
                 .await;
         } else if let Some(digest) = self.digest {
-            answer.request = digest;
-            if answer.encoded_len() > MAX_RESULT_BYTES {
+            let kept = answer.to_kept(digest);
+            if kept.len() > MAX_RESULT_BYTES {
                 return Err(Refusal::AnswerTooLarge);
             }
-            self.transaction
-                .commit_with(Some(answer.encode_to_vec()))
-                .await?;
+            self.transaction.commit_with(Some(kept)).await?;
         } else {
             self.transaction.commit().await?;
         }
-        let mut response = answer.into_response();
-        *response.extensions_mut() = extensions;
-        Ok(response)
+        Ok(answer.into_response())
     }
 }
