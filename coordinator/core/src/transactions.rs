@@ -7,13 +7,13 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
-use core::ops::Bound;
+use core::{hash::Hasher as _, ops::Bound};
 
 use hashbrown::hash_map::Entry;
 use once_cell::race::OnceBox;
 
 use crate::{
-    hash::HashMap,
+    hash::{Folded, HashMap},
     id::Xid,
     limits::ENDED_UNPACKED,
     reply::Decision,
@@ -21,6 +21,15 @@ use crate::{
     status::Status,
     transaction::Transaction,
 };
+
+/// A key behind its hash, so that a search compares numbers, and reads only the text that it finds.
+type HashedKey = (u64, Arc<str>);
+
+fn hashed(key: Arc<str>) -> HashedKey {
+    let mut hasher = Folded::default();
+    hasher.write(key.as_bytes());
+    (hasher.finish(), key)
+}
 
 /// Every transaction from its begin until it is forgotten.
 ///
@@ -39,7 +48,7 @@ pub(crate) struct Transactions {
     /// Apart, so that a list of the few that are stuck costs what it finds.
     by_status: [BTreeSet<Xid>; Status::ALL.len()],
     /// A tree, because callers choose the keys and the hasher is fixed.
-    by_key: BTreeMap<Arc<str>, Xid>,
+    by_key: BTreeMap<HashedKey, Xid>,
 }
 
 #[derive(Clone, Debug)]
@@ -81,7 +90,7 @@ impl Transactions {
     }
 
     pub(crate) fn with_key(&self, key: &str) -> Option<&Transaction> {
-        self.get(*self.by_key.get(key)?)
+        self.get(*self.by_key.get(&hashed(key.into()))?)
     }
 
     pub(crate) fn get_mut(&mut self, xid: Xid) -> Option<&mut Transaction> {
@@ -103,7 +112,7 @@ impl Transactions {
         let xid = transaction.xid;
         self.by_status[slot(transaction.status)].insert(xid);
         if let Some(keyed) = transaction.keyed() {
-            self.by_key.insert(Arc::clone(&keyed.key), xid);
+            self.by_key.insert(hashed(Arc::clone(&keyed.key)), xid);
         }
         self.by_xid.insert(xid, Box::new(transaction));
     }
@@ -147,7 +156,7 @@ impl Transactions {
         };
         self.by_status[slot(transaction.status)].remove(&xid);
         if let Some(keyed) = transaction.keyed() {
-            self.by_key.remove(&keyed.key);
+            self.by_key.remove(&hashed(Arc::clone(&keyed.key)));
         }
         Some(transaction)
     }

@@ -33,11 +33,16 @@ pub fn guarded(routes: Router, listen: IpAddr) -> Router {
 }
 
 async fn keep_pages_out(State(listen): State<IpAddr>, request: Request, next: Next) -> Response {
-    let checked = asks_for_this_host(listen, &request).and_then(|()| comes_from_no_page(&request));
-    match checked {
-        Ok(()) => next.run(request).await,
-        Err(refused) => refuse(&request, refused),
+    match refusal(listen, &request) {
+        None => next.run(request).await,
+        Some(refusal) => refusal,
     }
+}
+
+/// The answer to a request that is kept out of a port that listens on this address.
+pub(crate) fn refusal(listen: IpAddr, request: &Request) -> Option<Response> {
+    let checked = asks_for_this_host(listen, request).and_then(|()| comes_from_no_page(request));
+    checked.err().map(|refused| refuse(request, refused))
 }
 
 /// Goes before gRPC's routes.

@@ -51,6 +51,7 @@ mod row_locks;
 mod server;
 mod sessions;
 mod settings;
+mod side_thread;
 mod traces;
 mod trouble;
 

@@ -1,9 +1,10 @@
 //! The accept loop: one task for each connection, HTTP/1 and HTTP/2 told apart by the first bytes.
 
-use std::{future::pending, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, future::pending, net::SocketAddr, sync::Arc};
 
 use accede_log::cluster::Connection;
-use axum::{Extension, Router};
+use axum::{Extension, Router, extract::Request, response::Response};
+use hyper::{body::Incoming, service::Service};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
@@ -19,7 +20,7 @@ use tower::Layer as _;
 
 use crate::{
     Error,
-    access::{Access, Shown},
+    access::Access,
     limits::{
         ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, CONNECTIONS, FIRST_BYTES, KEEP_ALIVE_INTERVAL,
         KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS,
@@ -31,7 +32,7 @@ use crate::{
 pub(crate) struct Ending {
     /// No new connection and no new stream.
     pub(crate) graceful: CancellationToken,
-    /// Now.
+    /// Now; only after `graceful`.
     pub(crate) abrupt: CancellationToken,
     /// Told when the last connection has ended.
     pub(crate) connections: TaskTracker,
@@ -104,6 +105,8 @@ fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
+        // Most answers are small: a copy costs less than a vectored write.
+        .writev(false)
         .timer(TokioTimer::new())
         .header_read_timeout(FIRST_BYTES);
     builder
@@ -130,36 +133,34 @@ async fn serve(
     let Some((stream, shown)) = accepted.await.flatten() else {
         return;
     };
-    converse(routes, (stream, shown), peer, &ending, pending()).await;
+    let service = TowerToHyperService::new(Extension(shown).layer(routes));
+    converse(service, stream, peer, &ending, pending()).await;
 }
 
 /// Answers the requests of one connection. After `leave`, it takes no new ones.
-pub(crate) async fn converse(
-    routes: Router,
-    (stream, shown): (Box<dyn Connection>, Shown),
+pub(crate) async fn converse<S>(
+    service: S,
+    stream: Box<dyn Connection>,
     peer: SocketAddr,
     ending: &Ending,
     leave: impl Future<Output = ()>,
-) {
-    let leave = ending.graceful.run_until_cancelled(leave);
-    let service = TowerToHyperService::new(Extension(shown).layer(routes));
+) where
+    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+{
     let builder = builder();
     let connection = builder.serve_connection(TokioIo::new(stream), service);
-    tokio::pin!(connection, leave);
-    let mut leaving = false;
-    loop {
-        tokio::select! {
-            result = &mut connection => {
-                if let Err(error) = result {
-                    tracing::debug!(%peer, %error, "a connection ended with an error");
-                }
-                return;
+    tokio::pin!(connection);
+    let ended = tokio::select! {
+        ended = &mut connection => ended,
+        _ = ending.graceful.run_until_cancelled(leave) => {
+            connection.as_mut().graceful_shutdown();
+            tokio::select! {
+                ended = &mut connection => ended,
+                () = ending.abrupt.cancelled() => return,
             }
-            _ = &mut leave, if !leaving => {
-                leaving = true;
-                connection.as_mut().graceful_shutdown();
-            }
-            () = ending.abrupt.cancelled() => return,
         }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%peer, %error, "a connection ended with an error");
     }
 }

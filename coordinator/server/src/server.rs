@@ -131,7 +131,7 @@ impl Server {
         let worker = OwnWorker::new(Arc::clone(&hub));
         let ending = Ending::default();
         for port in ports {
-            tokio::spawn(port.accept(Arc::clone(&hub), Arc::clone(&worker), ending.clone()));
+            port.open(Arc::clone(&hub), Arc::clone(&worker), ending.clone());
         }
         let (routes, health) = http::routes(&hub, worker, console).await?;
         History::keep(&hub);

@@ -109,7 +109,7 @@ impl Call {
 
 impl Callbacks {
     /// Where a URL leads, if it may be called. gRPC goes by TLS if its host is allowed only so.
-    pub(crate) fn dtm_target<'a>(&self, url: &'a str) -> Result<(Target<'a>, Url), Error> {
+    pub(crate) fn dtm_target<'a>(&self, url: &'a str) -> Result<(Target<'a>, Arc<Url>), Error> {
         let target = Target::of(url)?;
         let allowed = match target {
             Target::Http { base, .. } => self.checked(base),
@@ -125,17 +125,17 @@ impl Callbacks {
     }
 
     /// The same few URLs come with every transaction, so they are read once.
-    fn checked(&self, text: &str) -> Result<Url, String> {
+    fn checked(&self, text: &str) -> Result<Arc<Url>, String> {
         let mut known = self.dtm_urls.lock();
         if let Some(url) = known.get(text) {
-            return Ok(url.clone());
+            return Ok(Arc::clone(url));
         }
-        let url = self.allowed.check(text)?;
+        let url = Arc::new(self.allowed.check(text)?);
         if known.len() >= DTM_URLS_KNOWN {
             known.clear();
         }
         if text.len() <= MAX_URL_BYTES {
-            known.insert(text.to_owned(), url.clone());
+            known.insert(text.to_owned(), Arc::clone(&url));
         }
         Ok(url)
     }
@@ -193,7 +193,7 @@ impl Callbacks {
     }
 
     async fn ask(&self, call: &Call, url: &str) -> Result<Answer, BoxError> {
-        let (target, mut url) = self.dtm_target(url)?;
+        let (target, url) = self.dtm_target(url)?;
         let mut headers = HeaderMap::new();
         for (name, value) in &call.options.headers {
             headers.insert(name.parse::<HeaderName>()?, value.parse()?);
@@ -204,6 +204,7 @@ impl Callbacks {
         );
         let answered = match target {
             Target::Http { query, .. } => {
+                let mut url = Url::clone(&url);
                 url.set_query(query);
                 timeout(limit, self.ask_by_http(call, url, headers)).await
             }
@@ -243,7 +244,7 @@ impl Callbacks {
         }
         let mut request = Request::builder()
             .method(method)
-            .uri(url.as_str())
+            .uri(String::from(url))
             .body(Full::new(payload))?;
         *request.headers_mut() = headers;
         let (head, body) = self.http.request(request).await?.into_parts();

@@ -31,6 +31,8 @@ pub(crate) type Client = legacy::Client<Connector, Full<Bytes>>;
 
 pub(crate) fn client(connector: Connector) -> Client {
     legacy::Client::builder(TokioExecutor::new())
+        // Calls are small: a copy costs less than a vectored write.
+        .http1_writev(false)
         .pool_timer(TokioTimer::new())
         .pool_max_idle_per_host(CALLBACK_IDLE_PER_HOST)
         .build(connector)

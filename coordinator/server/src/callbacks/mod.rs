@@ -55,7 +55,7 @@ pub(crate) struct Callbacks {
     /// At most one for each allowed prefix.
     channels: Mutex<HashMap<Url, Channel>>,
     /// URLs of DTM's branches that were found to be allowed.
-    dtm_urls: Mutex<HashMap<String, Url>>,
+    dtm_urls: Mutex<HashMap<String, Arc<Url>>>,
     earlier: Earlier,
     subscribers: message::Subscribers,
 }

@@ -356,7 +356,7 @@ pub static SETTINGS: [Setting; 31] = [
         flag: "worker-threads",
         allowed: "1 to 64",
         about: "Threads that serve connections. On few cores, one thread is fastest, because all \
-                work for a message stays on one core.",
+                work for a message stays on one core. With 1, each port for DTM has one more.",
         kind: Kind::Number {
             min: 1,
             max: limits::MOST_WORKER_THREADS,

@@ -1,10 +1,11 @@
 //! The ports for clients of other coordinators. Such clients cannot be sent on to the leader, so a
 //! follower passes their bytes on.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
 use accede_log::cluster::{Member, limits::CONNECT};
-use axum::Router;
+use futures_util::FutureExt as _;
+use hyper::service::service_fn;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -13,15 +14,15 @@ use tokio::{
 use tower::BoxError;
 use url::Url;
 
-use super::{dtm, own_worker::OwnWorker, seata};
+use super::{dtm::Requests, own_worker::OwnWorker, seata};
 use crate::{
     Error, ServerConfig,
-    access::Shown,
     cluster::route::{Leader, await_leader},
     hub::Hub,
     limits::{FIRST_BYTES, PASSED_ON_LOOK},
     listen::{self, Ending},
     settings::setting,
+    side_thread,
 };
 
 #[derive(Clone, Copy)]
@@ -57,21 +58,32 @@ impl Port {
     }
 
     /// Serves until the daemon ends.
-    pub(crate) async fn accept(self, hub: Arc<Hub>, worker: Arc<OwnWorker>, ending: Ending) {
-        let routes = match self.protocol {
-            Protocol::Seata => None,
-            Protocol::Dtm => Some(dtm::routes(
-                Arc::clone(&hub),
-                Arc::clone(&worker),
-                self.address.ip(),
-            )),
+    pub(crate) fn open(self, hub: Arc<Hub>, worker: Arc<OwnWorker>, ending: Ending) {
+        match self.protocol {
+            Protocol::Seata => tokio::spawn(self.accept(hub, worker, None, ending)),
+            Protocol::Dtm => {
+                let requests =
+                    Requests::new(Arc::clone(&hub), Arc::clone(&worker), self.address.ip());
+                let connections = ending.connections.clone();
+                let thread = side_thread::start(async move { connections.wait().await });
+                thread.spawn(self.accept(hub, worker, Some(requests), ending))
+            }
         };
+    }
+
+    async fn accept(
+        self,
+        hub: Arc<Hub>,
+        worker: Arc<OwnWorker>,
+        dtm: Option<Arc<Requests>>,
+        ending: Ending,
+    ) {
         let tracked = |stream, peer| {
             let (hub, worker) = (Arc::clone(&hub), Arc::clone(&worker));
             ending.connections.track_future(serve(
                 hub,
                 worker,
-                routes.clone(),
+                dtm.clone(),
                 ending.clone(),
                 (stream, peer),
             ))
@@ -85,29 +97,24 @@ impl Port {
     }
 }
 
-/// Without routes, the client is one of Seata.
+/// Without `dtm`, the client is one of Seata.
 async fn serve(
     hub: Arc<Hub>,
     worker: Arc<OwnWorker>,
-    routes: Option<Router>,
+    dtm: Option<Arc<Requests>>,
     ending: Ending,
     (mut stream, peer): (TcpStream, SocketAddr),
 ) {
     let stays = ending
         .graceful
         .run_until_cancelled(stays_here(&hub, &mut stream));
-    match (stays.await, routes) {
+    match (stays.await, dtm) {
         (Some(Ok(true)), None) => seata::serve(hub, worker, stream, peer).await,
-        (Some(Ok(true)), Some(routes)) => {
-            let leave = hub.office_ended();
-            listen::converse(
-                routes,
-                (Box::new(stream), Shown::default()),
-                peer,
-                &ending,
-                leave,
-            )
-            .await;
+        (Some(Ok(true)), Some(dtm)) => {
+            let service = service_fn(move |request| {
+                Arc::clone(&dtm).answer(request).map(Ok::<_, Infallible>)
+            });
+            listen::converse(service, Box::new(stream), peer, &ending, hub.office_ended()).await;
         }
         (Some(Err(reason)), _) => {
             tracing::warn!(%peer, %reason, "cannot serve a client of Seata or DTM")

@@ -333,6 +333,8 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
         .request(Method::POST, "submit")
         .header("origin", "http://shop.example");
     assert_eq!(by_page.json(&message).send().await?.status(), 403);
+    let by_link = at.request(Method::GET, "submit").json(&message);
+    assert_eq!(by_link.send().await?.status(), 405);
     assert_eq!(at.get("all").await?["transactions"], json!([]));
     let checked = at
         .ground

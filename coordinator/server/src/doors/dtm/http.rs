@@ -9,8 +9,8 @@ use axum::{
 };
 use bytes::Bytes;
 use http::{
-    HeaderMap, HeaderName, HeaderValue, StatusCode,
-    header::{ACCEPT_LANGUAGE, CONTENT_TYPE, REFERER},
+    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
+    header::{ACCEPT_LANGUAGE, ALLOW, CONTENT_TYPE, REFERER},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,6 +18,46 @@ use serde_json::{Value, json};
 use super::{Door, new_gid, query::Filter};
 use crate::limits::DTM_BYTES;
 
+/// The requests that each transaction makes. They go around the router, to save its boxes and copies.
+pub(super) enum Verb {
+    Prepare,
+    Register,
+    Submit,
+    Abort,
+}
+
+impl Verb {
+    pub(super) fn of(request: &Request) -> Option<Self> {
+        match request.uri().path().strip_prefix("/api/dtmsvr/")? {
+            "prepare" => Some(Self::Prepare),
+            "registerBranch" | "registerTccBranch" | "registerXaBranch" => Some(Self::Register),
+            "submit" => Some(Self::Submit),
+            "abort" => Some(Self::Abort),
+            _ => None,
+        }
+    }
+
+    pub(super) async fn answer(self, door: &Door, request: Request) -> Response {
+        if request.method() != Method::POST {
+            return (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "POST")]).into_response();
+        }
+        self.carry_out(door, request.into_body())
+            .await
+            .into_response()
+    }
+
+    async fn carry_out(self, door: &Door, body: axum::body::Body) -> Done {
+        let Body(json) = Body::read(body).await?;
+        done(match self {
+            Self::Prepare => door.prepare(Global::from_json(&json)?).await,
+            Self::Register => door.register(Registration::from_json(&json)?).await,
+            Self::Submit => door.submit(Global::from_json(&json)?).await,
+            Self::Abort => door.abort(Global::from_json(&json)?).await,
+        })
+    }
+}
+
+/// All requests that are not a [`Verb`].
 pub(super) fn routes(door: Door) -> Router {
     let version =
         || async { Json(json!({"version": concat!("accede-", env!("CARGO_PKG_VERSION"))})) };
@@ -28,13 +68,7 @@ pub(super) fn routes(door: Door) -> Router {
         .route("/api/ping", any(async || Json(json!({"msg": "pong"}))))
         .route("/api/dtmsvr/version", get(version))
         .route("/api/dtmsvr/newGid", get(new_gid))
-        .route("/api/dtmsvr/prepare", post(prepare))
         .route("/api/dtmsvr/prepareWorkflow", post(prepare_workflow))
-        .route("/api/dtmsvr/registerBranch", post(register))
-        .route("/api/dtmsvr/registerTccBranch", post(register))
-        .route("/api/dtmsvr/registerXaBranch", post(register))
-        .route("/api/dtmsvr/submit", post(submit))
-        .route("/api/dtmsvr/abort", post(abort))
         .route("/api/dtmsvr/query", get(query))
         .route("/api/dtmsvr/all", get(all))
         .route("/api/dtmsvr/forceStop", post(force_stop))
@@ -75,20 +109,22 @@ impl FromRequest<Door> for Body {
     type Rejection = Refused;
 
     async fn from_request(request: Request, _: &Door) -> Result<Self, Refused> {
-        let failed = |error| {
-            Error::Invalid(format!(
-                "the body cannot be read ({error}); it may have {DTM_BYTES} bytes"
-            ))
-        };
-        Ok(Self(
-            axum::body::to_bytes(request.into_body(), DTM_BYTES)
-                .await
-                .map_err(failed)?,
-        ))
+        Self::read(request.into_body()).await
     }
 }
 
 impl Body {
+    async fn read(body: axum::body::Body) -> Result<Self, Refused> {
+        let bytes = axum::body::to_bytes(body, DTM_BYTES)
+            .await
+            .map_err(|error| {
+                Error::Invalid(format!(
+                    "the body cannot be read ({error}); it may have {DTM_BYTES} bytes"
+                ))
+            })?;
+        Ok(Self(bytes))
+    }
+
     fn gid(&self) -> Result<String, Error> {
         gid(&serde_json::from_slice::<Named>(&self.0)
             .unwrap_or_default()
@@ -109,22 +145,6 @@ fn done(result: super::Result) -> Done {
     result?;
     let json = HeaderValue::from_static("application/json");
     Ok(([(CONTENT_TYPE, json)], r#"{"dtm_result":"SUCCESS"}"#))
-}
-
-async fn prepare(State(door): State<Door>, body: Body) -> Done {
-    done(door.prepare(Global::from_json(&body.0)?).await)
-}
-
-async fn register(State(door): State<Door>, body: Body) -> Done {
-    done(door.register(Registration::from_json(&body.0)?).await)
-}
-
-async fn submit(State(door): State<Door>, body: Body) -> Done {
-    done(door.submit(Global::from_json(&body.0)?).await)
-}
-
-async fn abort(State(door): State<Door>, body: Body) -> Done {
-    done(door.abort(Global::from_json(&body.0)?).await)
 }
 
 /// An error is not JSON here: Go's SDK would take it for a workflow, and panic.

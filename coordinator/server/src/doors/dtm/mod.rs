@@ -21,10 +21,18 @@ use std::{net::IpAddr, sync::Arc};
 use accede_core::{Command, Reply, Transaction, Xid};
 use accede_dtm::{Error, wire::dtm_server::DtmServer};
 use accede_proto::v1::{Refusal, refusal::Code};
-use axum::{Router, middleware::from_fn};
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    middleware::from_fn,
+    response::{IntoResponse as _, Response},
+};
+use hyper::body::Incoming;
 use tonic::service::Routes;
+use tower::ServiceExt as _;
 
-use self::known::Known;
+use self::{http::Verb, known::Known};
 use super::own_worker::OwnWorker;
 use crate::{guard, hub::Hub, limits::DTM_BYTES};
 
@@ -39,15 +47,41 @@ struct Door {
     worker: Arc<OwnWorker>,
 }
 
-/// Either port has both HTTP and gRPC.
-pub(super) fn routes(hub: Arc<Hub>, worker: Arc<OwnWorker>, listen: IpAddr) -> Router {
-    let door = Door { hub, worker };
-    let grpc = Routes::new(DtmServer::new(door.clone()).max_decoding_message_size(DTM_BYTES));
-    let grpc = grpc
-        .into_axum_router()
-        .route_layer(from_fn(guard::only_grpc))
-        .reset_fallback();
-    guard::guarded(http::routes(door).merge(grpc), listen).with_state(())
+/// Answers what comes to a port. Either port has both HTTP and gRPC.
+pub(super) struct Requests {
+    door: Door,
+    listen: IpAddr,
+    others: Router,
+}
+
+impl Requests {
+    pub(super) fn new(hub: Arc<Hub>, worker: Arc<OwnWorker>, listen: IpAddr) -> Arc<Self> {
+        let door = Door { hub, worker };
+        let grpc = Routes::new(DtmServer::new(door.clone()).max_decoding_message_size(DTM_BYTES));
+        let grpc = grpc
+            .into_axum_router()
+            .route_layer(from_fn(guard::only_grpc))
+            .reset_fallback();
+        let others = http::routes(door.clone()).merge(grpc).with_state(());
+        Arc::new(Self {
+            door,
+            listen,
+            others,
+        })
+    }
+
+    pub(super) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response {
+        let request = request.map(Body::new);
+        if let Some(refusal) = guard::refusal(self.listen, &request) {
+            return refusal;
+        }
+        match Verb::of(&request) {
+            Some(verb) => verb.answer(&self.door, request).await,
+            None => Box::pin(self.others.clone().oneshot(request))
+                .await
+                .into_response(),
+        }
+    }
 }
 
 impl Door {
