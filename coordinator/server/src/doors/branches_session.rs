@@ -109,14 +109,11 @@ async fn attach(
     convert::cluster(&open.cluster_id, &hub.cluster)?;
     let agent = convert::process(open.agent)?;
     let name = convert::name("agent's name", open.agent_name)?;
-    if open.resources.len() > RESOURCES_PER_AGENT {
-        let found = open.resources.len();
-        return Err(Box::new(refusal::too_large(
-            "the list of resources",
-            found,
-            RESOURCES_PER_AGENT,
-        )));
-    }
+    convert::at_most(
+        "the list of resources",
+        open.resources.len(),
+        RESOURCES_PER_AGENT,
+    )?;
     let mut resources: Vec<Resource> = Vec::new();
     for shown in open.resources {
         let resource = convert::resource(&shown.name)?;
@@ -340,10 +337,7 @@ impl Reader {
         xids: &[u64],
         answer: fn(&State, &[Xid]) -> branch_event::Body,
     ) -> Result<Job, Box<Refusal>> {
-        if xids.len() > ASK_ENDED {
-            let what = "the list of transactions";
-            return Err(Box::new(refusal::too_large(what, xids.len(), ASK_ENDED)));
-        }
+        convert::at_most("the list of transactions", xids.len(), ASK_ENDED)?;
         let xids: Result<Vec<_>, _> = xids.iter().map(|bits| convert::xid(*bits)).collect();
         let xids = xids?;
         let session = Arc::clone(&self.session);
