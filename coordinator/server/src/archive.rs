@@ -11,6 +11,7 @@
 //! the same XID.
 
 mod files;
+mod last;
 mod record;
 
 use std::{
@@ -24,11 +25,11 @@ use std::{
     time::Duration,
 };
 
-use accede_core::{Timestamp, Transaction, WallTime, Xid};
+use accede_core::{Transaction, WallTime, Xid};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use self::{files::Files, record::line};
+use self::{files::Files, last::LastInstant, record::line};
 use crate::{
     Error, clock,
     limits::{ARCHIVE_BATCH, ARCHIVE_BATCH_BYTES, ARCHIVE_QUEUE},
@@ -149,8 +150,7 @@ struct Writer {
     state: SharedState,
     files: Files,
     metrics: Arc<Metrics>,
-    /// When the transaction of the last line ended, in the log's time.
-    last: Option<Timestamp>,
+    last: LastInstant,
     /// Lines that are not written yet.
     lines: Vec<u8>,
     waiting: u64,
@@ -202,15 +202,15 @@ impl Writer {
     fn add(&mut self, transaction: &Transaction, ended: Option<WallTime>) {
         self.lines.extend(line(transaction, ended));
         self.waiting += 1;
-        self.last = self.last.max(transaction.ended_at());
+        self.last.note(transaction.xid(), transaction.ended_at());
         if self.lines.len() >= ARCHIVE_BATCH_BYTES {
             self.write();
         }
     }
 
-    /// Goes through those that ended since the last line, the same instant included.
+    /// Goes through those that ended since the last line, and those of its instant that have no line.
     fn catch_up(&mut self) {
-        let (mut from, until) = (self.last.unwrap_or_default(), self.state.read().now());
+        let (mut from, until) = (self.last.at.unwrap_or_default(), self.state.read().now());
         let mut after = None;
         let mut added = 0_u64;
         loop {
@@ -225,8 +225,10 @@ impl Writer {
             // Those that have ended since it began are told as well.
             let ended_before = |t: &&Transaction| t.ended_at().is_some_and(|at| at <= until);
             for transaction in found.iter().filter(ended_before) {
-                self.add(transaction, None);
-                added += 1;
+                if !self.last.has(transaction) {
+                    self.add(transaction, None);
+                    added += 1;
+                }
             }
             self.write();
             // Whatever ends from here on is told.

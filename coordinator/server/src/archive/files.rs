@@ -7,9 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use accede_core::Timestamp;
-
-use super::record;
+use super::{last::LastInstant, record};
 use crate::limits::{ARCHIVE_FILES, ARCHIVE_LINE_BYTES};
 
 const PREFIX: &str = "transactions-";
@@ -31,9 +29,8 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Opens a directory, which is created if absent. Also says when the transaction of the last
-    /// whole line ended.
-    pub(super) fn open(directory: &Path, most: u64) -> io::Result<(Self, Option<Timestamp>)> {
+    /// Opens a directory, which is created if absent. Also says what its last whole lines are of.
+    pub(super) fn open(directory: &Path, most: u64) -> io::Result<(Self, LastInstant)> {
         fs::create_dir_all(directory)?;
         let lock = OpenOptions::new()
             .write(true)
@@ -52,15 +49,21 @@ impl Files {
             file: None,
             _lock: lock,
         };
-        let mut last = None;
+        let mut last = LastInstant::default();
         for (number, path) in files.list()?.into_iter().rev() {
             files.number = files.number.max(number);
-            let (file, length, line) = whole(&path)?;
+            let (file, length, tail) = whole(&path)?;
             if number == files.number {
                 files.file = Some((file, length));
             }
-            last = record::ended_at(&line);
-            if last.is_some() {
+            let lines = tail.rsplit(|byte| *byte == b'\n').filter_map(record::read);
+            for (xid, ended_at) in lines {
+                if last.at.is_some_and(|at| at != ended_at) {
+                    break;
+                }
+                last.note(xid, Some(ended_at));
+            }
+            if last.at.is_some() {
                 break;
             }
         }
@@ -155,11 +158,11 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Opens a file and cuts off what follows its last whole line. Also its length and that line.
+/// Opens a file and cuts off what follows its last whole line. Also its length and its last bytes.
 fn whole(path: &Path) -> io::Result<(File, u64, Vec<u8>)> {
     let mut file = open(path)?;
     let length = file.metadata()?.len();
-    // The last line, and a torn one behind it.
+    // At least the last line, and a torn one behind it.
     let tail = length.min(2 * ARCHIVE_LINE_BYTES as u64);
     file.seek(SeekFrom::Start(length - tail))?;
     let mut bytes = Vec::new();
@@ -178,9 +181,5 @@ fn whole(path: &Path) -> io::Result<(File, u64, Vec<u8>)> {
         file.set_len(length - torn)?;
     }
     bytes.truncate(end);
-    let begin = bytes[..end.saturating_sub(1)]
-        .iter()
-        .rposition(|byte| *byte == b'\n');
-    let line = bytes.split_off(begin.map_or(0, |at| at + 1));
-    Ok((file, length - torn, line))
+    Ok((file, length - torn, bytes))
 }

@@ -2,7 +2,7 @@
 
 use accede_core::{
     Branch, BranchStatus, Decision, Problem, RepairVerb, RollBackReason, Timestamp, Transaction,
-    WallTime,
+    WallTime, Xid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +66,7 @@ struct RepairRecord<'a> {
 /// What is read back of a line.
 #[derive(Deserialize)]
 struct Last {
+    xid: String,
     ended_at: u64,
 }
 
@@ -80,10 +81,11 @@ pub(super) fn line(transaction: &Transaction, ended: Option<WallTime>) -> Vec<u8
     line
 }
 
-/// When the transaction of a line ended; `None` if it is no such line.
-pub(super) fn ended_at(line: &[u8]) -> Option<Timestamp> {
+/// The transaction of a line, and when it ended. `None`: it is not such a line.
+pub(super) fn read(line: &[u8]) -> Option<(Xid, Timestamp)> {
     let last: Last = serde_json::from_slice(line).ok()?;
-    Some(Timestamp(last.ended_at))
+    let xid = Xid::new(u64::from_str_radix(&last.xid, 16).ok()?)?;
+    Some((xid, Timestamp(last.ended_at)))
 }
 
 fn json(record: &Record<'_>) -> Vec<u8> {

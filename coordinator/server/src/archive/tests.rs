@@ -2,7 +2,8 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use accede_core::{
     Begin, BindResource, BranchDone, Command, Commit, Effects, Entry, Lease, LeaseWorker, Mode,
-    Payload, ProcessId, RegisterBranch, Reply, RequestId, RollBack, State, TakeOffice, WallTime,
+    Payload, ProcessId, RegisterBranch, Reply, RequestId, RollBack, State, TakeOffice, Timestamp,
+    WallTime,
 };
 use parking_lot::RwLock;
 
@@ -161,8 +162,8 @@ fn a_line_says_all_that_is_known() {
              \"status\":\"finishing\",\"attempts\":1}}]}}\n"
         )
     );
-    assert_eq!(record::ended_at(text.as_bytes()), Some(Timestamp(1001)));
-    assert_eq!(record::ended_at(b"{\"xid\":\"77\"}"), None);
+    assert_eq!(record::read(text.as_bytes()), Some((xid, Timestamp(1001))));
+    assert_eq!(record::read(b"{\"xid\":\"77\"}"), None);
 }
 
 #[test]
@@ -241,12 +242,37 @@ async fn a_crash_loses_nothing_that_is_still_known() {
     assert!(missed.iter().all(|xid| found.contains(&xid.to_string())));
     drop(archive);
 
-    // Again: only what ended at the very last instant stands there twice.
+    // Again: nothing is missing, so nothing is added.
     let before = lines(folder.path()).len();
     let (archive, _) = world.start(folder.path());
     archive.catch_up();
     archive.close(SOON).await;
-    assert_eq!(lines(folder.path()).len(), before + 1);
+    assert_eq!(lines(folder.path()).len(), before);
+}
+
+#[tokio::test]
+async fn of_many_that_ended_in_one_instant_only_the_missing_are_added() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut world = World::new();
+    let all: Vec<Xid> = (0..1_000).map(|_| world.begin()).collect();
+    let (archive, _) = world.start(folder.path());
+    for &xid in all.iter().rev() {
+        world.apply(Command::Commit(Commit { xid }));
+    }
+    // The others were lost by a crash.
+    all.iter()
+        .rev()
+        .step_by(3)
+        .for_each(|xid| archive.ended(*xid));
+    archive.close(SOON).await;
+    let (archive, _) = world.start(folder.path());
+    // Two offices in a row.
+    archive.catch_up();
+    archive.catch_up();
+    archive.close(SOON).await;
+    let mut found = xids(folder.path());
+    found.sort();
+    assert_eq!(found, Vec::from_iter(all.iter().map(Xid::to_string)));
 }
 
 #[tokio::test]
@@ -325,7 +351,7 @@ fn files_stay_within_their_bound_and_the_oldest_goes() {
     let mut line = vec![b'x'; ARCHIVE_BATCH_BYTES - 1];
     line.push(b'\n');
     let (mut files, last) = Files::open(folder.path(), most).expect("opened");
-    assert_eq!(last, None);
+    assert_eq!(last.at, None);
     let size = || -> u64 {
         let entries = fs::read_dir(folder.path()).expect("readable");
         let sizes = entries.map(|entry| entry.expect("there").metadata().expect("there").len());
@@ -344,7 +370,7 @@ fn files_stay_within_their_bound_and_the_oldest_goes() {
     assert!(other.to_string().contains("another daemon"), "{other}");
     drop(files);
     let (mut files, last) = Files::open(folder.path(), most).expect("free again");
-    assert_eq!(last, None, "these are no transactions");
+    assert_eq!(last.at, None, "these are no transactions");
     files.write(&line).expect("goes on");
     files.sync().expect("forced");
 }

@@ -1,0 +1,30 @@
+//! The last instant that the archive has lines of. One log entry ends thousands of transactions in the
+//! same instant, and a crash may leave any part of them unwritten.
+
+use std::collections::HashSet;
+
+use accede_core::{Timestamp, Transaction, Xid};
+
+#[derive(Debug, Default)]
+pub(super) struct LastInstant {
+    /// In the log's time. `None`: there is no line.
+    pub(super) at: Option<Timestamp>,
+    written: HashSet<Xid>,
+}
+
+impl LastInstant {
+    /// A transaction that has ended at this time has its line.
+    pub(super) fn note(&mut self, xid: Xid, ended_at: Option<Timestamp>) {
+        if ended_at > self.at {
+            self.at = ended_at;
+            self.written.clear();
+        }
+        if ended_at == self.at {
+            self.written.insert(xid);
+        }
+    }
+
+    pub(super) fn has(&self, transaction: &Transaction) -> bool {
+        self.written.contains(&transaction.xid())
+    }
+}
