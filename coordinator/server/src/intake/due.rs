@@ -38,6 +38,9 @@ pub(super) struct Schedule {
     ahead: Vec<Xid>,
     /// The latest request registered a branch, so that its caller has another one to send.
     more_to_come: bool,
+    /// Whether there is a begin or a done branch in the queue, and in what is being written.
+    has_news: bool,
+    writes_news: bool,
 }
 
 impl Schedule {
@@ -48,6 +51,8 @@ impl Schedule {
             entry_time: ANNOUNCED_WAIT / ANNOUNCED_ENTRIES,
             ahead: Vec::new(),
             more_to_come: false,
+            has_news: false,
+            writes_news: false,
         }
     }
 
@@ -63,9 +68,19 @@ impl Schedule {
         if let Job::Command(request, _) | Job::Ahead(request, _) = job {
             self.more_to_come = matches!(request, Command::RegisterBranch(_));
         }
+        if let Job::Command(command, _) | Job::Announced(command, _) = job {
+            self.has_news |= matches!(
+                command,
+                Command::Begin(_) | Command::BeginUnderLock(_) | Command::BranchDone(_)
+            );
+        }
         if self.due != Due::Now {
             let due = self.due_of(job, queued);
-            self.due = self.due.min(due);
+            self.due = match (self.due, due) {
+                // The finishes that are queued now have a request to go with.
+                (Due::WhenIdle, Due::At(_)) => due,
+                _ => self.due.min(due),
+            };
         }
     }
 
@@ -74,7 +89,7 @@ impl Schedule {
             _ if queued.len() + 1 >= BATCH_COMMANDS => Due::Now,
             // It is the last of its transaction, so only another transaction can bring a next request.
             Job::Announced(Command::FinishBranch(_), _)
-                if self.due == Due::Never && !self.more_to_come =>
+                if matches!(self.due, Due::Never | Due::WhenIdle) && !self.more_to_come =>
             {
                 Due::WhenIdle
             }
@@ -82,8 +97,8 @@ impl Schedule {
                 Due::Now
             }
             Job::Announced(..) => self.with_the_next(),
-            // While the log is busy, the news may be in what is being written.
-            Job::Ahead(request, _) if !self.is_busy && lacks_news(request, queued) => {
+            // Its news may be in what is being written.
+            Job::Ahead(request, _) if !self.writes_news && lacks_news(request, queued) => {
                 self.ahead.extend(xid_of(request));
                 self.with_the_next()
             }
@@ -93,7 +108,9 @@ impl Schedule {
 
     fn with_the_next(&self) -> Due {
         match self.due {
-            Due::Never => Due::At(clock::now() + self.entry_time * ANNOUNCED_ENTRIES),
+            Due::Never | Due::WhenIdle => {
+                Due::At(clock::now() + self.entry_time * ANNOUNCED_ENTRIES)
+            }
             due => due,
         }
     }
@@ -111,11 +128,14 @@ impl Schedule {
     pub(super) fn taken(&mut self, left: usize) {
         self.due = if left == 0 { Due::Never } else { Due::Now };
         self.is_busy = true;
+        self.writes_news |= self.has_news;
+        self.has_news &= left > 0;
         self.ahead.clear();
     }
 
     pub(super) fn log_is_idle(&mut self) {
         self.is_busy = false;
+        self.writes_news = false;
     }
 
     pub(super) fn written_in(&mut self, time: Duration) {

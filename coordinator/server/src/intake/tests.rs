@@ -157,6 +157,11 @@ async fn a_finish_goes_with_the_request_that_a_begin_promises() {
     announce(&intake);
     finish(&intake);
     assert!(!waited(&intake).await.is_zero());
+    intake.take();
+    intake.log_is_idle();
+    finish(&intake);
+    announce(&intake);
+    assert!(!waited(&intake).await.is_zero(), "in either order");
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,6 +239,13 @@ async fn a_request_whose_news_does_not_come_goes_alone() {
     let intake = Intake::new();
     ahead(&intake);
     assert!(!waited(&intake).await.is_zero());
+    intake.take();
+    ahead(&intake);
+    assert!(
+        !waited(&intake).await.is_zero(),
+        "the entry that is written has no news"
+    );
+    done(&intake, xid());
     intake.take();
     ahead(&intake);
     assert!(
