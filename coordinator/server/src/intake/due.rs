@@ -17,8 +17,8 @@ const SEARCHED: usize = 64;
 /// The time of one entry counts for one part in so many of the usual time.
 const SMOOTHING: u32 = 8;
 
-/// When the queue is to be taken; the more urgent, the less.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// When the queue is to be taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Now,
     /// When all that was taken before has been written.
@@ -75,15 +75,11 @@ impl Schedule {
             );
         }
         if self.due != Due::Now {
-            let due = self.due_of(job, queued);
-            self.due = match (self.due, due) {
-                // The finishes that are queued now have a request to go with.
-                (Due::WhenIdle, Due::At(_)) => due,
-                _ => self.due.min(due),
-            };
+            self.due = self.due_of(job, queued);
         }
     }
 
+    /// When the queue is due with this job in it.
     fn due_of(&mut self, job: &Job, queued: &VecDeque<Job>) -> Due {
         match job {
             _ if queued.len() + 1 >= BATCH_COMMANDS => Due::Now,
@@ -106,6 +102,7 @@ impl Schedule {
         }
     }
 
+    /// Finishes that wait for an idle log then wait for that request, too.
     fn with_the_next(&self) -> Due {
         match self.due {
             Due::Never | Due::WhenIdle => {
