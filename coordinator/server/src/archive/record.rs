@@ -84,7 +84,7 @@ pub(super) fn line(transaction: &Transaction, ended: Option<WallTime>) -> Vec<u8
 /// The transaction of a line, and when it ended. `None`: it is not such a line.
 pub(super) fn read(line: &[u8]) -> Option<(Xid, Timestamp)> {
     let last: Last = serde_json::from_slice(line).ok()?;
-    let xid = Xid::new(u64::from_str_radix(&last.xid, 16).ok()?)?;
+    let xid = Xid::new(last.xid.parse::<accede_proto::Xid>().ok()?.as_u64())?;
     Some((xid, Timestamp(last.ended_at)))
 }
 
