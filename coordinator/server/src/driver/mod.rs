@@ -9,6 +9,7 @@ use std::{collections::VecDeque, future::Future, pin::Pin, sync::Arc};
 
 use accede_core::{Command, Reply, Timestamp, codec};
 use accede_log::{Leadership, Proposal, ProposeError};
+use bytes::Bytes;
 use tokio::{
     sync::watch,
     time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until},
@@ -198,7 +199,8 @@ impl Driver {
         } else {
             self.hub.metrics.commands(&commands);
             let entry = codec::encode_batch(self.now(), clock::wall(), &commands);
-            match self.hub.log.propose(entry.into()).await {
+            // A copy, because the log's cache would keep the spare room of the vector, too.
+            match self.hub.log.propose(Bytes::copy_from_slice(&entry)).await {
                 Ok(proposal) => Pending::Entry(proposal, clock::now()),
                 Err(error) => Pending::Refused(Some(error)),
             }
