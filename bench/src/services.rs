@@ -1,8 +1,9 @@
-//! `services`: locks, ids and the gateway's layer, each beside what people use in its place.
+//! `services`: locks, ids and the gateway's layer, each beside what people use in its place, and the registry.
 
 mod gateway;
 mod ids;
 mod locks;
+mod registry;
 
 use std::{path::Path, time::Duration};
 
@@ -22,6 +23,7 @@ The ways of a workload take turns; figures are medians of rounds, and the ratio 
 Workloads:
   locks    each caller takes and releases a name of its own. All servers force their writes to disk
   ids      in one thread, in bursts of two million; a sequence of the coordinator beside them
+  registry processes of one service start together, until each knows all the others
   gateway  a proxy in front of a service that takes 5 ms and has no branch, with and without the layer
 
 Example:
@@ -32,9 +34,13 @@ Example:
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
     /// Workloads.
-    #[arg(long, value_delimiter = ',', default_value = "locks,ids,gateway")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "locks,ids,registry,gateway"
+    )]
     workload: Vec<Workload>,
-    /// Callers of locks and of the gateway.
+    /// Callers of locks and of the gateway; processes in the registry.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 256], value_parser = clap::value_parser!(u32).range(1..=400))]
     in_flight: Vec<u32>,
     /// Rounds of each row.
@@ -50,6 +56,7 @@ const ROUND: Duration = Duration::from_secs(1);
 enum Workload {
     Locks,
     Ids,
+    Registry,
     Gateway,
 }
 
@@ -103,6 +110,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         let (ways, in_flight) = match workload {
             Workload::Locks => (locks::ways(&client).await?, &options.in_flight[..]),
             Workload::Ids => (ids::ways(&client).await?, &[1][..]),
+            Workload::Registry => (registry::ways(&coordinator.address), &options.in_flight[..]),
             Workload::Gateway => (
                 gateway::ways(&coordinator.address).await?,
                 &options.in_flight[..],

@@ -1,0 +1,33 @@
+//! Processes of one service that start together, and each watch all the others.
+
+use accede_tm_client::TransactionClient;
+use anyhow::Result;
+use futures_util::future::{join_all, try_join_all};
+
+use super::Way;
+use crate::clock;
+
+/// Processes per second, until each of them knows all.
+async fn start(coordinator: String, processes: u32) -> Result<f64> {
+    let (service, began) = (format!("{:x}", rand::random::<u64>()), clock::now());
+    let process = async |number| {
+        let client = TransactionClient::builder(&coordinator)
+            .endpoint(&service, format!("http://stock-{number}:8001"))
+            .build()?;
+        let mut known = client.service(&service)?.endpoints();
+        known
+            .wait_for(|all| all.len() == processes as usize)
+            .await?;
+        anyhow::Ok(client)
+    };
+    let clients = try_join_all((0..processes).map(process)).await?;
+    let took = clock::now() - began;
+    join_all(clients.iter().map(TransactionClient::shutdown)).await;
+    Ok(f64::from(processes) / took.as_secs_f64())
+}
+
+pub(super) fn ways(coordinator: &str) -> Vec<Way> {
+    let coordinator = coordinator.to_owned();
+    let measure = move |processes| Box::pin(start(coordinator.clone(), processes)) as _;
+    vec![("all learn of all", Box::new(measure))]
+}
