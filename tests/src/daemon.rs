@@ -1,15 +1,15 @@
 //! The coordinator as its users run it: a process.
 
 use std::{
-    collections::BTreeSet,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::OnceLock,
     time::Duration,
 };
 
 use accede_proto::v1::{GetStatusRequest, operator_client::OperatorClient};
+pub use accede_test_servers::free_port;
 use anyhow::{Context as _, bail};
 
 /// How long a start may take on a loaded machine.
@@ -72,26 +72,6 @@ fn built(profile: &str) -> PathBuf {
         "the daemon could not be built"
     );
     target.join(profile).join("accede")
-}
-
-/// A loopback port that was free a moment ago; the daemon keeps it across restarts. The system may offer
-/// one again that nobody has bound yet, so those that were given out are passed over.
-///
-/// # Panics
-/// If no port is free.
-#[must_use]
-pub fn free_port() -> u16 {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    loop {
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-            .and_then(|listener| listener.local_addr())
-            .expect("a free port on loopback")
-            .port();
-        if given.insert(port) {
-            return port;
-        }
-    }
 }
 
 /// Settings of the tests are none of the program's.

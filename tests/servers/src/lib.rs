@@ -8,8 +8,12 @@ pub mod mariadb;
 pub mod postgres;
 
 use std::{
-    net::TcpListener,
-    sync::atomic::{AtomicU32, Ordering},
+    collections::BTreeSet,
+    net::{Ipv4Addr, TcpListener},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
@@ -24,16 +28,24 @@ pub fn is_root() -> bool {
     })
 }
 
-/// A port that is free at this moment.
+/// A loopback port that was free a moment ago; a server keeps it across restarts. The system may offer
+/// one again that nobody has bound yet, so those that were given out are passed over.
 ///
 /// # Panics
-/// If there is none.
+/// If no port is free.
 #[must_use]
 pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0")
-        .and_then(|listener| listener.local_addr())
-        .expect("a free port")
-        .port()
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .and_then(|listener| listener.local_addr())
+            .expect("a free port on loopback")
+            .port();
+        if given.insert(port) {
+            return port;
+        }
+    }
 }
 
 /// Makes an empty database, as soon as the server answers, and returns its name.
