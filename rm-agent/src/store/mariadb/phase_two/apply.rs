@@ -284,7 +284,7 @@ impl CurrentTable {
         for step in steps {
             let Some(target) = &step.target else {
                 let gone = step.current.as_ref().is_none_or(|current| {
-                    let found = found.get(&self.key_of(&current.image));
+                    let found = found.get(&self.undo.key_of(&current.image));
                     found.is_none_or(|found| found.image != current.image)
                 });
                 if gone {
@@ -294,7 +294,7 @@ impl CurrentTable {
                 return Err(PhaseTwoError::stuck(reason));
             };
             let was = step.current.as_ref().or(step.was.as_ref());
-            let as_wanted = found.get(&self.key_of(target)).is_some_and(|got| {
+            let as_wanted = found.get(&self.undo.key_of(target)).is_some_and(|got| {
                 let touched = was.is_some_and(|was| was.rest != got.rest);
                 !touched && is_undone(&self.undo.columns, target, &got.image)
             });

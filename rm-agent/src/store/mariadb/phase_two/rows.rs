@@ -62,7 +62,10 @@ pub(super) async fn undo(
         let rows = std::mem::take(&mut table.undo.rows);
         let images: Vec<&RowImage> = rows.iter().map(image_of).collect::<Result<_, _>>()?;
         let mut found = table.lock_rows(connection, &images, locked).await?;
-        let keys: Vec<_> = images.iter().map(|image| table.key_of(image)).collect();
+        let keys: Vec<_> = images
+            .iter()
+            .map(|image| table.undo.key_of(image))
+            .collect();
         for (row, key) in rows.into_iter().zip(keys) {
             let current = found.remove(&key);
             let now = current.as_ref().map(|found| &found.image);

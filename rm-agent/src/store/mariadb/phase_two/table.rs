@@ -225,10 +225,6 @@ impl CurrentTable {
         self.incoming.as_deref().unwrap_or_default()
     }
 
-    pub(super) fn key_of(&self, image: &RowImage) -> Vec<Value> {
-        self.undo.key_of(image)
-    }
-
     /// Reads the rows with the keys of these images, locked, by their keys.
     pub(super) async fn lock_rows(
         &self,
@@ -248,7 +244,7 @@ impl CurrentTable {
         let mut found = self
             .read(connection, &self.whole, &[&row.image], Locked::Wait)
             .await?;
-        Ok(found.remove(&self.key_of(&row.image)))
+        Ok(found.remove(&self.undo.key_of(&row.image)))
     }
 
     async fn read(
@@ -273,7 +269,7 @@ impl CurrentTable {
                 .map_err(|error| failure(&error))?;
             for mut image in rows {
                 let rest = image.values.split_off(self.undo.columns.len());
-                found.insert(self.key_of(&image), Found { image, rest });
+                found.insert(self.undo.key_of(&image), Found { image, rest });
             }
         }
         Ok(found)

@@ -222,7 +222,7 @@ impl CurrentTable {
         let done = run(connection, &[part]).await?.pop().unwrap_or_default();
         for change in changes {
             let image = change.wanted.or(change.now);
-            let restored = image.and_then(|image| done.get(&self.key_of(image)));
+            let restored = image.and_then(|image| done.get(&self.undo.key_of(image)));
             self.check(*change, restored, forced)?;
         }
         Ok(())

@@ -53,7 +53,7 @@ impl CurrentTable {
             .read(connection, &images, may_lose, Locked::Wait)
             .await?;
         let of_row = |(row, image): (&UndoRow, &&RowImage)| {
-            let mut found = found.remove(&self.key_of(image)).unwrap_or_default();
+            let mut found = found.remove(&self.undo.key_of(image)).unwrap_or_default();
             found.has_new_values &= row.before.is_none();
             found
         };
@@ -110,7 +110,7 @@ impl CurrentTable {
                     ..Found::default()
                 };
                 found.insert(
-                    self.key_of(&current),
+                    self.undo.key_of(&current),
                     Found {
                         current: Some(current),
                         ..place

@@ -240,7 +240,7 @@ pub(super) async fn run(
         let restored = part.table.restored(row)?;
         let key = match part.work {
             Work::Delete { .. } => restored.0.values.clone(),
-            _ => part.table.key_of(&restored.0),
+            _ => part.table.undo.key_of(&restored.0),
         };
         done.insert(key, restored);
     }
@@ -248,10 +248,6 @@ pub(super) async fn run(
 }
 
 impl CurrentTable {
-    pub(super) fn key_of(&self, image: &RowImage) -> Vec<Value> {
-        self.undo.key_of(image)
-    }
-
     /// These rows, by their keys.
     pub(super) fn keys_condition(&self, bound: &mut Bound, rows: &[&RowImage]) -> String {
         let keys: Vec<String> = padded(rows)

@@ -304,7 +304,7 @@ impl Alike {
         }
         let mut others = Vec::new();
         for (number, row) in self.rows.iter_mut().enumerate() {
-            match found.remove(&table.key_of(&row.after)) {
+            match found.remove(&table.undo.key_of(&row.after)) {
                 Some(found) if found.current.as_ref() == Some(&row.after) => row.rest = found.rest,
                 _ => others.push(number),
             }

@@ -176,7 +176,7 @@ async fn take(
         let image = change.wanted.or(change.now);
         let restored = number.zip(image).and_then(|(number, image)| {
             let done: &mut HashMap<_, _> = done.get_mut(number)?;
-            done.remove(&table.key_of(image))
+            done.remove(&table.undo.key_of(image))
         });
         if leg.is_last || number.is_some() && restored.is_none() {
             table.check(change, restored.as_ref(), forced)?;
