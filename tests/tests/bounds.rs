@@ -23,7 +23,9 @@ const TRANSACTION: u64 = 1_024;
 /// Its bytes in a snapshot, rounded up.
 const IN_SNAPSHOT: u64 = 256;
 /// Threads, connections and requests under way.
-const BASE: u64 = 80 << 20;
+const BASE: u64 = 54 << 20;
+/// A daemon that has done nothing, without its code. The histograms of openraft alone would take more.
+const IDLE: u64 = 16 << 20;
 
 /// A daemon for so many transactions that knows at most `known` ended ones.
 fn start(data: &Path, port: u16, transactions: u64, known: u64) -> anyhow::Result<Daemon> {
@@ -71,6 +73,8 @@ async fn finished_transactions_leave_bounded_memory_and_disk() -> anyhow::Result
     let known = (count / 2).clamp(MIN_RETENTION_TRANSACTIONS, RETENTION_TRANSACTIONS);
     let daemon = start(&data, free_port(), count, known)?;
     let daemon = daemon.serving(Duration::from_secs(30)).await?;
+    let idle = memory(&daemon, "RssAnon")?;
+    assert!(idle < IDLE, "it takes {} MiB when idle", megabytes(idle));
     let snapshot = known * IN_SNAPSHOT;
     // The state, the entries that the log remembers, and a snapshot while it is written.
     let memory_bound = BASE + known * TRANSACTION + DEFAULT_CACHE_BYTES as u64 + 2 * snapshot;
