@@ -42,6 +42,7 @@ mod resources;
 mod resume;
 mod retention;
 mod row_lock;
+mod runs;
 mod saga;
 mod snapshot;
 mod state;

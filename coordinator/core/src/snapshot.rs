@@ -216,7 +216,7 @@ impl State {
     fn derive_from(&mut self, t: &Transaction) -> Result<(), DecodeError> {
         self.is_below_next(t.xid)?;
         if let Some(ended_at) = t.ended_at {
-            self.ended.insert((ended_at, t.xid));
+            self.ended.insert((ended_at, t.xid), ());
         }
         let active = t.status == Status::Active;
         #[cfg(feature = "planted-bugs")]

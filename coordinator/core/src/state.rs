@@ -17,6 +17,7 @@ use crate::{
     reply::Whereabouts,
     retention::Retention,
     row_lock::{RowLocks, Ticket, TicketId},
+    runs::Runs,
     status::{BranchStatus, Status},
     subscription::{Subscription, Subscriptions},
     transaction::{Branch, Transaction},
@@ -54,7 +55,7 @@ pub struct State {
     /// The last number that was taken from each sequence.
     pub(crate) sequences: BTreeMap<Arc<str>, u64>,
     /// Ended transactions, in the order in which they ended and will be forgotten.
-    pub(crate) ended: BTreeSet<(Timestamp, Xid)>,
+    pub(crate) ended: Runs<(Timestamp, Xid), ()>,
     /// Requests that came before their transaction's begin.
     pub(crate) parked: BTreeMap<Xid, Parked>,
     pub(crate) parked_requests: usize,
@@ -192,8 +193,8 @@ impl State {
             None => Bound::Included((from, Xid::MIN)),
         };
         self.ended
-            .range((start, Bound::Unbounded))
-            .filter_map(|(_, xid)| self.transaction(*xid))
+            .keys_from(start)
+            .filter_map(|(_, xid)| self.transaction(xid))
     }
 
     /// How long ended transactions stay known, as the last leader set it.
@@ -204,9 +205,9 @@ impl State {
 
     /// When the transaction that ended first is to be forgotten.
     pub(crate) fn next_forgotten(&self) -> Option<Timestamp> {
-        let (ended_at, _) = self.ended.first()?;
+        let (ended_at, _) = self.ended.first_key()?;
         Some(match self.too_many_ended() {
-            true => *ended_at,
+            true => ended_at,
             false => ended_at.plus(self.retention.ms),
         })
     }

@@ -17,6 +17,7 @@ use crate::{
     id::Xid,
     limits::ENDED_UNPACKED,
     reply::Decision,
+    runs::Runs,
     snapshot::{pack, unpack},
     status::Status,
     transaction::Transaction,
@@ -43,8 +44,8 @@ pub(crate) struct Transactions {
     by_xid: HashMap<Xid, Box<Transaction>>,
     /// Ended ones in `by_xid`, in the order in which they will be packed.
     to_pack: VecDeque<Xid>,
-    /// A tree, because they come at one end of it and go at the other, which both stay in the cache.
-    packed: BTreeMap<Xid, Packed>,
+    /// Sorted, because they come at one end and go at the other, which both stay in the cache.
+    packed: Runs<Xid, Packed>,
     /// Apart, so that a list of the few that are stuck costs what it finds.
     by_status: [BTreeSet<Xid>; Status::ALL.len()],
     /// A tree, because callers choose the keys and the hasher is fixed.
@@ -74,19 +75,19 @@ impl Transactions {
     }
 
     pub(crate) fn contains(&self, xid: Xid) -> bool {
-        self.by_xid.contains_key(&xid) || self.packed.contains_key(&xid)
+        self.by_xid.contains_key(&xid) || self.packed.get(xid).is_some()
     }
 
     pub(crate) fn get(&self, xid: Xid) -> Option<&Transaction> {
         self.by_xid.get(&xid).map(Box::as_ref).or_else(|| {
-            let Packed { bytes, read } = self.packed.get(&xid)?;
+            let Packed { bytes, read } = self.packed.get(xid)?;
             Some(read.get_or_init(|| Box::new(unpack(bytes))))
         })
     }
 
     /// Its part of a snapshot, if it is kept in that form.
     pub(crate) fn packed(&self, xid: Xid) -> Option<&[u8]> {
-        Some(&self.packed.get(&xid)?.bytes)
+        Some(&self.packed.get(xid)?.bytes)
     }
 
     pub(crate) fn with_key(&self, key: &str) -> Option<&Transaction> {
@@ -97,7 +98,7 @@ impl Transactions {
         match self.by_xid.entry(xid) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(place) => {
-                let packed = self.packed.remove(&xid)?;
+                let packed = self.packed.remove(xid)?;
                 self.to_pack.push_back(xid);
                 Some(place.insert(Box::new(unpack(&packed.bytes))))
             }
@@ -152,7 +153,7 @@ impl Transactions {
     pub(crate) fn remove(&mut self, xid: Xid) -> Option<Transaction> {
         let transaction = match self.by_xid.remove(&xid) {
             Some(transaction) => *transaction,
-            None => unpack(&self.packed.remove(&xid)?.bytes),
+            None => unpack(&self.packed.remove(xid)?.bytes),
         };
         self.by_status[slot(transaction.status)].remove(&xid);
         if let Some(keyed) = transaction.keyed() {
@@ -312,8 +313,8 @@ mod tests {
         assert!(
             known
                 .packed
-                .values()
-                .all(|packed| packed.read.get().is_none())
+                .iter()
+                .all(|(_, packed)| packed.read.get().is_none())
         );
         assert!(known.after(None).cloned().eq((1..=MANY).map(ended)));
     }

@@ -260,7 +260,7 @@ impl Context<'_> {
         }
         self.free_key(undone);
         self.turn(xid, Event::End);
-        self.state.ended.insert((now, xid));
+        self.state.ended.insert((now, xid), ());
         self.effects.push(Effect::Ended { xid, decision });
         // Those that are too many for a new setting go in portions, as time passes.
         if self.state.too_many_ended() {
@@ -282,7 +282,8 @@ impl Context<'_> {
     }
 
     fn forget_oldest(&mut self) {
-        if let Some((_, xid)) = self.state.ended.pop_first() {
+        if let Some((at, xid)) = self.state.ended.first_key() {
+            self.state.ended.remove((at, xid));
             self.forget(xid);
         }
     }

@@ -1,0 +1,153 @@
+//! A sorted map for keys that mostly come in ascending order.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use core::ops::{Bound, RangeBounds as _};
+
+/// The most entries of one run.
+const RUN: usize = 128;
+/// What a full run keeps. The rest of its room is for keys that come late.
+const KEPT: usize = RUN - RUN / 8;
+
+/// A `BTreeMap` splits its nodes in the middle, so ascending keys leave every node half empty.
+/// This one splits near the end, and takes little more room than its entries.
+#[derive(Clone, Debug)]
+pub(crate) struct Runs<K, V> {
+    /// Each run is sorted, not empty, and stands at the lowest key that belongs into it. `None` is
+    /// below all keys.
+    runs: BTreeMap<Option<K>, VecDeque<(K, V)>>,
+    len: usize,
+}
+
+impl<K, V> Default for Runs<K, V> {
+    fn default() -> Self {
+        Self {
+            runs: BTreeMap::new(),
+            len: 0,
+        }
+    }
+}
+
+/// Where the runs begin depends on the order of the changes, so only the entries count.
+impl<K: Copy + Ord, V: PartialEq> PartialEq for Runs<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Copy + Ord, V: Eq> Eq for Runs<K, V> {}
+
+impl<K: Copy + Ord, V> Runs<K, V> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn get(&self, key: K) -> Option<&V> {
+        let (_, run) = self.runs.range(..=Some(key)).next_back()?;
+        Some(&run[place(run, key).ok()?].1)
+    }
+
+    pub(crate) fn first_key(&self) -> Option<K> {
+        Some(self.runs.first_key_value()?.1.front()?.0)
+    }
+
+    /// In ascending order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(K, V)> {
+        self.runs.values().flatten()
+    }
+
+    /// Those from `start` on, in ascending order.
+    pub(crate) fn keys_from(&self, start: Bound<K>) -> impl Iterator<Item = K> {
+        let first_run = match start {
+            Bound::Included(key) | Bound::Excluded(key) => {
+                self.runs.range(..=Some(key)).next_back()
+            }
+            Bound::Unbounded => None,
+        };
+        let runs = self.runs.range(first_run.and_then(|(at, _)| *at)..);
+        runs.flat_map(|(_, run)| run)
+            .map(|(key, _)| *key)
+            .skip_while(move |key| !(start, Bound::Unbounded).contains(key))
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V) {
+        let run = match self.runs.range_mut(..=Some(key)).next_back() {
+            Some((_, run)) => run,
+            None => self.runs.entry(None).or_default(),
+        };
+        match place(run, key) {
+            Ok(at) => return run[at].1 = value,
+            Err(at) => run.insert(at, (key, value)),
+        }
+        self.len += 1;
+        if run.len() == RUN {
+            let rest = run.split_off(KEPT);
+            self.runs.insert(Some(rest[0].0), rest);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: K) -> Option<V> {
+        let (&lowest, run) = self.runs.range_mut(..=Some(key)).next_back()?;
+        let (_, value) = run.remove(place(run, key).ok()?)?;
+        self.len -= 1;
+        if run.is_empty() {
+            self.runs.remove(&lowest);
+        } else if run.len() * 8 <= run.capacity() {
+            // A few entries that stay for long must not keep the room of a full run.
+            run.shrink_to_fit();
+        }
+        Some(value)
+    }
+}
+
+fn place<K: Copy + Ord, V>(run: &VecDeque<(K, V)>, key: K) -> Result<usize, usize> {
+    run.binary_search_by_key(&key, |(key, _)| *key)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    fn room(map: &Runs<u32, usize>) -> usize {
+        map.runs.values().map(VecDeque::capacity).sum()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 32, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn it_answers_as_a_tree_does(changes in prop::collection::vec((0..600_u32, 1..150_u32, any::<bool>()), 0..60)) {
+            let (mut map, mut tree) = (Runs::default(), BTreeMap::new());
+            for (value, (from, count, adds)) in changes.into_iter().enumerate() {
+                for key in from..from + count {
+                    if adds {
+                        map.insert(key, value);
+                        tree.insert(key, value);
+                    } else {
+                        prop_assert_eq!(map.remove(key), tree.remove(&key));
+                    }
+                    prop_assert_eq!(map.get(key + 1), tree.get(&(key + 1)));
+                }
+                prop_assert!(map.iter().copied().eq(tree.clone()));
+                prop_assert_eq!((map.len(), map.first_key()), (tree.len(), tree.keys().next().copied()));
+                for start in [Bound::Included(from), Bound::Excluded(from), Bound::Unbounded] {
+                    let expected = tree.range((start, Bound::Unbounded)).map(|(key, _)| *key);
+                    prop_assert!(map.keys_from(start).eq(expected));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn its_room_follows_its_entries() {
+        let mut map = Runs::default();
+        // Ascending, except that each 64 keys come in reverse.
+        (0..100_000).for_each(|key| map.insert(key ^ 63, 0));
+        assert!(room(&map) < map.len() * 5 / 4, "{}", room(&map));
+        for key in (0..100_000).filter(|key| key % 100 != 0) {
+            map.remove(key);
+        }
+        assert!(room(&map) < map.len() * 8, "{}", room(&map));
+    }
+}
