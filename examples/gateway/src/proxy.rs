@@ -1,5 +1,7 @@
 //! Passes a request on, by the version of HTTP that it came with.
 
+use std::sync::Arc;
+
 use accede_tm_client::Service;
 use axum::{
     body::Body,
@@ -22,7 +24,6 @@ pub enum Upstream {
     Service(Service),
 }
 
-#[derive(Clone)]
 struct Proxy {
     to: Upstream,
     http1: Client<HttpConnector, Body>,
@@ -38,14 +39,15 @@ pub fn to(to: Upstream) -> MethodRouter {
             .http2_only(http2)
             .build(connector.clone())
     };
-    any(pass_on).with_state(Proxy {
+    // Shared, because the router clones its state several times for each request.
+    any(pass_on).with_state(Arc::new(Proxy {
         to,
         http1: client(false),
         http2: client(true),
-    })
+    }))
 }
 
-async fn pass_on(State(proxy): State<Proxy>, request: Request) -> Response {
+async fn pass_on(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let silent = crate::reason(&request, "the service did not answer\n");
     proxy.send(request).await.unwrap_or_else(|error| {
         tracing::warn!(error = format!("{error:#}"), "a service did not answer");
