@@ -1,11 +1,16 @@
 //! Processes of one service that start together, and each watch all the others.
 
+use std::time::Duration;
+
 use accede_tm_client::TransactionClient;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use futures_util::future::{join_all, try_join_all};
+use tokio::time::timeout;
 
 use super::Way;
 use crate::clock;
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Processes per second, until each of them knows all.
 async fn start(coordinator: String, processes: u32) -> Result<f64> {
@@ -20,7 +25,9 @@ async fn start(coordinator: String, processes: u32) -> Result<f64> {
             .await?;
         anyhow::Ok(client)
     };
-    let clients = try_join_all((0..processes).map(process)).await?;
+    let clients = timeout(PATIENCE, try_join_all((0..processes).map(process)))
+        .await
+        .with_context(|| format!("the processes do not know each other after {PATIENCE:?}"))??;
     let took = clock::now() - began;
     join_all(clients.iter().map(TransactionClient::shutdown)).await;
     Ok(f64::from(processes) / took.as_secs_f64())
