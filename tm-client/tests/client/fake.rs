@@ -4,7 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -26,6 +29,8 @@ use tokio::{
 };
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming, transport::Server};
+
+static STARTED: AtomicU64 = AtomicU64::new(1);
 
 /// What the coordinator does.
 #[derive(Clone, Debug)]
@@ -81,6 +86,8 @@ struct State {
     frames: Vec<Frame>,
     sessions: usize,
     next_worker: u32,
+    /// Differs between fakes, because an XID is doomed for all tests of the process.
+    floor_ms: u64,
     begun: BTreeSet<u64>,
     decided: BTreeMap<u64, Outcome>,
 }
@@ -115,6 +122,7 @@ impl Fake {
         let state = Arc::new(watch::Sender::new(State {
             script,
             next_worker: 7,
+            floor_ms: 1_000_000 * STARTED.fetch_add(1, Relaxed),
             ..State::default()
         }));
         let breaks = Arc::new(watch::Sender::new(0));
@@ -383,8 +391,8 @@ impl State {
         let of_worker = |xid: &&u64| **xid & 0x1fff == u64::from(worker);
         Event::Lease(Lease {
             worker,
-            floor_ms: 1_000_000,
-            ceiling_ms: 2_000_000,
+            floor_ms: self.floor_ms,
+            ceiling_ms: self.floor_ms + 1_000_000,
             ttl_ms: self.script.ttl_ms,
             cluster_id: vec![3; 16].into(),
             begun_through: self
