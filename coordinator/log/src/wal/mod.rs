@@ -3,6 +3,7 @@
 
 pub(crate) mod format;
 pub(crate) mod memory;
+mod places;
 pub(crate) mod queue;
 pub(crate) mod recover;
 pub(crate) mod scan;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::format::{
     self, ALIGN, Found, HEADER_BYTES, Kind, NUMBER_LIMIT, Parsed, Record, Salt, Sums, VERSION,
 };
-use super::memory::{Memory, Written};
+use super::memory::Memory;
+use super::places::Written;
 use super::{LogEntry, Mark, Vote};
 use crate::error::OpenError;
 

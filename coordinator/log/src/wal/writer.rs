@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::format::{self, HEADER_BYTES, Kind, Record, SEAL_BYTES, Salt};
-use super::memory::Written;
+use super::places::Written;
 use super::supply::{Prepared, Supply};
 use super::{LogEntry, Mark, Op, Shared, Vote};
 use crate::clock::Stopwatch;

@@ -1,6 +1,7 @@
 //! The writer and recovery on the simulated file system, driven step by step.
 
 mod crashes;
+mod reads;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,0 +1,137 @@
+//! Where written entries stand in the segments, and how they are read from there.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::LogEntry;
+use super::format::{self, Parsed, Salt};
+use crate::config::ClusterId;
+use crate::fs::{FsFile, read_exact_at};
+
+/// The most bytes of a stretch with several entries. A read of one entry reads them all.
+const STRETCH_BYTES: u32 = 32 * 1024;
+
+/// An entry that has just been written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Written {
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    pub(crate) offset: u32,
+    /// Bytes of the whole record.
+    pub(crate) bytes: u32,
+}
+
+/// Consecutive entries of one term in one segment. Other records may stand between them, also
+/// entries that are void or purged by now.
+#[derive(Clone, Debug)]
+pub(super) struct Stretch {
+    pub(super) indexes: Range<u64>,
+    pub(super) term: u64,
+    pub(super) generation: u64,
+    pub(super) offsets: Range<u32>,
+}
+
+/// The places of consecutive entries. They are noted by the stretch, because a log has millions of
+/// small entries, and the old ones are seldom read.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    /// None is empty.
+    stretches: VecDeque<Stretch>,
+}
+
+impl Places {
+    pub(super) fn last(&self) -> Option<&Stretch> {
+        self.stretches.back()
+    }
+
+    /// Notes the entry that follows the last one.
+    pub(super) fn push(&mut self, generation: u64, entry: &Written) {
+        let end = entry.offset + entry.bytes;
+        match self.stretches.back_mut() {
+            Some(last)
+                if (last.generation, last.term) == (generation, entry.term)
+                    && end - last.offsets.start <= STRETCH_BYTES =>
+            {
+                last.indexes.end = entry.index + 1;
+                last.offsets.end = end;
+            }
+            _ => self.stretches.push_back(Stretch {
+                indexes: entry.index..entry.index + 1,
+                term: entry.term,
+                generation,
+                offsets: entry.offset..end,
+            }),
+        }
+    }
+
+    /// Forgets all entries but these.
+    pub(super) fn keep(&mut self, live: Range<u64>) {
+        self.stretches = self.within(live).collect();
+    }
+
+    /// The stretches that hold entries of `range`, each with only these as its indexes.
+    pub(super) fn within(&self, range: Range<u64>) -> impl Iterator<Item = Stretch> {
+        let before = |stretch: &Stretch| stretch.indexes.end <= range.start;
+        let from = self.stretches.partition_point(before);
+        self.stretches.range(from..).map_while(move |stretch| {
+            let Range { start, end } = stretch.indexes;
+            let indexes = start.max(range.start)..end.min(range.end);
+            (!indexes.is_empty()).then(|| Stretch {
+                indexes,
+                ..stretch.clone()
+            })
+        })
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.stretches.len()
+    }
+}
+
+impl Stretch {
+    /// Reads its entries from its segment.
+    pub(super) fn read(&self, file: &dyn FsFile, cluster: ClusterId) -> io::Result<Vec<LogEntry>> {
+        let start = self.offsets.start as usize;
+        let mut bytes = vec![0; self.offsets.len()];
+        read_exact_at(file, &mut bytes, start as u64)?;
+        let salt = Salt::new(cluster, self.generation);
+        let (mut entries, mut offset) = (Vec::new(), start);
+        while offset < start + bytes.len() {
+            let found = match format::parse_alone(&bytes[offset - start..], offset, salt) {
+                Parsed::Record(found) => found,
+                Parsed::Newer(_) => return Err(self.damaged(offset, "a newer version wrote it")),
+                Parsed::Bad(what) => return Err(self.damaged(offset, what)),
+            };
+            let record = found.record;
+            if record.kind.is_entry() && self.indexes.contains(&record.index) {
+                // An index that comes again has replaced its entry and all behind it.
+                entries.truncate((record.index - self.indexes.start) as usize);
+                entries.push(LogEntry {
+                    term: record.term,
+                    index: record.index,
+                    kind: record.kind,
+                    payload: Bytes::copy_from_slice(record.payload),
+                });
+            }
+            offset = found.next;
+        }
+        let expected = self.indexes.clone().map(|index| (self.term, index));
+        match expected.eq(entries.iter().map(|entry| (entry.term, entry.index))) {
+            true => Ok(entries),
+            false => Err(self.damaged(start, "other records are there")),
+        }
+    }
+
+    fn damaged(&self, offset: usize, what: &str) -> io::Error {
+        io::Error::other(format!(
+            "entries {} to {} in segment {}, at byte {offset}: {what}",
+            self.indexes.start,
+            self.indexes.end - 1,
+            self.generation
+        ))
+    }
+}

@@ -1,0 +1,143 @@
+//! Reading entries that have left the cache.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::wal::places::Written;
+
+/// Segments with room for several stretches.
+fn roomy(fs: &SimFs) -> Wal {
+    let mut config = config(fs);
+    config.segment_bytes = 128 * 1024;
+    Wal::inline(recover::open(&config, Drive::Inline).unwrap().writer)
+}
+
+fn mark(entry: &LogEntry) -> Mark {
+    Mark {
+        term: entry.term,
+        index: entry.index,
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Change {
+    /// Entries of these sizes. Terms also fall and come again, with other payloads.
+    Append(u64, Vec<usize>),
+    /// Voids so many entries at the end.
+    Truncate(usize),
+    /// Forgets so many at the start, which may be more than there are.
+    Purge(usize),
+    Restart,
+}
+
+fn change() -> impl Strategy<Value = Change> {
+    let size = prop_oneof![30 => 0..300_usize, 1 => 5_000..40_000_usize];
+    let term = prop_oneof![4 => Just(1), 1 => 1..3_u64];
+    prop_oneof![
+        6 => (term, prop::collection::vec(size, 1..60)).prop_map(|(term, sizes)| Change::Append(term, sizes)),
+        2 => (1..40_usize).prop_map(Change::Truncate),
+        1 => (1..120_usize).prop_map(Change::Purge),
+        1 => Just(Change::Restart),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_range_reads_as_a_list_of_the_live_entries_does(
+        changes in prop::collection::vec((change(), 0..200_u64, 0..200_u64), 1..40),
+    ) {
+        let mut fs = SimFs::new(1);
+        let mut wal = roomy(&fs);
+        let (mut live, mut purged) = (Vec::<LogEntry>::new(), None::<Mark>);
+        for (round, (change, skip, count)) in changes.into_iter().enumerate() {
+            let first = purged.map_or(0, |mark| mark.index + 1);
+            match change {
+                Change::Append(term, sizes) => {
+                    let fresh: Vec<_> = (first + live.len() as u64..).zip(sizes).map(|(index, size)| LogEntry {
+                        payload: vec![round as u8; size].into(),
+                        ..entry(term, index, 0)
+                    }).collect();
+                    live.extend(fresh.clone());
+                    prop_assert!(append(&wal, fresh));
+                    wal.save_committed(purged);
+                }
+                Change::Truncate(count) => {
+                    live.truncate(live.len().saturating_sub(count));
+                    now(wal.truncate(live.last().map(mark).or(purged))).unwrap();
+                }
+                Change::Purge(count) => {
+                    // A purge mark never falls, so it has the highest term here.
+                    let upto = Mark { term: 2, index: first + count as u64 - 1 };
+                    live.retain(|entry| entry.index > upto.index);
+                    purged = Some(upto);
+                    now(wal.purge(upto)).unwrap();
+                }
+                Change::Restart => {
+                    drop(wal);
+                    fs = fs.kill();
+                    wal = roomy(&fs);
+                }
+            }
+            let range = first + skip..first + skip + count;
+            let expected = live.iter().filter(|entry| range.contains(&entry.index));
+            prop_assert!(expected.eq(&wal.read(range.clone()).unwrap()), "{range:?}");
+            prop_assert!(all(&wal) == live);
+            prop_assert_eq!(wal.shared.memory.lock().last(), live.last().map(mark).or(purged));
+        }
+    }
+}
+
+#[test]
+fn many_small_entries_take_little_memory_and_are_read_in_pieces() {
+    let wal = roomy(&SimFs::new(2));
+    let entries: Vec<_> = (0..20_000).map(|index| entry(1, index, 8)).collect();
+    for batch in entries.chunks(10) {
+        assert!(append(&wal, batch.to_vec()));
+    }
+    let (stretches, cached) = wal.shared.memory.lock().kept();
+    assert!(stretches < 40 && cached < 100, "{stretches}, {cached}");
+    let mut read = Vec::new();
+    while read.len() < entries.len() {
+        let rest = read.len() as u64..20_000;
+        let piece = wal.shared.memory.lock().limited(rest, 100_000);
+        assert!((1..4_000).contains(&(piece.end - piece.start)), "{piece:?}");
+        read.extend(wal.read(piece).unwrap());
+    }
+    assert_eq!(read, entries);
+}
+
+#[test]
+fn what_is_written_after_its_truncation_does_not_count() {
+    let wal = roomy(&SimFs::new(3));
+    assert!(append(&wal, vec![entry(1, 0, 8)]));
+    let mut memory = wal.shared.memory.lock();
+    memory.append(entry(1, 1, 8)).unwrap();
+    memory.truncate(Some(0));
+    memory.append(entry(2, 1, 9_000)).unwrap();
+    let void = Written {
+        index: 1,
+        term: 1,
+        offset: 8_000,
+        bytes: 40,
+    };
+    memory.written(1, &[void]);
+    let read = memory.fetch(0..2).unwrap().read().unwrap();
+    assert_eq!(read, [entry(1, 0, 8), entry(2, 1, 9_000)]);
+}
+
+#[test]
+fn damage_after_the_start_is_told_with_its_place() {
+    let (fs, entries) = filled(4, 200, 300);
+    let wal = open(&fs).unwrap();
+    let (offset, ..) = records(&fs)[5];
+    fs.damage(&segment(1), |content| content[offset + 40] ^= 1)
+        .unwrap();
+    assert_eq!(
+        wal.read(5..6).unwrap_err().to_string(),
+        format!("entries 5 to 5 in segment 1, at byte {offset}: the checksum does not match")
+    );
+    assert_eq!(wal.read(100..200).unwrap(), entries[100..]);
+}
