@@ -34,6 +34,7 @@ mod lock_mode;
 mod mode;
 mod named_lock;
 mod once;
+mod packed;
 mod payload;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;

@@ -55,18 +55,19 @@ impl<K: Copy + Ord, V> Runs<K, V> {
         self.runs.values().flatten()
     }
 
-    /// Those from `start` on, in ascending order.
-    pub(crate) fn keys_from(&self, start: Bound<K>) -> impl Iterator<Item = K> {
-        let first_run = match start {
+    /// Those of a range, in ascending order.
+    pub(crate) fn keys(&self, range: (Bound<K>, Bound<K>)) -> impl DoubleEndedIterator<Item = K> {
+        let run_of = |bound| match bound {
             Bound::Included(key) | Bound::Excluded(key) => {
-                self.runs.range(..=Some(key)).next_back()
+                let run = self.runs.range(..=Some(key)).next_back();
+                Bound::Included(run.and_then(|(at, _)| *at))
             }
-            Bound::Unbounded => None,
+            Bound::Unbounded => Bound::Unbounded,
         };
-        let runs = self.runs.range(first_run.and_then(|(at, _)| *at)..);
+        let runs = self.runs.range((run_of(range.0), run_of(range.1)));
         runs.flat_map(|(_, run)| run)
             .map(|(key, _)| *key)
-            .skip_while(move |key| !(start, Bound::Unbounded).contains(key))
+            .filter(move |key| range.contains(key))
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) {
@@ -96,6 +97,17 @@ impl<K: Copy + Ord, V> Runs<K, V> {
             run.shrink_to_fit();
         }
         Some(value)
+    }
+
+    /// Removes the first entry.
+    pub(crate) fn pop_first_key(&mut self) -> Option<K> {
+        let mut first = self.runs.first_entry()?;
+        let (key, _) = first.get_mut().pop_front()?;
+        self.len -= 1;
+        if first.get().is_empty() {
+            first.remove();
+        }
+        Some(key)
     }
 }
 
@@ -129,11 +141,17 @@ mod tests {
                     }
                     prop_assert_eq!(map.get(key + 1), tree.get(&(key + 1)));
                 }
+                for _ in 0..count / 8 {
+                    prop_assert_eq!(map.pop_first_key(), tree.pop_first().map(|(key, _)| key));
+                }
                 prop_assert!(map.iter().copied().eq(tree.clone()));
                 prop_assert_eq!((map.len(), map.first_key()), (tree.len(), tree.keys().next().copied()));
-                for start in [Bound::Included(from), Bound::Excluded(from), Bound::Unbounded] {
-                    let expected = tree.range((start, Bound::Unbounded)).map(|(key, _)| *key);
-                    prop_assert!(map.keys_from(start).eq(expected));
+                for bound in [Bound::Included(from), Bound::Excluded(from), Bound::Unbounded] {
+                    for range in [(bound, Bound::Unbounded), (Bound::Unbounded, bound)] {
+                        let expected = tree.range(range).map(|(key, _)| *key);
+                        prop_assert!(map.keys(range).eq(expected.clone()));
+                        prop_assert!(map.keys(range).rev().eq(expected.rev()));
+                    }
                 }
             }
         }

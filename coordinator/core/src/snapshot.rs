@@ -9,7 +9,7 @@ mod transaction;
 
 use alloc::vec::Vec;
 
-pub(crate) use self::transaction::{pack, unpack};
+pub(crate) use self::transaction::{transaction_from_bytes, transaction_to_bytes};
 use self::{
     records::{
         get_parked, get_ticket, get_worker_record, put_parked, put_ticket, put_worker_record,
@@ -84,10 +84,10 @@ impl State {
         services::put_counters(&mut w, self);
         w.varint(self.transactions.len() as u64);
         for xid in self.transactions.xids(&Status::ALL, Walk::Up(None)) {
-            if let Some(bytes) = self.transactions.packed(xid)
+            if let Some(packed) = self.transactions.packed(xid)
                 && timeline == Timeline::With
             {
-                w.raw(bytes);
+                w.raw(&packed.bytes());
             } else if let Some(known) = self.transactions.get(xid) {
                 transaction::put(&mut w, known, timeline);
             }

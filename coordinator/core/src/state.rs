@@ -193,7 +193,7 @@ impl State {
             None => Bound::Included((from, Xid::MIN)),
         };
         self.ended
-            .keys_from(start)
+            .keys((start, Bound::Unbounded))
             .filter_map(|(_, xid)| self.transaction(xid))
     }
 

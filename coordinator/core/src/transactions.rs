@@ -10,15 +10,14 @@ use alloc::{
 use core::{hash::Hasher as _, ops::Bound};
 
 use hashbrown::hash_map::Entry;
-use once_cell::race::OnceBox;
 
 use crate::{
     hash::{Folded, HashMap},
     id::Xid,
     limits::ENDED_UNPACKED,
+    packed::{Packed, Packer},
     reply::Decision,
     runs::Runs,
-    snapshot::{pack, unpack},
     status::Status,
     transaction::Transaction,
 };
@@ -37,7 +36,7 @@ fn hashed(key: Arc<str>) -> HashedKey {
 /// Nearly every command looks one up several times, and with a million of them the path through a
 /// tree costs more than all else a command does; the order is needed by snapshots and people only.
 ///
-/// Most of them have ended, and nobody will ask for them again. Those are kept as bytes, in a fraction
+/// Most of them have ended, and nobody will ask for them again. Those are packed, into a fraction
 /// of the room. No answer depends on which ones these are, so replicas may differ in that.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transactions {
@@ -46,17 +45,11 @@ pub(crate) struct Transactions {
     to_pack: VecDeque<Xid>,
     /// Sorted, because they come at one end and go at the other, which both stay in the cache.
     packed: Runs<Xid, Packed>,
+    packer: Packer,
     /// Apart, so that a list of the few that are stuck costs what it finds.
-    by_status: [BTreeSet<Xid>; Status::ALL.len()],
+    by_status: [Runs<Xid, ()>; Status::ALL.len()],
     /// A tree, because callers choose the keys and the hasher is fixed.
     by_key: BTreeMap<HashedKey, Xid>,
-}
-
-#[derive(Clone, Debug)]
-struct Packed {
-    bytes: Box<[u8]>,
-    /// Filled for the first who reads it. Readers share the state, and borrow from it.
-    read: OnceBox<Transaction>,
 }
 
 impl PartialEq for Transactions {
@@ -79,15 +72,13 @@ impl Transactions {
     }
 
     pub(crate) fn get(&self, xid: Xid) -> Option<&Transaction> {
-        self.by_xid.get(&xid).map(Box::as_ref).or_else(|| {
-            let Packed { bytes, read } = self.packed.get(xid)?;
-            Some(read.get_or_init(|| Box::new(unpack(bytes))))
-        })
+        let unpacked = self.by_xid.get(&xid).map(Box::as_ref);
+        unpacked.or_else(|| self.packed(xid).map(Packed::read))
     }
 
-    /// Its part of a snapshot, if it is kept in that form.
-    pub(crate) fn packed(&self, xid: Xid) -> Option<&[u8]> {
-        Some(&self.packed.get(xid)?.bytes)
+    /// If it is kept in that form.
+    pub(crate) fn packed(&self, xid: Xid) -> Option<&Packed> {
+        self.packed.get(xid)
     }
 
     pub(crate) fn with_key(&self, key: &str) -> Option<&Transaction> {
@@ -100,7 +91,7 @@ impl Transactions {
             Entry::Vacant(place) => {
                 let packed = self.packed.remove(xid)?;
                 self.to_pack.push_back(xid);
-                Some(place.insert(Box::new(unpack(&packed.bytes))))
+                Some(place.insert(Box::new(packed.unpack())))
             }
         }
     }
@@ -111,7 +102,7 @@ impl Transactions {
 
     pub(crate) fn insert(&mut self, transaction: Transaction) {
         let xid = transaction.xid;
-        self.by_status[slot(transaction.status)].insert(xid);
+        self.by_status[slot(transaction.status)].insert(xid, ());
         if let Some(keyed) = transaction.keyed() {
             self.by_key.insert(hashed(Arc::clone(&keyed.key)), xid);
         }
@@ -120,8 +111,8 @@ impl Transactions {
 
     /// Must follow every change of a status.
     pub(crate) fn turned(&mut self, xid: Xid, from: Status, to: Status) {
-        self.by_status[slot(from)].remove(&xid);
-        self.by_status[slot(to)].insert(xid);
+        self.by_status[slot(from)].remove(xid);
+        self.by_status[slot(to)].insert(xid, ());
         if to.has_ended() {
             self.to_pack.push_back(xid);
             self.pack_beyond(ENDED_UNPACKED);
@@ -142,10 +133,7 @@ impl Transactions {
         for xid in self.to_pack.drain(..surplus) {
             // It may be forgotten by now.
             if let Some(ended) = self.by_xid.remove(&xid) {
-                // A copy, because an allocator need not give back the spare room of a vector.
-                let bytes = pack(&ended).as_slice().into();
-                let read = OnceBox::new();
-                self.packed.insert(xid, Packed { bytes, read });
+                self.packed.insert(xid, self.packer.pack(&ended));
             }
         }
     }
@@ -153,9 +141,9 @@ impl Transactions {
     pub(crate) fn remove(&mut self, xid: Xid) -> Option<Transaction> {
         let transaction = match self.by_xid.remove(&xid) {
             Some(transaction) => *transaction,
-            None => unpack(&self.packed.remove(xid)?.bytes),
+            None => self.packed.remove(xid)?.unpack(),
         };
-        self.by_status[slot(transaction.status)].remove(&xid);
+        self.by_status[slot(transaction.status)].remove(xid);
         if let Some(keyed) = transaction.keyed() {
             self.by_key.remove(&hashed(Arc::clone(&keyed.key)));
         }
@@ -170,7 +158,7 @@ impl Transactions {
     /// All, in ascending order. Those that are packed take room only while they are looked at.
     pub(crate) fn glance(&self) -> impl Iterator<Item = Cow<'_, Transaction>> {
         let look = |xid| match self.packed(xid) {
-            Some(bytes) => Some(Cow::Owned(unpack(bytes))),
+            Some(packed) => Some(Cow::Owned(packed.unpack())),
             None => self.get(xid).map(Cow::Borrowed),
         };
         self.xids(&Status::ALL, Walk::Up(None)).filter_map(look)
@@ -200,19 +188,19 @@ impl Transactions {
         let sets = slots
             .into_iter()
             .map(|slot| &self.by_status[slot])
-            .filter(|set| !set.is_empty());
+            .filter(|set| set.len() > 0);
         let mut lines: Vec<_> = sets
-            .map(|set| walk.along(set.range(walk.range())).peekable())
+            .map(|set| walk.along(set.keys(walk.range())).peekable())
             .collect();
         core::iter::from_fn(move || {
             let heads = lines
                 .iter_mut()
-                .filter_map(|line| Some((**line.peek()?, line)));
+                .filter_map(|line| Some((*line.peek()?, line)));
             let (_, first) = match walk {
                 Walk::Up(_) => heads.min_by_key(|(xid, _)| *xid),
                 Walk::Down(_) => heads.max_by_key(|(xid, _)| *xid),
             }?;
-            first.next().copied()
+            first.next()
         })
     }
 }
@@ -310,12 +298,7 @@ mod tests {
                 .map(Cow::into_owned)
                 .eq((1..=MANY).map(ended))
         );
-        assert!(
-            known
-                .packed
-                .iter()
-                .all(|(_, packed)| packed.read.get().is_none())
-        );
+        assert!(known.packed.iter().all(|(_, packed)| !packed.was_read()));
         assert!(known.after(None).cloned().eq((1..=MANY).map(ended)));
     }
 

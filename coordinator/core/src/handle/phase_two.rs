@@ -282,8 +282,7 @@ impl Context<'_> {
     }
 
     fn forget_oldest(&mut self) {
-        if let Some((at, xid)) = self.state.ended.first_key() {
-            self.state.ended.remove((at, xid));
+        if let Some((_, xid)) = self.state.ended.pop_first_key() {
             self.forget(xid);
         }
     }

@@ -1,4 +1,4 @@
-//! All that a snapshot holds of one transaction. Ended transactions lie in memory in the same form.
+//! All that a snapshot holds of one transaction. Ended transactions are packed from the same bytes.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -46,13 +46,13 @@ pub(super) fn get(r: &mut Reader<'_>, version: u8) -> Result<Transaction, Decode
     Ok(transaction)
 }
 
-pub(crate) fn pack(transaction: &Transaction) -> Vec<u8> {
+pub(crate) fn transaction_to_bytes(transaction: &Transaction) -> Vec<u8> {
     let mut w = Writer::with_capacity(TYPICAL_BYTES);
     put(&mut w, transaction, Timeline::With);
     w.into_bytes()
 }
 
-pub(crate) fn unpack(bytes: &[u8]) -> Transaction {
+pub(crate) fn transaction_from_bytes(bytes: &[u8]) -> Transaction {
     let transaction = get(&mut Reader::new(bytes), SNAPSHOT_VERSION);
-    transaction.expect("this process has packed it")
+    transaction.expect("this process has written it")
 }

@@ -1,0 +1,142 @@
+//! Ended transactions as compressed bytes.
+//!
+//! One transaction is too short to be compressed alone, but it is much like those before it: the same
+//! names, processes and times. So each one refers to a sample of earlier ones. It can still be read and
+//! dropped by itself, in any order.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+
+use lz4_flex::block::{compress_prepend_size_with_dict, decompress_size_prepended_with_dict};
+use once_cell::race::OnceBox;
+
+use crate::{snapshot, transaction::Transaction};
+
+/// Each packing reads the whole sample, so a longer one costs time.
+const SAMPLE_BYTES: usize = 512;
+/// So many transactions share one sample.
+const PER_SAMPLE: usize = 128;
+
+/// One ended transaction.
+#[derive(Clone, Debug)]
+pub(crate) struct Packed {
+    compressed: Box<[u8]>,
+    /// Around a vector, because a pointer to a slice would take twice the room.
+    sample: Arc<Vec<u8>>,
+    /// Filled for the first who reads it. Readers share the state, and borrow from it.
+    read: OnceBox<Transaction>,
+}
+
+impl Packed {
+    /// Its part of a snapshot.
+    pub(crate) fn bytes(&self) -> Vec<u8> {
+        let bytes = decompress_size_prepended_with_dict(&self.compressed, &self.sample);
+        bytes.expect("this process has compressed it")
+    }
+
+    /// A copy that takes room only while the caller has it.
+    pub(crate) fn unpack(&self) -> Transaction {
+        snapshot::transaction_from_bytes(&self.bytes())
+    }
+
+    /// A copy that stays as long as this does.
+    pub(crate) fn read(&self) -> &Transaction {
+        self.read.get_or_init(|| Box::new(self.unpack()))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn was_read(&self) -> bool {
+        self.read.get().is_some()
+    }
+}
+
+/// Packs transactions, and keeps the sample up to date.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Packer {
+    sample: Arc<Vec<u8>>,
+    /// How many more transactions get this sample.
+    uses_left: usize,
+    /// The bytes of the last transactions, which will be the next sample.
+    recent: Vec<u8>,
+}
+
+impl Packer {
+    pub(crate) fn pack(&mut self, transaction: &Transaction) -> Packed {
+        let bytes = snapshot::transaction_to_bytes(transaction);
+        self.recent.extend(bytes.iter().take(SAMPLE_BYTES));
+        self.recent
+            .drain(..self.recent.len().saturating_sub(SAMPLE_BYTES));
+        if self.uses_left == 0 {
+            self.sample = Arc::new(self.recent.clone());
+            self.uses_left = PER_SAMPLE;
+        }
+        self.uses_left -= 1;
+        let compressed = compress_prepend_size_with_dict(&bytes, &self.sample);
+        Packed {
+            // A copy, because an allocator need not give back the spare room of a vector.
+            compressed: compressed.as_slice().into(),
+            sample: Arc::clone(&self.sample),
+            read: OnceBox::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::{format, string::String};
+
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+    use crate::id::{Timestamp, WallTime, Xid};
+
+    fn named(number: u64, name: &str) -> Transaction {
+        let xid = Xid::new(number).expect("not zero");
+        Transaction::new(xid, name.into(), Timestamp(number), WallTime(number))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 16, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        /// Names from empty to longer than a sample, through several samples.
+        #[test]
+        fn each_one_reads_as_it_was_packed(names in prop::collection::vec(("[abé]{0,8}", 0..100_usize), 0..400)) {
+            let mut packer = Packer::default();
+            let all: Vec<_> = (1..).zip(names).map(|(number, (word, times))| named(number, &word.repeat(times))).collect();
+            let packed: Vec<_> = all.iter().map(|transaction| packer.pack(transaction)).collect();
+            drop(packer);
+            for (transaction, packed) in all.iter().zip(packed).rev() {
+                prop_assert_eq!(packed.bytes(), snapshot::transaction_to_bytes(transaction));
+                prop_assert_eq!(packed.read(), transaction);
+            }
+        }
+    }
+
+    /// LZ4 reaches back 64 KiB, and has other tables beyond that.
+    #[test]
+    fn long_ones_read_as_they_were_packed() {
+        let mut packer = Packer::default();
+        for bytes in [65_000, 65_500, 65_536, 300_000] {
+            let numbers = (1_u64..).flat_map(|number| (number * number).to_le_bytes());
+            let name: String = numbers.take(bytes).map(|n| char::from(n & 127)).collect();
+            let long = named(1, &name);
+            assert!(packer.pack(&long).unpack() == long, "{bytes}");
+        }
+    }
+
+    #[test]
+    fn what_transactions_have_in_common_takes_little_room_also_when_it_changes() {
+        let mut packer = Packer::default();
+        let (mut plain, mut room) = (0, 0);
+        for name in [
+            "shop::orders::place_order_with_a_voucher_and_express_delivery",
+            "billing.InvoiceService/CorrectTheTaxOfEachLineAndSendItAgain",
+        ] {
+            for number in 1..=1_000 {
+                let packed = packer.pack(&named(number, &format!("{name} {number}")));
+                plain += packed.bytes().len();
+                room += packed.compressed.len() + packed.sample.len() / PER_SAMPLE;
+            }
+        }
+        assert!(room < plain * 6 / 10, "{room} of {plain} bytes");
+    }
+}
