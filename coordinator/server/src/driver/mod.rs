@@ -5,7 +5,7 @@ mod carry_out;
 mod office;
 mod waiters;
 
-use std::{collections::VecDeque, future::Future, pin::Pin, sync::Arc};
+use std::{collections::VecDeque, future::Future, pin::Pin, sync::Arc, vec::Drain};
 
 use accede_core::{Command, Reply, Timestamp, codec};
 use accede_log::{Leadership, Proposal, ProposeError};
@@ -70,6 +70,10 @@ pub(crate) struct Driver {
     hub: Arc<Hub>,
     leadership: watch::Receiver<Leadership>,
     in_flight: VecDeque<InFlight>,
+    /// Empty lists of earlier entries. Those of large entries take hundreds of kilobytes, and an
+    /// allocator that always hands out new ones keeps many times as much.
+    spare_commands: Vec<Command>,
+    spare_callers: Vec<Vec<ReplyTo>>,
     waiters: Waiters,
     in_office: bool,
     /// When it last looked at the clock.
@@ -91,6 +95,8 @@ impl Driver {
             leadership: hub.log.leadership(),
             hub,
             in_flight: VecDeque::new(),
+            spare_commands: Vec::new(),
+            spare_callers: Vec::new(),
             waiters: Waiters::default(),
             in_office: false,
             awake_at: Timestamp::default(),
@@ -167,11 +173,16 @@ impl Driver {
 
     /// Takes a batch from the queue and proposes it.
     async fn propose_next(&mut self) {
+        let spare = Drained {
+            commands: std::mem::take(&mut self.spare_commands),
+            callers: self.spare_callers.pop().unwrap_or_default(),
+            reads: Vec::new(),
+        };
         let Drained {
             mut commands,
             callers,
             reads,
-        } = self.hub.intake.take();
+        } = self.hub.intake.take_into(spare);
         if !self.in_office {
             refuse(callers, reads, &Trouble::NotLeader);
             return;
@@ -183,13 +194,15 @@ impl Driver {
             commands.insert(0, Command::Expire);
         }
         if !commands.is_empty() || !reads.is_empty() {
-            self.propose(commands, callers, reads, kind).await;
+            self.propose(&commands, callers, reads, kind).await;
         }
+        commands.clear();
+        self.spare_commands = commands;
     }
 
     async fn propose(
         &mut self,
-        commands: Vec<Command>,
+        commands: &[Command],
         callers: Vec<ReplyTo>,
         reads: Vec<Read>,
         kind: Kind,
@@ -197,8 +210,8 @@ impl Driver {
         let pending = if commands.is_empty() {
             self.barrier()
         } else {
-            self.hub.metrics.commands(&commands);
-            let entry = codec::encode_batch(self.now(), clock::wall(), &commands);
+            self.hub.metrics.commands(commands);
+            let entry = codec::encode_batch(self.now(), clock::wall(), commands);
             // A copy, because the log's cache would keep the spare room of the vector, too.
             match self.hub.log.propose(Bytes::copy_from_slice(&entry)).await {
                 Ok(proposal) => Pending::Entry(proposal, clock::now()),
@@ -224,7 +237,7 @@ impl Driver {
             return;
         };
         let InFlight {
-            callers,
+            mut callers,
             reads,
             kind,
             pending,
@@ -239,7 +252,10 @@ impl Driver {
                     self.hub.metrics.times.record(Timed::LogEntry, took);
                     self.hub.intake.written_in(took);
                 }
-                self.applied(applied, callers, kind);
+                self.applied(applied, callers.drain(..), kind);
+                if callers.capacity() > 0 {
+                    self.spare_callers.push(callers);
+                }
                 self.answer_reads(reads);
             }
             Done::Current if kind == Kind::CatchUp => self.propose_office().await,
@@ -263,9 +279,8 @@ impl Driver {
         }
     }
 
-    fn applied(&mut self, applied: Applied, callers: Vec<ReplyTo>, kind: Kind) {
+    fn applied(&mut self, applied: Applied, mut callers: Drain<'_, ReplyTo>, kind: Kind) {
         let mut effects = applied.effects.into_iter();
-        let mut callers = callers.into_iter();
         let mut start = 0;
         for (place, (reply, end)) in applied.replies.into_iter().zip(applied.ends).enumerate() {
             if place == 0 && kind != Kind::Callers {

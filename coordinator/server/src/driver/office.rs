@@ -41,8 +41,8 @@ impl Driver {
     pub(super) async fn propose_office(&mut self) {
         self.follow_the_log();
         let retention = self.hub.config.retention();
-        let commands = vec![Command::TakeOffice(TakeOffice { retention })];
-        self.propose(commands, Vec::new(), Vec::new(), Kind::TakeOffice)
+        let commands = [Command::TakeOffice(TakeOffice { retention })];
+        self.propose(&commands, Vec::new(), Vec::new(), Kind::TakeOffice)
             .await;
     }
 
