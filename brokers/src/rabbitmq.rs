@@ -8,9 +8,10 @@ use lapin::{
     ExchangeKind,
     message::Delivery,
     options::{BasicAckOptions, BasicPublishOptions, ExchangeDeclareOptions, QueueDeclareOptions},
+    protocol::constants::REPLY_SUCCESS,
     types::{AMQPValue, FieldTable, ShortString},
 };
-use tokio::time::timeout;
+use tokio::{runtime::Handle, time::timeout};
 use url::Url;
 
 use crate::{Error, Kind, Receiver, Refused, Sender, limits, unavailable};
@@ -52,6 +53,7 @@ impl Kind for RabbitMq {
             open,
             deliveries,
             newest: None,
+            runtime: Handle::current(),
         }))
     }
 }
@@ -215,6 +217,20 @@ struct Queue {
     deliveries: ReadyChunks<Consumer>,
     open: Open,
     newest: Option<u64>,
+    runtime: Handle,
+}
+
+/// The channel is closed before the consumer is dropped, which would cancel it. After a cancellation
+/// RabbitMQ hands out later messages, while the earlier ones stay with the open channel.
+impl Drop for Queue {
+    fn drop(&mut self) {
+        let (channel, consumer) = (self.open.channel.clone(), self.deliveries.get_ref().clone());
+        self.runtime.spawn(async move {
+            // If that fails, the messages come back with the end of the connection.
+            let _ = timeout(limits::REQUEST, channel.close(REPLY_SUCCESS, "OK".into())).await;
+            drop(consumer);
+        });
+    }
 }
 
 impl Queue {

@@ -1,3 +1,4 @@
+use accede_brokers::limits::RECEIVE_BATCH;
 use lapin::Connection;
 
 use super::*;
@@ -25,4 +26,30 @@ async fn promises_are_kept_and_queues_that_lose_are_refused() -> Result<()> {
     let mixed = [("heard", 1), ("nobody", 1)].repeat(50);
     assert_eq!(shop.answers(&mixed).await?, ["ok", "unheard"].repeat(50));
     shop.keeps_its_promises(&mut server).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_overtakes_what_a_receiver_had_in_hand_when_it_left() -> Result<()> {
+    let server = Server::new("rabbitmq").await?;
+    let broker = Broker::new(&format!("amqp://{}", server.address()))?;
+    let mut leaving = until(async || Ok(broker.receiver(TOPIC, "notes").await?)).await?;
+    let mut staying = broker.receiver(TOPIC, "notes").await?;
+    // More than a receiver is given, so that the queue has later ones to hand out.
+    let sizes: Vec<_> = (1..=RECEIVE_BATCH + 10).collect();
+    let sent: Vec<_> = sizes.iter().map(|size| note(TOPIC, 1, *size)).collect();
+    let outcomes = broker.sender().await?.send(&sent).await?;
+    assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+    until(async || leaving.next().await?.pop().context("no message has come")).await?;
+    drop(leaving);
+    let mut got = Vec::new();
+    until(async || {
+        let messages = staying.next().await?;
+        got.extend(messages.iter().map(|message| message.body.len()));
+        staying.acknowledge().await?;
+        ensure!(got.len() >= sizes.len(), "only {} have come", got.len());
+        Ok(())
+    })
+    .await?;
+    assert_eq!(got, sizes);
+    Ok(())
 }
