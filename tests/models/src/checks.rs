@@ -15,7 +15,7 @@ use crate::{
     limits::{self, Faults},
     paxos::Paxos,
     redlock::RedLock,
-    registration::{Registration, Safeguard},
+    registration::{Answer, Registration, Safeguard},
     rules::Finding,
     skeen::{Fault, Skeen},
     two_phase::TwoPhase,
@@ -221,41 +221,51 @@ fn redlock() -> Vec<Check> {
 
 fn registration() -> Vec<Check> {
     let nodes = format!("1 coordinator, {} databases", limits::BRANCHES);
-    let faults = "crashes that lose what was not forced; late local commits";
-    let early = |name, expected, without| {
-        check(
-            name,
-            &nodes,
-            faults,
-            expected,
-            Registration::Early { without },
-        )
+    let with = |agents_leave, name, expected, answer| {
+        let faults = match agents_leave {
+            false => "crashes that lose what was not forced; late local commits",
+            true => "crashes that lose what was not forced; late local commits; agents stay away",
+        };
+        let model = Registration {
+            answer,
+            agents_leave,
+        };
+        check(name, &nodes, faults, expected, model)
     };
-    let (tear, dirty) = (Some(Finding::Tear), Some(Finding::Contradiction));
+    let lacks = |name, expected, safeguard| {
+        let without = Some(safeguard);
+        with(false, name, Some(expected), Answer::Early { without })
+    };
+    let guarded = Answer::Early { without: None };
     vec![
-        check(
-            "registration, durable first",
-            &nodes,
-            faults,
-            None,
-            Registration::Durable,
-        ),
-        early(
+        with(true, "registration, durable first", None, Answer::Durable),
+        lacks(
             "registration, early, late commits not barred",
-            tear,
-            Some(Safeguard::Bar),
+            Finding::Tear,
+            Safeguard::Bar,
         ),
-        early(
+        lacks(
             "registration, early, only changed rows recorded",
-            dirty,
-            Some(Safeguard::AllLocks),
+            Finding::Contradiction,
+            Safeguard::AllLocks,
         ),
-        early(
+        lacks(
             "registration, early, decisions forgotten",
-            tear,
-            Some(Safeguard::KeptDecisions),
+            Finding::Tear,
+            Safeguard::KeptDecisions,
         ),
-        early("registration, early, with three safeguards", None, None),
+        lacks(
+            "registration, early, ends before the reports",
+            Finding::Contradiction,
+            Safeguard::LateEnd,
+        ),
+        with(false, "registration, early, four safeguards", None, guarded),
+        with(
+            true,
+            "registration, early, four safeguards, a database away",
+            Some(Finding::Blocked),
+            guarded,
+        ),
     ]
 }
 

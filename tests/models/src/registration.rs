@@ -2,7 +2,8 @@
 //! another one wants their rows. The coordinator crashes, and forgets what it has not forced to disk.
 //!
 //! Accede answers when the registration is durable. The other variants answer at once, and give the
-//! row locks of a database after a crash only when an agent has reported its undo records.
+//! row locks of a database after a crash only when an agent has reported its undo records. Each of those
+//! is wrong, or lets a transaction wait for a database that it has not used.
 
 use std::fmt;
 
@@ -12,10 +13,17 @@ use crate::{
     rules::{Outcome, Party},
 };
 
+#[derive(Clone, Copy)]
+pub(crate) struct Registration {
+    pub(crate) answer: Answer,
+    /// All agents of a database may go away, and stay away.
+    pub(crate) agents_leave: bool,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Registration {
+pub(crate) enum Answer {
     Durable,
-    /// Answered at once; with all three safeguards, or without one of them.
+    /// At once; with all safeguards, or without one of them.
     Early {
         without: Option<Safeguard>,
     },
@@ -27,8 +35,10 @@ pub(crate) enum Safeguard {
     Bar,
     /// An undo record names all row locks of its branch, also those of rows that it did not change.
     AllLocks,
-    /// No decision is forgotten while a database has not reported.
+    /// A transaction that was open at a crash is not forgotten while a database has not reported.
     KeptDecisions,
+    /// Nor is it said to have ended.
+    LateEnd,
 }
 
 /// The two rows that a branch locks.
@@ -61,6 +71,7 @@ struct Database {
     local: Local,
     known: Option<Known>,
     owes_report: bool,
+    is_away: bool,
     /// Answers from before so many crashes allow no local commit.
     barred_below: u8,
     /// What the other transaction holds.
@@ -71,6 +82,9 @@ struct Database {
 pub(crate) struct State {
     databases: [Database; BRANCHES],
     decision: Option<Outcome>,
+    /// Only then can it have a branch that the coordinator does not know.
+    was_open_at_crash: bool,
+    is_said_to_have_ended: bool,
     is_forgotten: bool,
     crashes: u8,
 }
@@ -92,8 +106,10 @@ pub(crate) enum Step {
     Report(usize),
     Take(usize, Row),
     Finish(usize),
+    Leave(usize),
     Force,
     Decide(Outcome),
+    End,
     Forget,
     Crash,
 }
@@ -107,8 +123,10 @@ impl fmt::Display for Step {
             Self::Report(b) => write!(f, "database {} reports its undo records", b + 1),
             Self::Take(b, row) => write!(f, "another gets the row {row:?} of database {}", b + 1),
             Self::Finish(b) => write!(f, "branch {} is finished", b + 1),
+            Self::Leave(b) => write!(f, "the agents of database {} go away", b + 1),
             Self::Force => f.write_str("the log is forced"),
             Self::Decide(outcome) => write!(f, "the coordinator decides: {outcome:?}"),
+            Self::End => f.write_str("the coordinator says that the transaction has ended"),
             Self::Forget => f.write_str("the coordinator forgets the transaction"),
             Self::Crash => f.write_str("the coordinator crashes"),
         }
@@ -117,9 +135,8 @@ impl fmt::Display for Step {
 
 impl Registration {
     fn has(self, safeguard: Safeguard) -> bool {
-        self != Self::Early {
-            without: Some(safeguard),
-        }
+        let without = Some(safeguard);
+        self.answer != Answer::Early { without }
     }
 
     fn branch_steps(self, state: &State, b: usize, next: &mut Next<Self>) {
@@ -127,13 +144,19 @@ impl Registration {
         let mut add = |step, change: &dyn Fn(&mut Database)| {
             next.add(state, step, |s| change(&mut s.databases[b]));
         };
+        if database.is_away {
+            return;
+        }
+        if self.agents_leave {
+            add(Step::Leave(b), &|d| d.is_away = true);
+        }
         let is_free = !database.owes_report && database.taken.is_none();
         match database.local {
             Local::Unregistered if is_free && state.decision.is_none() => {
                 add(Step::Register(b), &|d| {
                     d.local = Local::Answered(state.crashes);
                     d.known = Some(Known {
-                        is_durable: self == Self::Durable,
+                        is_durable: self.answer == Answer::Durable,
                         has_all_locks: true,
                     });
                 });
@@ -209,16 +232,22 @@ impl Model for Registration {
                 });
             }
         }
-        let may_forget = all(|d| !d.owes_report) || !self.has(Safeguard::KeptDecisions);
-        if may_forget && state.decision.is_some() && all(|d| d.known.is_none()) {
-            next.add(state, Step::Forget, |s| s.is_forgotten = true);
+        if state.decision.is_some() && all(|d| d.known.is_none()) {
+            let knows_all = !state.was_open_at_crash || all(|d| !d.owes_report);
+            if knows_all || !self.has(Safeguard::LateEnd) {
+                next.add(state, Step::End, |s| s.is_said_to_have_ended = true);
+            }
+            if knows_all || !self.has(Safeguard::KeptDecisions) {
+                next.add(state, Step::Forget, |s| s.is_forgotten = true);
+            }
         }
         if state.crashes < REGISTRATION_CRASHES {
             next.add(state, Step::Crash, |s| {
                 s.crashes += 1;
+                s.was_open_at_crash |= s.decision.is_none();
                 for database in &mut s.databases {
                     database.known.take_if(|known| !known.is_durable);
-                    database.owes_report = *self != Self::Durable;
+                    database.owes_report = self.answer != Answer::Durable;
                 }
             });
         }
@@ -236,19 +265,25 @@ impl Model for Registration {
         ended.chain([state.decision]).map(party).collect()
     }
 
-    /// Another transaction holds a row of a branch that may still have to be undone.
+    /// A branch may still have to be undone, but another transaction holds one of its rows, or its own
+    /// is said to be rolled back.
     fn contradicts(&self, state: &State) -> bool {
-        let is_exposed = |d: &Database| d.local == Local::Committed && d.taken.is_some();
+        let is_exposed = |d: &Database| {
+            d.local == Local::Committed && (d.taken.is_some() || state.is_said_to_have_ended)
+        };
         state.decision != Some(Outcome::Committed) && state.databases.iter().any(is_exposed)
     }
 
+    /// A transaction may wait for a database that is away, if it has a branch there.
     fn has_ended(&self, state: &State) -> bool {
         let is_over = |d: &Database| matches!(d.local, Local::Unregistered | Local::Ended(_));
-        state.decision.is_some() && state.databases.iter().all(is_over)
+        let is_missed = |d: &Database| d.is_away && d.local != Local::Unregistered;
+        state.databases.iter().any(is_missed)
+            || (state.is_said_to_have_ended && state.databases.iter().all(is_over))
     }
 
     fn helps(&self, _: &State, step: Step) -> bool {
-        step != Step::Crash
+        !matches!(step, Step::Crash | Step::Leave(_))
     }
 
     fn describe(&self, state: &State) -> String {

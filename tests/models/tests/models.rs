@@ -31,7 +31,7 @@ fn every_model_comes_to_what_it_must() {
         assert_eq!(report.found.is_some(), !report.trace.is_empty());
     }
     let holes = |finding| reports.iter().filter(|r| r.found == Some(finding)).count();
-    assert_eq!((holes(Finding::Blocked), holes(Finding::Tear)), (2, 10));
+    assert_eq!((holes(Finding::Blocked), holes(Finding::Tear)), (3, 10));
     assert_on_page("models", &docs_table(&reports));
 }
 
