@@ -101,13 +101,8 @@ impl<K: Copy + Ord, V> Runs<K, V> {
 
     /// Removes the first entry.
     pub(crate) fn pop_first_key(&mut self) -> Option<K> {
-        let mut first = self.runs.first_entry()?;
-        let (key, _) = first.get_mut().pop_front()?;
-        self.len -= 1;
-        if first.get().is_empty() {
-            first.remove();
-        }
-        Some(key)
+        let key = self.first_key()?;
+        self.remove(key).map(|_| key)
     }
 }
 

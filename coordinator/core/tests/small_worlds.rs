@@ -71,9 +71,10 @@ const FINDINGS: [(Bug, &str); 20] = [
 fn planted_bugs_are_found() {
     for (bug, finding) in FINDINGS {
         plant(Some(bug));
-        let mut stories = PLOTS
-            .iter()
-            .filter_map(|plot| search::all_orders(plot).err());
+        let mut stories = PLOTS.iter().filter_map(|plot| {
+            let story = search::all_orders(plot).err()?;
+            Some(format!("{}\n{story}", plot.name))
+        });
         let story = stories.next().unwrap_or_default();
         assert!(story.contains(finding), "{}:\n\n{story}", bug.name());
         println!("{}:\n\n{story}\n", bug.name());

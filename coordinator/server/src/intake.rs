@@ -149,13 +149,8 @@ impl Intake {
         }
     }
 
-    /// Takes what fits one entry.
-    pub(crate) fn take(&self) -> Drained {
-        self.take_into(Drained::default())
-    }
-
-    /// As [`Self::take`], into empty lists that the caller has.
-    pub(crate) fn take_into(&self, mut drained: Drained) -> Drained {
+    /// Takes what fits one entry, into the empty lists that the caller brings.
+    pub(crate) fn take(&self, mut drained: Drained) -> Drained {
         let mut bytes = 0;
         let mut queue = self.queue.lock();
         while drained.commands.len() < BATCH_COMMANDS && bytes < BATCH_BYTES {

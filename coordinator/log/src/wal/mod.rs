@@ -42,6 +42,17 @@ pub(crate) struct LogEntry {
     pub(crate) payload: Bytes,
 }
 
+impl From<format::Record<'_>> for LogEntry {
+    fn from(record: format::Record<'_>) -> Self {
+        Self {
+            term: record.term,
+            index: record.index,
+            kind: record.kind,
+            payload: Bytes::copy_from_slice(record.payload),
+        }
+    }
+}
+
 /// A vote: the highest term seen, for whom, and whether that candidate won.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Vote {

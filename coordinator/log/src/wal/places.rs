@@ -4,8 +4,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use bytes::Bytes;
-
 use super::LogEntry;
 use super::format::{self, Parsed, Salt};
 use crate::config::ClusterId;
@@ -110,12 +108,7 @@ impl Stretch {
             if record.kind.is_entry() && self.indexes.contains(&record.index) {
                 // An index that comes again has replaced its entry and all behind it.
                 entries.truncate((record.index - self.indexes.start) as usize);
-                entries.push(LogEntry {
-                    term: record.term,
-                    index: record.index,
-                    kind: record.kind,
-                    payload: Bytes::copy_from_slice(record.payload),
-                });
+                entries.push(LogEntry::from(record));
             }
             offset = found.next;
         }

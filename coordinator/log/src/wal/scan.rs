@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
-
 use super::format::{
     self, ALIGN, Found, HEADER_BYTES, Kind, NUMBER_LIMIT, Parsed, Record, Salt, Sums, VERSION,
 };
@@ -92,13 +90,7 @@ fn apply(
             if memory.purged.is_some_and(|purged| index <= purged.index) {
                 return Ok(());
             }
-            let payload = Bytes::copy_from_slice(payload);
-            memory.append(LogEntry {
-                term,
-                index,
-                kind,
-                payload,
-            })?;
+            memory.append(LogEntry::from(found.record))?;
             let bytes = (found.next - offset) as u32;
             memory.written(
                 generation,

@@ -182,7 +182,7 @@ impl Driver {
             mut commands,
             callers,
             reads,
-        } = self.hub.intake.take_into(spare);
+        } = self.hub.intake.take(spare);
         if !self.in_office {
             refuse(callers, reads, &Trouble::NotLeader);
             return;

@@ -8,7 +8,7 @@ use accede_core::{Command, Epoch, TakeOffice, Timestamp};
 use accede_log::Leadership;
 
 use super::{Driver, InFlight, Kind, refuse, waiters::Waiters};
-use crate::{clock::millis, limits::STOOD_STILL, trouble::Trouble};
+use crate::{clock::millis, intake::Drained, limits::STOOD_STILL, trouble::Trouble};
 
 impl Driver {
     pub(super) fn leadership_changed(&mut self) {
@@ -85,7 +85,7 @@ impl Driver {
         self.waiters = Waiters::default();
         // In the next office, they would overtake the requests that were dropped.
         while self.hub.intake.len() > 0 {
-            let queued = self.hub.intake.take();
+            let queued = self.hub.intake.take(Drained::default());
             refuse(queued.callers, queued.reads, &Trouble::NotLeader);
         }
         (self.deadline, self.armed) = (None, None);
