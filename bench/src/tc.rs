@@ -72,6 +72,9 @@ directory in the system's temporary folder; client and server share this machine
   p50_us, p99_us                begin until the answer to commit, what the caller waits for
   p50_in_forced_writes          p50_us divided by the time of a bare write and fdatasync on this
                                 disk, measured just before
+  phase_two_p50_us, phase_two_p99_us
+                                the answer to commit, or the first order if that is earlier, until
+                                the coordinator has confirmed the finish of both branches
   forced_writes_per_transaction fdatasync calls of the coordinator's log
   messages_per_transaction      sent and received, on both streams
   log_entries_per_transaction   an entry holds all commands that came while the one before it
@@ -96,6 +99,8 @@ struct Figures {
     p50_us: f64,
     p99_us: f64,
     p50_in_forced_writes: f64,
+    phase_two_p50_us: f64,
+    phase_two_p99_us: f64,
     forced_writes_per_transaction: f64,
     messages_per_transaction: f64,
     log_entries_per_transaction: f64,
@@ -114,6 +119,8 @@ impl Row for Figures {
             "p50 µs",
             "p99 µs",
             "p50 in writes",
+            "phase two p50 µs",
+            "phase two p99 µs",
             "forced writes each",
             "messages each",
             "log entries each",
@@ -133,6 +140,8 @@ impl Row for Figures {
             format!("{:.0}", self.p50_us),
             format!("{:.0}", self.p99_us),
             format!("{:.1}", self.p50_in_forced_writes),
+            format!("{:.0}", self.phase_two_p50_us),
+            format!("{:.0}", self.phase_two_p99_us),
             format!("{:.3}", self.forced_writes_per_transaction),
             format!("{:.2}", self.messages_per_transaction),
             format!("{:.3}", self.log_entries_per_transaction),
@@ -163,6 +172,8 @@ struct Measured {
     messages_each: f64,
     p50_us: f64,
     p99_us: f64,
+    phase_two_p50_us: f64,
+    phase_two_p99_us: f64,
     forced_writes_each: f64,
     log_entries_each: f64,
     member_messages_each: f64,
@@ -256,7 +267,7 @@ async fn with_load(
     load.run_for(time).await?;
     let after = load.counts();
     let work = Coordinator::work_of(members).await?;
-    let latency = load.latency();
+    let (latency, phase_two) = (load.latency(), load.phase_two());
     load.stop().await?;
     let seconds = (after.at - before.at).as_secs_f64();
     let transactions = (after.completed - before.completed) as f64;
@@ -270,6 +281,8 @@ async fn with_load(
         messages_each: messages / transactions,
         p50_us: latency.value_at_quantile(0.50) as f64,
         p99_us: latency.value_at_quantile(0.99) as f64,
+        phase_two_p50_us: phase_two.value_at_quantile(0.50) as f64,
+        phase_two_p99_us: phase_two.value_at_quantile(0.99) as f64,
         forced_writes_each: (work.forced_writes - worked.forced_writes) as f64 / transactions,
         log_entries_each: (work.log_entries - worked.log_entries) as f64 / transactions,
         member_messages_each: (work.member_messages - worked.member_messages) as f64 / transactions,
@@ -297,6 +310,8 @@ fn figures(in_flight: u64, rounds: &[Round]) -> Figures {
         p50_in_forced_writes: rounded(of(|round| {
             round.coordinator.p50_us * round.forced_writes_per_s / 1e6
         })),
+        phase_two_p50_us: rounded(of(|round| round.coordinator.phase_two_p50_us)),
+        phase_two_p99_us: rounded(of(|round| round.coordinator.phase_two_p99_us)),
         forced_writes_per_transaction: rounded(of(|round| round.coordinator.forced_writes_each)),
         messages_per_transaction: rounded(messages_each),
         log_entries_per_transaction: rounded(of(|round| round.coordinator.log_entries_each)),

@@ -64,6 +64,8 @@ struct Transaction {
     /// Counts the transactions of this load.
     number: u64,
     started: Option<Instant>,
+    /// When the commit's answer or an order came, whichever was first.
+    heard: Option<Instant>,
     registered: u32,
     /// Done and finished messages that were acknowledged.
     acknowledged: u32,
@@ -82,6 +84,7 @@ struct Shared {
     completed: AtomicU64,
     received: AtomicU64,
     latency: Mutex<Histogram<u64>>,
+    phase_two: Mutex<Histogram<u64>>,
     failure: Mutex<Option<String>>,
     changed: Notify,
     /// `None`: a transaction starts when another one is over.
@@ -168,6 +171,7 @@ impl Load {
             Some(transaction_event::Body::Lease(lease)) => lease,
             other => bail!("the transaction session was not opened: {other:?}"),
         };
+        let histogram = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3)?;
         let shared = Arc::new(Shared {
             transactions,
             branches,
@@ -179,7 +183,8 @@ impl Load {
             active: AtomicUsize::new(0),
             completed: AtomicU64::new(0),
             received: AtomicU64::new(2),
-            latency: Mutex::new(Histogram::new_with_bounds(1, MAX_LATENCY_US, 3)?),
+            latency: Mutex::new(histogram.clone()),
+            phase_two: Mutex::new(histogram),
             failure: Mutex::new(None),
             changed: Notify::new(),
             arrivals: Mutex::default(),
@@ -195,11 +200,17 @@ impl Load {
     /// Forgets the latencies so far.
     pub(super) fn reset_latency(&self) {
         self.shared.latency.lock().reset();
+        self.shared.phase_two.lock().reset();
     }
 
     /// A copy of the latencies, begin to the commit's answer, in microseconds.
     pub(crate) fn latency(&self) -> Histogram<u64> {
         self.shared.latency.lock().clone()
+    }
+
+    /// The same from the first news of a decision until the transaction is over.
+    pub(super) fn phase_two(&self) -> Histogram<u64> {
+        self.shared.phase_two.lock().clone()
     }
 
     /// The counters now.
@@ -375,6 +386,10 @@ impl Shared {
         let (Some(place), v1::Action::Commit) = (known, order.action()) else {
             return self.fail(format!("an order that was not to be expected: {order:?}"));
         };
+        self.places[place]
+            .lock()
+            .heard
+            .get_or_insert_with(clock::now);
         let tag = FINISHED | (place as u64 + 1);
         self.branches.push(ask(tag, finished(order)));
     }
@@ -386,11 +401,11 @@ impl Shared {
     fn decided(&self, place: usize, xid: u64) {
         let started = self.step(place, |transaction| {
             transaction.decided = transaction.xid == xid;
+            transaction.heard.get_or_insert_with(clock::now);
             transaction.started
         });
         if let Some(Some(started)) = started {
-            let micros = (clock::now() - started).as_micros() as u64;
-            self.latency.lock().saturating_record(micros.max(1));
+            record(&self.latency, started);
         }
     }
 
@@ -405,9 +420,11 @@ impl Shared {
             let result = change(&mut transaction);
             // Two done and two finished.
             let over = transaction.decided && transaction.acknowledged == 4;
-            (result, over.then_some(transaction.xid))
+            let heard = transaction.heard.filter(|_| over);
+            (result, heard.map(|heard| (transaction.xid, heard)))
         };
-        if let Some(xid) = over {
+        if let Some((xid, heard)) = over {
+            record(&self.phase_two, heard);
             self.by_xid.lock().remove(&xid);
             self.completed.fetch_add(1, SeqCst);
             if self.active.fetch_sub(1, SeqCst) == 1 {
@@ -449,6 +466,11 @@ impl Shared {
             self.transactions.push(request(SESSION, renew));
         }
     }
+}
+
+fn record(times: &Mutex<Histogram<u64>>, since: Instant) {
+    let micros = (clock::now() - since).as_micros() as u64;
+    times.lock().saturating_record(micros.max(1));
 }
 
 fn request(tag: u64, body: transaction_request::Body) -> v1::TransactionRequest {

@@ -41,6 +41,7 @@ async fn one_transaction_at_a_time_has_a_known_number_of_messages() {
     let measured = echoed(1).await;
     assert_messages(measured, 1.0);
     assert!(measured.p50_us > 0.0 && measured.p50_us <= measured.p99_us);
+    assert!((1.0..=measured.phase_two_p99_us).contains(&measured.phase_two_p50_us));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,6 +68,8 @@ fn the_share_is_of_the_tighter_limit() {
         messages_each: 18.0,
         p50_us: 100.0,
         p99_us: 200.0,
+        phase_two_p50_us: 50.0,
+        phase_two_p99_us: 80.0,
         forced_writes_each: 0.1,
         member_messages_each: 0.0,
         log_entries_each: 0.2,
@@ -99,6 +102,8 @@ fn json_has_the_agreed_names() {
         messages_each: 1.0,
         p50_us: 1.0,
         p99_us: 1.0,
+        phase_two_p50_us: 1.0,
+        phase_two_p99_us: 1.0,
         forced_writes_each: 1.0,
         member_messages_each: 0.0,
         log_entries_each: 1.0,
@@ -128,6 +133,8 @@ fn json_has_the_agreed_names() {
         "log_entries_per_s",
         "share_of_limit",
         "p50_in_forced_writes",
+        "phase_two_p50_us",
+        "phase_two_p99_us",
         "idle_mb",
         "loaded_mb",
     ];
