@@ -20,6 +20,7 @@ use crate::{
     quiet::Gate,
     report::{self, Sample, median, progress},
 };
+use counted::Counts;
 use figures::{Figures, Samples};
 use hot::{Hot, Mode};
 use server::{Database, Kind};
@@ -105,7 +106,8 @@ Figures; per second are transactions with one statement:
                             whose pool tests every connection that is given back
   statements_per_branch     run by PostgreSQL in phase one, counted by pg_stat_statements, BEGIN, SET
                             and COMMIT included
-Phase two adds one DELETE for up to 500 branches.";
+Phase two adds one DELETE for up to 500 branches. SQLite makes no trips, so it has no counts and no
+way by hand; its plain transactions share one connection.";
 
 impl Options {
     fn wants(&self, workload: Workload) -> bool {
@@ -170,6 +172,7 @@ impl Bench<'_> {
         let mut ways = Vec::new();
         if random {
             ways.extend([Way::Plain, Way::At, Way::Naive, Way::WithoutCoordinator]);
+            ways.retain(|way| *way != Way::Naive || self.database.kind.has_server());
         } else if rollback {
             ways.push(Way::At);
         }
@@ -180,8 +183,7 @@ impl Bench<'_> {
             return Ok(Vec::new());
         }
         let (kind, work) = (self.database.kind, Work::Random);
-        let counts = counted::count(&self.database, work).await?;
-        progress(format!("{}, {}: {counts:?}", kind.name(), work.name()));
+        let counts = self.count(work).await?;
         let (mut committed, mut rolled_back) = (Vec::new(), Vec::new());
         for &concurrency in &self.options.concurrency {
             let samples = self.rounds(work, &ways, concurrency).await?;
@@ -207,13 +209,23 @@ impl Bench<'_> {
         ] {
             if self.options.wants(workload) {
                 let kind = self.database.kind;
-                let counts = counted::count(&self.database, work).await?;
-                progress(format!("{}, {}: {counts:?}", kind.name(), work.name()));
+                let counts = self.count(work).await?;
                 let samples = self.rounds(work, &ways, 1).await?;
                 rows.push(Figures::committed(kind, work, 1, &samples, counts));
             }
         }
         Ok(rows)
+    }
+
+    /// Trips and statements, where the database is a server.
+    async fn count(&self, work: Work) -> anyhow::Result<Option<Counts>> {
+        let kind = self.database.kind;
+        if !kind.has_server() {
+            return Ok(None);
+        }
+        let counts = counted::count(&self.database, work).await?;
+        progress(format!("{}, {}: {counts:?}", kind.name(), work.name()));
+        Ok(Some(counts))
     }
 
     /// All rounds of these ways, which take turns.

@@ -62,7 +62,7 @@ pub(super) async fn count(database: &Database, work: Work) -> anyhow::Result<Cou
         proxy,
         statements: match database.kind {
             Kind::Postgres => Some(PgConnection::connect(&database.url()).await?),
-            Kind::MariaDb | Kind::MySql => None,
+            Kind::MariaDb | Kind::MySql | Kind::Sqlite => None,
         },
     };
     let (plain_round_trips, _) = counter.count(store.as_ref(), counted, plain).await?;
@@ -98,11 +98,11 @@ impl Counter {
         }
         settle(store).await?;
         let (mut trips, mut statements) = (Vec::new(), Vec::new());
-        let mut before = (self.proxy.trips(), self.statements().await?);
+        let mut before = (self.proxy.trips_of_each(), self.statements().await?);
         for number in WARM_UP..WARM_UP + counted {
             one(number).await?;
-            let after = (self.proxy.trips(), self.statements().await?);
-            trips.push(Sample::quiet((after.0 - before.0) as f64));
+            let after = (self.proxy.trips_of_each(), self.statements().await?);
+            trips.push(Sample::quiet(of_busiest(&before.0, &after.0) as f64));
             let both = after.1.zip(before.1);
             statements.extend(both.map(|(after, before)| Sample::quiet((after - before) as f64)));
             before = after;
@@ -123,6 +123,17 @@ impl Counter {
                 .context("pg_stat_statements is not there: install PostgreSQL's contrib package")?;
         Ok(Some(sum))
     }
+}
+
+/// The trips of the transaction's own connection. If a statement is slow, the agent asks on another
+/// one whether it waits for a lock, and the branch does not wait for that answer.
+fn of_busiest(before: &[u64], after: &[u64]) -> u64 {
+    let before = before.iter().chain(std::iter::repeat(&0));
+    let made = after
+        .iter()
+        .zip(before)
+        .map(|(after, before)| after - before);
+    made.max().unwrap_or_default()
 }
 
 /// Waits until the connections are back in their pools, which test them first: that trip counts

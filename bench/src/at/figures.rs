@@ -47,7 +47,7 @@ impl Figures {
         work: Work,
         concurrency: u32,
         samples: &Samples,
-        counts: Counts,
+        counts: Option<Counts>,
     ) -> Self {
         let of = |way| median_of(samples, way);
         let at = of(Way::At).unwrap_or_default();
@@ -63,9 +63,9 @@ impl Figures {
             ratio: to_plain(at),
             ratio_to_naive: of(Way::Naive).map(|naive| rounded(at / naive)),
             ratio_without_coordinator: of(Way::WithoutCoordinator).and_then(to_plain),
-            plain_round_trips: Some(rounded(counts.plain_round_trips)),
-            round_trips_per_branch: Some(rounded(counts.round_trips)),
-            statements_per_branch: counts.statements.map(rounded),
+            plain_round_trips: counts.map(|counts| rounded(counts.plain_round_trips)),
+            round_trips_per_branch: counts.map(|counts| rounded(counts.round_trips)),
+            statements_per_branch: counts.and_then(|counts| counts.statements).map(rounded),
             ..Self::default()
         }
     }

@@ -6,6 +6,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
 
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -17,7 +18,8 @@ const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A running proxy; it ends when it is dropped.
 pub(crate) struct Proxy {
-    trips: Arc<AtomicU64>,
+    /// Of each connection, in the order in which they came.
+    trips: Arc<Mutex<Vec<Arc<AtomicU64>>>>,
     /// The port of 127.0.0.1 on which it listens.
     pub(crate) port: u16,
     _tasks: JoinSet<()>,
@@ -31,14 +33,16 @@ impl Proxy {
     pub(crate) async fn start(target: String) -> std::io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
-        let trips = Arc::new(AtomicU64::new(0));
+        let trips = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = JoinSet::new();
         let counted = Arc::clone(&trips);
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
+                let its_trips = Arc::default();
+                counted.lock().push(Arc::clone(&its_trips));
                 // A connection that breaks is reported by the client at its other end.
-                connections.spawn(connection(client, target.clone(), Arc::clone(&counted)));
+                connections.spawn(connection(client, target.clone(), its_trips));
             }
         });
         Ok(Self {
@@ -50,7 +54,13 @@ impl Proxy {
 
     /// Round trips so far.
     pub(crate) fn trips(&self) -> u64 {
-        self.trips.load(SeqCst)
+        self.trips_of_each().iter().sum()
+    }
+
+    /// The same for each connection. Those that come later are added at the end.
+    pub(super) fn trips_of_each(&self) -> Vec<u64> {
+        let trips = self.trips.lock();
+        trips.iter().map(|trips| trips.load(SeqCst)).collect()
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod mariadb;
 mod postgres;
+mod sqlite;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -31,6 +32,7 @@ pub(crate) enum Kind {
     MariaDb,
     #[value(name = "mysql")]
     MySql,
+    Sqlite,
 }
 
 impl Kind {
@@ -40,15 +42,27 @@ impl Kind {
             Self::Postgres => "postgres",
             Self::MariaDb => "mariadb",
             Self::MySql => "mysql",
+            Self::Sqlite => "sqlite",
         }
     }
+
+    /// Whether statements make a trip to another process.
+    pub(super) fn has_server(self) -> bool {
+        self != Self::Sqlite
+    }
+}
+
+/// What a database ends with.
+enum Home {
+    Server(Box<Running>),
+    Folder(TempDir),
 }
 
 /// A running database.
 pub(crate) struct Database {
-    running: Running,
+    home: Home,
     pub(super) kind: Kind,
-    /// Where it listens, like `127.0.0.1:5432`.
+    /// Where it listens, like `127.0.0.1:5432`, or the folder of its file.
     pub(crate) address: String,
     /// How clients connect: what comes before and after the address.
     around: (&'static str, &'static str),
@@ -64,6 +78,7 @@ impl Database {
             Kind::Postgres => postgres::start().await,
             Kind::MariaDb => mariadb::start().await,
             Kind::MySql => mariadb::start_mysql().await,
+            Kind::Sqlite => sqlite::start().await,
         }
     }
 
@@ -82,8 +97,25 @@ impl Database {
     /// # Errors
     /// When it does not end.
     pub(crate) async fn stop(self) -> anyhow::Result<()> {
-        self.running.stop().await
+        match self.home {
+            Home::Server(running) => running.stop().await,
+            Home::Folder(folder) => Ok(folder.close()?),
+        }
     }
+
+    /// The last that its server has said.
+    fn tail(&self) -> String {
+        match &self.home {
+            Home::Server(running) => running.tail(),
+            Home::Folder(_) => String::new(),
+        }
+    }
+}
+
+/// The rows of the table, as they stand behind VALUES.
+fn stock_values() -> String {
+    let row = |n| format!("({n}, 'product {n}', 1000000, 0, 'shelf {}')", n % 100);
+    Vec::from_iter((1..=ROWS).map(row)).join(", ")
 }
 
 /// Databases refuse to run as root. Then one runs as the first of these users that there is, who

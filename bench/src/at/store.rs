@@ -2,6 +2,8 @@
 
 mod mariadb;
 mod postgres;
+mod question_marks;
+mod sqlite;
 
 use std::{
     ops::Range,
@@ -135,6 +137,7 @@ pub(super) async fn with_agent(
     match kind {
         Kind::Postgres => postgres::with_agent(agent, url, connections).await,
         Kind::MariaDb | Kind::MySql => mariadb::with_agent(agent, url, connections).await,
+        Kind::Sqlite => sqlite::with_agent(agent, url, connections).await,
     }
 }
 
@@ -152,10 +155,12 @@ pub(super) fn local(
     let (registrar, task) = match kind {
         Kind::Postgres => LocalRegistrar::start(postgres::finisher(phase_two)?),
         Kind::MariaDb | Kind::MySql => LocalRegistrar::start(mariadb::finisher(phase_two)?),
+        Kind::Sqlite => LocalRegistrar::start(sqlite::finisher(phase_two)?),
     };
     let store: Arc<dyn Store> = match kind {
         Kind::Postgres => Arc::new(postgres::local(registrar, url, connections)?),
         Kind::MariaDb | Kind::MySql => Arc::new(mariadb::local(registrar, url, connections)?),
+        Kind::Sqlite => Arc::new(sqlite::local(registrar, url, connections)?),
     };
     Ok((store, task))
 }

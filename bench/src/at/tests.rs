@@ -1,4 +1,4 @@
-use super::{counted::Counts, *};
+use super::*;
 use crate::report::Row as _;
 
 const COUNTS: Counts = Counts {
@@ -45,7 +45,7 @@ fn ratios_are_of_medians_and_json_has_the_agreed_names() {
         (Way::WithoutCoordinator, 160.0),
         (Way::RolledBack, 80.0),
     ]);
-    let row = Figures::committed(Kind::Postgres, Work::Random, 8, &samples, COUNTS);
+    let row = Figures::committed(Kind::Postgres, Work::Random, 8, &samples, Some(COUNTS));
     let expected = serde_json::json!({
         "database": "postgres", "workload": "random", "concurrency": 8, "open_ms": 0,
         "plain_per_s": 200.0, "at_per_s": 120.0, "naive_per_s": 60.0,
@@ -68,7 +68,7 @@ fn what_was_not_measured_is_empty() {
         statements: None,
         ..COUNTS
     };
-    let row = Figures::committed(Kind::MariaDb, Work::Insert1000, 1, &samples, counts);
+    let row = Figures::committed(Kind::MariaDb, Work::Insert1000, 1, &samples, Some(counts));
     let expected = serde_json::json!({
         "database": "mariadb", "workload": "insert_1000", "concurrency": 1, "open_ms": 0,
         "plain_per_s": 10.0, "at_per_s": 5.0, "ratio": 0.5,
@@ -93,7 +93,7 @@ async fn are_counted(kind: Kind, expected: [(Work, f64, f64); 3]) {
         match kind {
             // BEGIN, two settings, the statement, the undo record, COMMIT.
             Kind::Postgres => assert_eq!(counts.statements, Some(5.0), "{counts:?}"),
-            Kind::MariaDb | Kind::MySql => assert_eq!(counts.statements, None),
+            Kind::MariaDb | Kind::MySql | Kind::Sqlite => assert_eq!(counts.statements, None),
         }
     }
     database.stop().await.unwrap();
@@ -120,4 +120,26 @@ async fn branches_are_counted_on_mariadb() {
         (Work::Update1000, 4.0, 5.0),
     ];
     are_counted(Kind::MariaDb, expected).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_work_runs_and_is_finished_on_sqlite() {
+    let database = Database::start(Kind::Sqlite).await.unwrap();
+    let url = database.url();
+    let (store, deleter) = store::local(Kind::Sqlite, &url, 1, &url).unwrap();
+    for (number, work) in (1..).zip([Work::Random, Work::Insert1000, Work::Update1000]) {
+        store.plain(work.job()).await.unwrap();
+        let xid = ways::xid(number).unwrap();
+        store.branch_in(xid, work.job()).await.unwrap();
+    }
+    store.close().await;
+    drop(store);
+    deleter.await.unwrap();
+    let totals = "SELECT (SELECT sum(1000000 - count) FROM stock), \
+                  (SELECT count(*) FROM deliveries), (SELECT count(*) FROM undo_log)";
+    let pool = sqlx::SqlitePool::connect(&url).await.unwrap();
+    let found: (i64, i64, i64) = sqlx::query_as(totals).fetch_one(&pool).await.unwrap();
+    assert_eq!(found, (2_002, 2_000, 0));
+    pool.close().await;
+    database.stop().await.unwrap();
 }

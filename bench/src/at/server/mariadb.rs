@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use sqlx::{Connection as _, MySqlConnection};
 use tempfile::TempDir;
 
-use super::{Database, Kind, LOOK, ROWS, START, folder_of, other_user, run};
+use super::{Database, Home, Kind, LOOK, START, folder_of, other_user, run, stock_values};
 use crate::{child::Running, clock};
 
 /// Where its programs are that are not on every user's path.
@@ -81,7 +81,7 @@ async fn serve(
 ) -> anyhow::Result<Database> {
     words.extend(SETTINGS.map(Into::into));
     let database = Database {
-        running: Running::start(kind.name(), "TERM", folder, words)?,
+        home: Home::Server(Running::start(kind.name(), "TERM", folder, words)?.into()),
         kind,
         address: format!("127.0.0.1:{port}"),
         around: ("mysql://root@", "/bench"),
@@ -97,13 +97,12 @@ async fn fill(database: &Database) -> anyhow::Result<()> {
         match MySqlConnection::connect(&server).await {
             Ok(connection) => break connection,
             Err(error) if clock::now() >= until => {
-                let tail = database.running.tail();
+                let tail = database.tail();
                 bail!("the database does not come up: {error}; {tail}");
             }
             Err(_) => tokio::time::sleep(LOOK).await,
         }
     };
-    let row = |n| format!("({n}, 'product {n}', 1000000, 0, 'shelf {}')", n % 100);
     let fill = format!(
         "CREATE DATABASE bench CHARACTER SET utf8mb4;
          CREATE TABLE bench.stock (
@@ -113,7 +112,7 @@ async fn fill(database: &Database) -> anyhow::Result<()> {
              id BIGINT PRIMARY KEY, product BIGINT NOT NULL, count BIGINT NOT NULL) ENGINE = InnoDB;
          INSERT INTO bench.stock
              VALUES {}",
-        Vec::from_iter((1..=ROWS).map(row)).join(", ")
+        stock_values()
     );
     sqlx::raw_sql(sqlx::AssertSqlSafe(fill))
         .execute(&mut connection)

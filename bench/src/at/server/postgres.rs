@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use sqlx::{Connection as _, PgConnection};
 use tempfile::TempDir;
 
-use super::{Database, Kind, LOOK, ROWS, START, folder_of, other_user, run};
+use super::{Database, Home, Kind, LOOK, ROWS, START, folder_of, other_user, run};
 use crate::{child::Running, clock};
 
 /// Where Debian puts PostgreSQL's programs.
@@ -50,7 +50,7 @@ pub(super) async fn start() -> anyhow::Result<Database> {
         words.extend(["-c".into(), setting.into()]);
     }
     let database = Database {
-        running: Running::start("PostgreSQL", "INT", folder, words)?,
+        home: Home::Server(Running::start("PostgreSQL", "INT", folder, words)?.into()),
         kind: Kind::Postgres,
         address: format!("127.0.0.1:{port}"),
         around: ("postgres://bench@", "/postgres"),
@@ -66,7 +66,7 @@ async fn fill(database: &Database) -> anyhow::Result<()> {
         match PgConnection::connect(&url).await {
             Ok(connection) => break connection,
             Err(error) if clock::now() >= until => {
-                let tail = database.running.tail();
+                let tail = database.tail();
                 bail!("PostgreSQL does not come up: {error}; {tail}");
             }
             Err(_) => tokio::time::sleep(LOOK).await,

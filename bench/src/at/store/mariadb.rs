@@ -1,9 +1,6 @@
 //! The statements on MariaDB.
 
-use std::{
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use accede_proto::Xid;
 use accede_rm_agent::{Registrar, RmAgent, RmAgentBuilder, mariadb::AtPool};
@@ -12,15 +9,8 @@ use sqlx::{
     AssertSqlSafe, Executor, MySqlPool, Row as _, mysql::MySqlPoolOptions, mysql::MySqlRow,
 };
 
-use super::{BATCH, Job, RESOURCE, Store};
+use super::{Job, RESOURCE, Store, question_marks};
 use crate::at::local::Finisher;
-
-const CHANGE: &str = "UPDATE stock SET count = count - 1 WHERE product = ?";
-const CHANGE_BATCH: &str = "UPDATE stock SET count = count - 1 WHERE product >= ? AND product < ?";
-static ADD_BATCH: LazyLock<Arc<str>> = LazyLock::new(|| {
-    let rows = vec!["(?, ?, ?)"; BATCH as usize].join(", ");
-    format!("INSERT INTO deliveries (id, product, count) VALUES {rows}").into()
-});
 
 pub(super) struct MariaDb {
     plain: MySqlPool,
@@ -80,17 +70,7 @@ pub(super) fn finisher(url: &str) -> sqlx::Result<Finisher> {
 }
 
 async fn run<'e>(job: Job, on: impl Executor<'e, Database = sqlx::MySql>) -> sqlx::Result<()> {
-    let query = match job {
-        Job::Change(product) => sqlx::query(CHANGE).bind(product),
-        Job::ChangeBatch(products) => sqlx::query(CHANGE_BATCH)
-            .bind(products.start)
-            .bind(products.end),
-        Job::AddBatch(ids) => {
-            let query = sqlx::query(AssertSqlSafe(Arc::clone(&ADD_BATCH)));
-            ids.fold(query, |query, id| query.bind(id).bind(id % 100).bind(1_i64))
-        }
-    };
-    query.execute(on).await.map(drop)
+    question_marks::query(job).execute(on).await.map(drop)
 }
 
 impl Store for MariaDb {
@@ -170,10 +150,7 @@ impl Store for MariaDb {
     }
 
     fn is_undo_left(&self) -> BoxFuture<'_, sqlx::Result<bool>> {
-        Box::pin(
-            sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM undo_log WHERE log_status = 0)")
-                .fetch_one(&self.plain),
-        )
+        Box::pin(sqlx::query_scalar(question_marks::IS_UNDO_LEFT).fetch_one(&self.plain))
     }
 
     fn settled(&self) -> BoxFuture<'_, ()> {

@@ -1,0 +1,35 @@
+//! A throw-away file of SQLite.
+
+use accede_rm_agent::schema;
+use anyhow::Context as _;
+use sqlx::{Connection as _, SqliteConnection};
+use tempfile::TempDir;
+
+use super::{Database, Home, Kind, stock_values};
+
+pub(super) async fn start() -> anyhow::Result<Database> {
+    let folder = TempDir::with_prefix("accede-bench-")?;
+    let database = Database {
+        kind: Kind::Sqlite,
+        address: folder.path().display().to_string(),
+        around: ("sqlite://", "/bench.db"),
+        home: Home::Folder(folder),
+    };
+    schema::create(&database.url()).await?;
+    let fill = format!(
+        "CREATE TABLE stock (
+             product INTEGER PRIMARY KEY, name TEXT NOT NULL, count INTEGER NOT NULL,
+             reserved INTEGER NOT NULL, note TEXT);
+         CREATE TABLE deliveries (
+             id INTEGER PRIMARY KEY, product INTEGER NOT NULL, count INTEGER NOT NULL);
+         INSERT INTO stock VALUES {}",
+        stock_values()
+    );
+    let mut connection = SqliteConnection::connect(&database.url()).await?;
+    sqlx::raw_sql(sqlx::AssertSqlSafe(fill))
+        .execute(&mut connection)
+        .await
+        .context("cannot fill the database")?;
+    connection.close().await?;
+    Ok(database)
+}
