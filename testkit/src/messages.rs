@@ -13,6 +13,12 @@ use crate::{
     trial::Trial,
 };
 
+/// One of so many cases begins with a death at each step. Deaths that are drawn may all miss the few
+/// steps between a handler's work and the commit.
+const SWEEP_EVERY: u64 = 8;
+/// The most steps that such a case goes through. Its time grows with their square.
+const SWEEP_STEPS: usize = 100;
+
 /// The subscriber that is tried out.
 #[derive(Debug)]
 pub struct Messages(pub(crate) Recipient);
@@ -35,6 +41,7 @@ impl Trial<Messages> {
             let played = self
                 .play(
                     &case,
+                    seed % SWEEP_EVERY == 1,
                     &message,
                     &expected[case.scripts.len() - 1],
                     &mut story,
@@ -61,6 +68,7 @@ impl Trial<Messages> {
     async fn play(
         &self,
         case: &Case,
+        sweeps: bool,
         message: impl Fn(u64) -> Message,
         expected: &str,
         story: &mut Vec<String>,
@@ -70,6 +78,12 @@ impl Trial<Messages> {
         for script in &case.scripts {
             let (number, message) = (script.number, message(script.number));
             let receive = || self.subject.0.receive(&message);
+            if sweeps && number == 0 {
+                let last = self.die_at_each_step(&message).await;
+                story.push(format!(
+                    "message 0 comes to agents that die after steps 1 to {last}"
+                ));
+            }
             for delivery in &script.deliveries {
                 let how = match delivery {
                     Delivery::Dies(polls) => {
@@ -102,6 +116,19 @@ impl Trial<Messages> {
                 found,
             }),
         }
+    }
+
+    /// Until an agent lives to the end of the delivery. Returns the last step that was tried.
+    async fn die_at_each_step(&self, message: &Message) -> usize {
+        for step in 1..=SWEEP_STEPS {
+            if polled(step, self.subject.0.receive(message))
+                .await
+                .is_some()
+            {
+                return step;
+            }
+        }
+        SWEEP_STEPS
     }
 
     async fn deliver(&self, message: &Message) -> Result<(), Rule> {
