@@ -2,8 +2,8 @@
 
 mod mariadb;
 mod postgres;
-mod question_marks;
 mod sqlite;
+mod statements;
 
 use std::{
     ops::Range,

@@ -9,7 +9,10 @@ use sqlx::{
     AssertSqlSafe, Executor, MySqlPool, Row as _, mysql::MySqlPoolOptions, mysql::MySqlRow,
 };
 
-use super::{Job, RESOURCE, Store, question_marks};
+use super::{
+    Job, RESOURCE, Store,
+    statements::{IS_UNDO_LEFT, QUESTION_MARKS},
+};
 use crate::at::local::Finisher;
 
 pub(super) struct MariaDb {
@@ -70,7 +73,7 @@ pub(super) fn finisher(url: &str) -> sqlx::Result<Finisher> {
 }
 
 async fn run<'e>(job: Job, on: impl Executor<'e, Database = sqlx::MySql>) -> sqlx::Result<()> {
-    question_marks::query(job).execute(on).await.map(drop)
+    QUESTION_MARKS.query(job).execute(on).await.map(drop)
 }
 
 impl Store for MariaDb {
@@ -150,7 +153,7 @@ impl Store for MariaDb {
     }
 
     fn is_undo_left(&self) -> BoxFuture<'_, sqlx::Result<bool>> {
-        Box::pin(sqlx::query_scalar(question_marks::IS_UNDO_LEFT).fetch_one(&self.plain))
+        Box::pin(sqlx::query_scalar(IS_UNDO_LEFT).fetch_one(&self.plain))
     }
 
     fn settled(&self) -> BoxFuture<'_, ()> {

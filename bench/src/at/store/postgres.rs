@@ -1,32 +1,17 @@
 //! The statements on PostgreSQL.
 
-use std::{
-    fmt::Write as _,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use accede_proto::Xid;
 use accede_rm_agent::{AtPool, Registrar, RmAgent, RmAgentBuilder};
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Executor, PgPool, Row as _, postgres::PgPoolOptions, postgres::PgRow};
+use sqlx::{Executor, PgPool, Row as _, postgres::PgPoolOptions, postgres::PgRow};
 
-use super::{BATCH, Job, RESOURCE, Store};
+use super::{
+    Job, RESOURCE, Store,
+    statements::{IS_UNDO_LEFT, NUMBERED},
+};
 use crate::at::local::Finisher;
-
-const CHANGE: &str = "UPDATE stock SET count = count - 1 WHERE product = $1";
-const CHANGE_BATCH: &str =
-    "UPDATE stock SET count = count - 1 WHERE product >= $1 AND product < $2";
-static ADD_BATCH: LazyLock<Arc<str>> = LazyLock::new(|| {
-    let mut sql = "INSERT INTO deliveries (id, product, count) VALUES ".to_owned();
-    for row in 0..BATCH {
-        let comma = if row == 0 { "" } else { ", " };
-        let first = row * 3 + 1;
-        // A String takes all that is written to it.
-        let _ = write!(sql, "{comma}(${first}, ${}, ${})", first + 1, first + 2);
-    }
-    sql.into()
-});
 
 pub(super) struct Postgres {
     plain: PgPool,
@@ -90,17 +75,7 @@ pub(super) fn finisher(url: &str) -> sqlx::Result<Finisher> {
 }
 
 async fn run<'e>(job: Job, on: impl Executor<'e, Database = sqlx::Postgres>) -> sqlx::Result<()> {
-    let query = match job {
-        Job::Change(product) => sqlx::query(CHANGE).bind(product),
-        Job::ChangeBatch(products) => sqlx::query(CHANGE_BATCH)
-            .bind(products.start)
-            .bind(products.end),
-        Job::AddBatch(ids) => {
-            let query = sqlx::query(AssertSqlSafe(Arc::clone(&ADD_BATCH)));
-            ids.fold(query, |query, id| query.bind(id).bind(id % 100).bind(1_i64))
-        }
-    };
-    query.execute(on).await.map(drop)
+    NUMBERED.query(job).execute(on).await.map(drop)
 }
 
 impl Store for Postgres {
@@ -181,10 +156,7 @@ impl Store for Postgres {
     }
 
     fn is_undo_left(&self) -> BoxFuture<'_, sqlx::Result<bool>> {
-        Box::pin(
-            sqlx::query_scalar("SELECT EXISTS (SELECT FROM undo_log WHERE log_status = 0)")
-                .fetch_one(&self.plain),
-        )
+        Box::pin(sqlx::query_scalar(IS_UNDO_LEFT).fetch_one(&self.plain))
     }
 
     fn settled(&self) -> BoxFuture<'_, ()> {

@@ -11,7 +11,10 @@ use sqlx::{
     sqlite::{SqliteConnectOptions, SqlitePoolOptions, SqliteSynchronous},
 };
 
-use super::{Job, RESOURCE, Store, question_marks};
+use super::{
+    Job, RESOURCE, Store,
+    statements::{IS_UNDO_LEFT, QUESTION_MARKS},
+};
 use crate::at::local::Finisher;
 
 /// SQLite has no queue for its write lock: a connection may ask in vain until the round is over.
@@ -67,7 +70,7 @@ pub(super) fn finisher(url: &str) -> sqlx::Result<Finisher> {
 }
 
 async fn run<'e>(job: Job, on: impl Executor<'e, Database = sqlx::Sqlite>) -> sqlx::Result<()> {
-    question_marks::query(job).execute(on).await.map(drop)
+    QUESTION_MARKS.query(job).execute(on).await.map(drop)
 }
 
 impl Store for Sqlite {
@@ -105,7 +108,7 @@ impl Store for Sqlite {
     }
 
     fn is_undo_left(&self) -> BoxFuture<'_, sqlx::Result<bool>> {
-        Box::pin(sqlx::query_scalar(question_marks::IS_UNDO_LEFT).fetch_one(&self.plain))
+        Box::pin(sqlx::query_scalar(IS_UNDO_LEFT).fetch_one(&self.plain))
     }
 
     /// Only the count of trips needs it.
