@@ -16,6 +16,7 @@ use clap::{Args, ValueEnum};
 use tempfile::TempDir;
 
 use crate::{
+    clock,
     coordinator::Coordinator,
     quiet::Gate,
     report::{self, Sample, median, progress},
@@ -60,6 +61,7 @@ pub(crate) struct Options {
 enum Workload {
     Random,
     Rollback,
+    Lone,
     #[value(name = "hot_exclusive")]
     HotExclusive,
     #[value(name = "hot_escrow")]
@@ -80,6 +82,7 @@ Workloads:
   random                    one UPDATE of one random row
   rollback                  the same, rolled back by the coordinator; its rows come again only when
                             all others had their turn, so that no branch waits for an undo
+  lone                      as random, in one task that pauses for 25 ms before each transaction
   hot_exclusive, hot_escrow 32 writers of one row, whose transactions stay open for open_ms after the
                             local commit, as for a second branch; PostgreSQL only
   insert_1000               one INSERT of 1,000 rows, in one task
@@ -100,6 +103,9 @@ Figures; per second are transactions with one statement:
                             included, / plain_per_s
   rollback_cost             at_per_s / rollback_per_s: a branch that is rolled back costs so many
                             that commit
+  phase_two_us              of lone, the median from the commit's answer until the coordinator says
+                            that the branch is finished: the order, the DELETE of the undo row, the
+                            agent's answer and its forced write; asked without a pause
   plain_round_trips, round_trips_per_branch
                             between client and database, of a plain transaction and of a branch in
                             phase one, counted by a proxy; a plain transaction's last one is sqlx's,
@@ -158,6 +164,9 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
 impl Bench<'_> {
     async fn all(&mut self) -> anyhow::Result<Vec<Figures>> {
         let mut rows = self.random_rows().await?;
+        if self.options.wants(Workload::Lone) {
+            rows.push(self.lone().await?);
+        }
         if self.database.kind == Kind::Postgres {
             rows.extend(self.hot_rows().await?);
         }
@@ -197,6 +206,29 @@ impl Bench<'_> {
         }
         committed.extend(rolled_back);
         Ok(committed)
+    }
+
+    /// Phase two of transactions that have the agent and the coordinator to themselves.
+    async fn lone(&mut self) -> anyhow::Result<Figures> {
+        let (kind, rounds) = (self.database.kind, self.options.rounds);
+        let open = Arc::new(Ways::open(&self.database, &self.coordinator, 1).await?);
+        let (mut rates, mut times) = (Vec::new(), Vec::new());
+        for round in 1..=rounds {
+            let noisy = self.gate.wait().await?;
+            let (start, before) = (clock::now(), times.len());
+            while clock::now() - start < self.options.time() {
+                let value = open.lone_phase_two().await?.as_secs_f64() * 1e6;
+                times.push(Sample { value, noisy });
+            }
+            let value = (times.len() - before) as f64 / (clock::now() - start).as_secs_f64();
+            progress(format!(
+                "at, {}, lone, round {round} of {rounds}: {value:.0}/s",
+                kind.name()
+            ));
+            rates.push(Sample { value, noisy });
+        }
+        open.close().await;
+        Ok(Figures::lone(kind, median(rates), median(times)))
     }
 
     /// Statements over many rows, in one task.

@@ -26,6 +26,7 @@ pub(super) struct Figures {
     ratio_to_naive: Option<f64>,
     ratio_without_coordinator: Option<f64>,
     rollback_cost: Option<f64>,
+    phase_two_us: Option<f64>,
     plain_round_trips: Option<f64>,
     round_trips_per_branch: Option<f64>,
     statements_per_branch: Option<f64>,
@@ -85,6 +86,18 @@ impl Figures {
         }
     }
 
+    /// One transaction after the other, with pauses.
+    pub(super) fn lone(kind: Kind, at: f64, phase_two_us: f64) -> Self {
+        Self {
+            database: kind.name(),
+            workload: "lone",
+            concurrency: 1,
+            at_per_s: rounded(at),
+            phase_two_us: Some(rounded(phase_two_us)),
+            ..Self::default()
+        }
+    }
+
     /// One row that all writers want.
     pub(super) fn hot(mode: Mode, open_ms: u64, at: f64) -> Self {
         Self {
@@ -113,6 +126,7 @@ impl Row for Figures {
             "to naive",
             "without coordinator",
             "rollback cost",
+            "phase two µs",
             "trips plain",
             "trips AT",
             "statements",
@@ -133,6 +147,7 @@ impl Row for Figures {
             fine(self.ratio_to_naive),
             fine(self.ratio_without_coordinator),
             fine(self.rollback_cost),
+            whole(self.phase_two_us),
             fine(self.plain_round_trips),
             fine(self.round_trips_per_branch),
             fine(self.statements_per_branch),

@@ -32,7 +32,7 @@ impl LocalRegistrar {
     }
 }
 
-/// In batches, and after as long a wait for company as an agent's.
+/// In batches, and after as long a wait for company as a busy agent's.
 async fn commit(mut queue: mpsc::UnboundedReceiver<(Xid, u32)>, finisher: Finisher) {
     let limits = AgentLimits::default();
     let mut branches = Vec::new();

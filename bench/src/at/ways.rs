@@ -10,7 +10,9 @@ use std::{
 
 use accede_proto::{Xid, XidParts};
 use accede_rm_agent::{Registrar, RmAgent};
-use accede_tm_client::{GlobalTransaction, Options, TransactionClient};
+use accede_tm_client::{
+    Committed, GlobalTransaction, Options, Outcome, PhaseTwo, TransactionClient,
+};
 use anyhow::{Context as _, bail};
 use tokio::{task::JoinHandle, task::JoinSet, time::timeout};
 
@@ -24,6 +26,8 @@ use crate::{clock, coordinator::Coordinator};
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Pause between two looks whether undo rows are left.
 const LOOK: Duration = Duration::from_millis(3);
+/// Pause before a lone transaction: longer than any part waits for company.
+const LONE_PAUSE: Duration = Duration::from_millis(25);
 /// Statements of each task before a measurement.
 const WARM_UP: u32 = 20;
 
@@ -126,6 +130,23 @@ impl Ways {
         Ok(count as f64 / (clock::now() - start).as_secs_f64())
     }
 
+    /// Commits a transaction after a pause. The time from that answer until its branch is finished.
+    ///
+    /// # Errors
+    /// It failed, or was not finished in time.
+    pub(super) async fn lone_phase_two(&self) -> anyhow::Result<Duration> {
+        tokio::time::sleep(LONE_PAUSE).await;
+        let mut committed = self.committed(Work::Random.job()).await?;
+        let answered = clock::now();
+        while committed.phase_two != PhaseTwo::Finished {
+            committed = match self.transactions.outcome(committed.xid).await? {
+                Outcome::Committed(now) if clock::now() - answered < PATIENCE => now,
+                other => bail!("phase two of {} does not end: {other:?}", committed.xid),
+            };
+        }
+        Ok(clock::now() - answered)
+    }
+
     /// Opens the connections and prepares the statements.
     async fn warm_up(self: &Arc<Self>, way: Way, work: Work, tasks: u32) -> anyhow::Result<()> {
         let mut running = JoinSet::new();
@@ -165,9 +186,7 @@ impl Ways {
         match way {
             Way::Plain => self.store.plain(job).await?,
             Way::At => {
-                let global = self.begin().await?;
-                global.scope(self.store.branch(job)).await?;
-                global.commit().await?;
+                self.committed(job).await?;
             }
             Way::RolledBack => {
                 let global = self.begin().await?;
@@ -190,6 +209,12 @@ impl Ways {
             }
         }
         Ok(())
+    }
+
+    async fn committed(&self, job: Job) -> anyhow::Result<Committed> {
+        let global = self.begin().await?;
+        global.scope(self.store.branch(job)).await?;
+        Ok(global.commit().await?)
     }
 
     async fn begin(&self) -> anyhow::Result<GlobalTransaction> {
