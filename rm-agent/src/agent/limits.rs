@@ -7,8 +7,8 @@ use std::time::Duration;
 pub struct AgentLimits {
     /// Maximum number of commit orders whose undo records are deleted by one DELETE.
     pub commit_batch: usize,
-    /// How long a commit order waits for others, so that they share one DELETE. This delays nobody,
-    /// because the decision to commit has already released the row locks.
+    /// Pause after a DELETE of undo records. Commit orders that come in it share the next DELETE, and
+    /// an order that comes later does not wait. The decision has already released their row locks.
     pub commit_gather: Duration,
     /// Maximum number of AT branches that are rolled back in one local transaction.
     /// These are the branches whose orders came while the last such

@@ -18,6 +18,7 @@ use super::{
     resource::add,
     running::Rooms,
 };
+use crate::clock;
 
 /// How many orders are taken from the queue at once.
 const TAKE: usize = 1024;
@@ -230,17 +231,21 @@ async fn commit_in_batches(
     limits: AgentLimits,
 ) {
     let mut tasks = Vec::new();
+    let mut deleted_at = None;
     while queue.recv_many(&mut tasks, limits.commit_batch).await > 0 {
-        // One order at a time would cost the database as much as the branch itself did.
-        let more = async {
-            while tasks.len() < limits.commit_batch {
-                let room = limits.commit_batch - tasks.len();
-                if queue.recv_many(&mut tasks, room).await == 0 {
-                    return;
+        // One order at a time would cost a busy database as much as the branch itself did.
+        let pause = deleted_at.and_then(|at| limits.commit_gather.checked_sub(clock::now() - at));
+        if let Some(pause) = pause {
+            let more = async {
+                while tasks.len() < limits.commit_batch {
+                    let room = limits.commit_batch - tasks.len();
+                    if queue.recv_many(&mut tasks, room).await == 0 {
+                        return;
+                    }
                 }
-            }
-        };
-        let _ = timeout(limits.commit_gather, more).await;
+            };
+            let _ = timeout(pause, more).await;
+        }
         let branches: Vec<BranchKey> = tasks.iter().map(|task| task.work.branch).collect();
         add(&orders.resource().counters.deletes, 1);
         let Participant::Database(database) = orders.participant() else {
@@ -248,6 +253,7 @@ async fn commit_in_batches(
         };
         let delete = database.delete_undo(&branches);
         let result = within(limits.phase_two, delete).await;
+        deleted_at = Some(clock::now());
         for task in tasks.drain(..) {
             task.end(result.clone().map(|()| Ended::Finished)).await;
         }

@@ -43,6 +43,26 @@ async fn commits_share_deletes_and_each_is_answered() {
 }
 
 #[tokio::test]
+async fn a_lone_commit_does_not_wait_and_those_behind_it_share_a_delete() {
+    let limits = AgentLimits {
+        commit_batch: 3,
+        commit_gather: Duration::from_secs(3600),
+        ..quick()
+    };
+    let (agent, mut connection, fake) = attached(limits, session_limits()).await;
+    give(&connection, order(1, Action::Commit, 1)).await;
+    finished(connection.next().await);
+    for (number, in_hand) in [(2, 1), (3, 2)] {
+        give(&connection, order(number, Action::Commit, 1)).await;
+        agent.until_in_hand(in_hand).await;
+    }
+    give(&connection, order(4, Action::Commit, 1)).await;
+    finished(connection.next().await);
+    let deleted = [vec![key(1)], vec![key(2), key(3), key(4)]];
+    assert_eq!(*fake.done.lock(), deleted.map(Done::Deleted));
+}
+
+#[tokio::test]
 async fn a_batch_has_a_bound() {
     let limits = AgentLimits {
         commit_batch: 10,
