@@ -92,6 +92,13 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// What something has lately taken, after it took `latest` once more.
+pub(crate) fn smoothed(usual: Duration, latest: Duration) -> Duration {
+    /// The latest time counts for one part in so many.
+    const SMOOTHING: u32 = 8;
+    (usual * (SMOOTHING - 1) + latest) / SMOOTHING
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

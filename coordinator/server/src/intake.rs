@@ -15,7 +15,7 @@ use self::{
 };
 use crate::{
     clock,
-    limits::{BATCH_BYTES, BATCH_COMMANDS, QUEUE_FOR_ALL, QUEUE_FOR_BRANCHES, QUEUE_FOR_NEW_WORK},
+    limits::{BATCH_BYTES, QUEUE_FOR_ALL, QUEUE_FOR_BRANCHES, QUEUE_FOR_NEW_WORK},
     reply_to::ReplyTo,
     trouble::Trouble,
 };
@@ -149,11 +149,12 @@ impl Intake {
         }
     }
 
-    /// Takes what fits one entry, into the empty lists that the caller brings.
-    pub(crate) fn take(&self, mut drained: Drained) -> Drained {
+    /// Takes what fits one entry of at most so many commands, into the empty lists that the caller
+    /// brings.
+    pub(crate) fn take(&self, commands: usize, mut drained: Drained) -> Drained {
         let mut bytes = 0;
         let mut queue = self.queue.lock();
-        while drained.commands.len() < BATCH_COMMANDS && bytes < BATCH_BYTES {
+        while drained.commands.len() < commands && bytes < BATCH_BYTES {
             match queue.jobs.pop_front() {
                 Some(
                     Job::Command(command, to)

@@ -15,9 +15,9 @@
 //! # }
 //! ```
 //!
-//! The way of a request: a door checks it and queues a command; the driver puts everything that
-//! is queued into one log entry; when the entry is durable and applied, the driver hands out the
-//! answers and carries out the effects, in log order.
+//! The way of a request: a door checks it and queues a command; the driver puts what is queued
+//! into one log entry, or a burst into several; when an entry is durable and applied, the driver
+//! hands out the answers and carries out the effects, in log order.
 
 pub mod access;
 mod archive;

@@ -8,8 +8,14 @@ pub const BATCH_COMMANDS: usize = 4096;
 /// Once the commands of a log entry have this many bytes, it takes no further command.
 pub const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum number of log entries that are proposed but not yet applied: one is being written, and
-/// one is queued behind it. Further commands wait, so that they share the next entry.
+/// one is queued behind it. Further commands wait, so that they share the next entry. The full parts
+/// of a burst may be more, up to what so many entries of the largest size hold.
 pub const ENTRIES_IN_FLIGHT: usize = 2;
+/// A burst is logged in parts of this many commands, so that disk, daemon and clients work side by
+/// side.
+pub const PART_COMMANDS: usize = 256;
+/// If a forced write takes longer than this, the parts are larger in proportion.
+pub const PART_WRITE: Duration = Duration::from_millis(1);
 /// A begin or a done branch, which nobody waits for, shares the forced write of the next request. If
 /// none comes in the time that so many log entries have lately taken, it is written alone.
 pub const ANNOUNCED_ENTRIES: u32 = 4;

@@ -3,6 +3,7 @@
 
 mod carry_out;
 mod office;
+mod parts;
 mod waiters;
 
 use std::{collections::VecDeque, future::Future, pin::Pin, sync::Arc, vec::Drain};
@@ -16,12 +17,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::waiters::Waiters;
+use self::{
+    parts::{Parts, Weight},
+    waiters::Waiters,
+};
 use crate::{
     clock,
     hub::Hub,
     intake::{Drained, Read},
-    limits::{ENTRIES_IN_FLIGHT, ORDER_TICK, SWEEP_TICKS},
+    limits::{ORDER_TICK, PART_COMMANDS, SWEEP_TICKS},
     machine::Applied,
     metrics::Timed,
     reply_to::ReplyTo,
@@ -34,6 +38,7 @@ struct InFlight {
     callers: Vec<ReplyTo>,
     reads: Vec<Read>,
     kind: Kind,
+    weight: Weight,
 }
 
 enum Pending {
@@ -70,6 +75,7 @@ pub(crate) struct Driver {
     hub: Arc<Hub>,
     leadership: watch::Receiver<Leadership>,
     in_flight: VecDeque<InFlight>,
+    parts: Parts,
     /// Empty lists of earlier entries. Those of large entries take hundreds of kilobytes, and an
     /// allocator that always hands out new ones keeps many times as much.
     spare_commands: Vec<Command>,
@@ -95,6 +101,7 @@ impl Driver {
             leadership: hub.log.leadership(),
             hub,
             in_flight: VecDeque::new(),
+            parts: Parts::default(),
             spare_commands: Vec::new(),
             spare_callers: Vec::new(),
             waiters: Waiters::default(),
@@ -122,7 +129,8 @@ impl Driver {
         self.leadership_changed();
         loop {
             let hub = Arc::clone(&self.hub);
-            let room = self.in_flight.len() < ENTRIES_IN_FLIGHT;
+            let weights = self.in_flight.iter().map(|entry| entry.weight);
+            let room = self.parts.has_room(weights, || hub.intake.len());
             let takes = room && (self.in_office || self.in_flight.is_empty());
             self.note_idle();
             tokio::select! {
@@ -135,14 +143,15 @@ impl Driver {
                 () = std::future::ready(()), if room && self.in_office && self.expire_due => {
                     self.propose_next().await;
                 }
+                // Before the queue, which is never empty under an overload.
+                _ = tick.tick() => {
+                    ticks = ticks.wrapping_add(1);
+                    self.tick(ticks);
+                }
                 () = hub.intake.filled(), if takes => {
                     // Whoever else is ready may add its commands, so that they share the entry.
                     tokio::task::yield_now().await;
                     self.propose_next().await;
-                }
-                _ = tick.tick() => {
-                    ticks = ticks.wrapping_add(1);
-                    self.tick(ticks);
                 }
                 () = stop.cancelled(), if self.in_flight.is_empty() => break,
             }
@@ -182,7 +191,7 @@ impl Driver {
             mut commands,
             callers,
             reads,
-        } = self.hub.intake.take(spare);
+        } = self.hub.intake.take(self.parts.commands(), spare);
         if !self.in_office {
             refuse(callers, reads, &Trouble::NotLeader);
             return;
@@ -207,11 +216,13 @@ impl Driver {
         reads: Vec<Read>,
         kind: Kind,
     ) {
+        let mut weight = Weight::default();
         let pending = if commands.is_empty() {
             self.barrier()
         } else {
             self.hub.metrics.commands(commands);
             let entry = codec::encode_batch(self.now(), clock::wall(), commands);
+            (weight.commands, weight.bytes) = (commands.len(), entry.len());
             // A copy, because the log's cache would keep the spare room of the vector, too.
             match self.hub.log.propose(Bytes::copy_from_slice(&entry)).await {
                 Ok(proposal) => Pending::Entry(proposal, clock::now()),
@@ -223,6 +234,7 @@ impl Driver {
             callers,
             reads,
             kind,
+            weight,
         });
     }
 
@@ -241,6 +253,7 @@ impl Driver {
             reads,
             kind,
             pending,
+            weight,
         } = entry;
         if kind == Kind::Expire {
             self.expire_in_flight = false;
@@ -251,12 +264,17 @@ impl Driver {
                     let took = clock::now() - proposed;
                     self.hub.metrics.times.record(Timed::LogEntry, took);
                     self.hub.intake.written_in(took);
+                    self.parts.observe(self.hub.log.stats());
                 }
                 self.applied(applied, callers.drain(..), kind);
                 if callers.capacity() > 0 {
                     self.spare_callers.push(callers);
                 }
                 self.answer_reads(reads);
+                if weight.commands >= PART_COMMANDS {
+                    // The answers leave now, so that clients work while the next part is handled.
+                    tokio::task::yield_now().await;
+                }
             }
             Done::Current if kind == Kind::CatchUp => self.propose_office().await,
             Done::Current => self.answer_reads(reads),

@@ -7,7 +7,7 @@
 use accede_core::{Command, Epoch, TakeOffice, Timestamp};
 use accede_log::Leadership;
 
-use super::{Driver, InFlight, Kind, refuse, waiters::Waiters};
+use super::{Driver, InFlight, Kind, parts::Weight, refuse, waiters::Waiters};
 use crate::{clock::millis, intake::Drained, limits::STOOD_STILL, trouble::Trouble};
 
 impl Driver {
@@ -34,6 +34,7 @@ impl Driver {
                 callers: Vec::new(),
                 reads: Vec::new(),
                 kind: Kind::CatchUp,
+                weight: Weight::default(),
             });
         }
     }
@@ -85,7 +86,7 @@ impl Driver {
         self.waiters = Waiters::default();
         // In the next office, they would overtake the requests that were dropped.
         while self.hub.intake.len() > 0 {
-            let queued = self.hub.intake.take(Drained::default());
+            let queued = self.hub.intake.take(usize::MAX, Drained::default());
             refuse(queued.callers, queued.reads, &Trouble::NotLeader);
         }
         (self.deadline, self.armed) = (None, None);

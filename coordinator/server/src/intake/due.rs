@@ -14,8 +14,6 @@ use crate::{
 
 /// A queue of more jobs is worth a forced write of its own, and is not searched.
 const SEARCHED: usize = 64;
-/// The time of one entry counts for one part in so many of the usual time.
-const SMOOTHING: u32 = 8;
 
 /// When the queue is to be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +135,7 @@ impl Schedule {
 
     pub(super) fn written_in(&mut self, time: Duration) {
         let time = time.min(ANNOUNCED_WAIT_LONGEST / ANNOUNCED_ENTRIES);
-        self.entry_time = (self.entry_time * (SMOOTHING - 1) + time) / SMOOTHING;
+        self.entry_time = clock::smoothed(self.entry_time, time);
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     convert,
-    limits::{ANNOUNCED_ENTRIES, ANNOUNCED_WAIT, ANNOUNCED_WAIT_LONGEST},
+    limits::{ANNOUNCED_ENTRIES, ANNOUNCED_WAIT, ANNOUNCED_WAIT_LONGEST, BATCH_COMMANDS},
 };
 use accede_core::{Commit, RollBack, Xid};
 use accede_proto::v1::{CheckRowLocks, RequestId};
@@ -30,6 +30,10 @@ fn commit() -> Command {
 
 fn fill(intake: &Intake, count: usize) {
     intake.submit((0..count).map(|_| Job::Command(commit(), ReplyTo::Nobody)));
+}
+
+fn take(intake: &Intake) -> Drained {
+    intake.take(BATCH_COMMANDS, Drained::default())
 }
 
 async fn answer(intake: &Intake, command: Command) -> Option<Trouble> {
@@ -85,10 +89,7 @@ async fn a_full_queue_holds_readers_back_until_something_is_taken() {
         () = &mut room => panic!("there is none"),
         () = std::future::ready(()) => {}
     }
-    assert_eq!(
-        intake.take(Drained::default()).commands.len(),
-        BATCH_COMMANDS
-    );
+    assert_eq!(take(&intake).commands.len(), BATCH_COMMANDS);
     room.await;
 }
 
@@ -109,7 +110,7 @@ async fn what_was_announced_goes_with_what_is_waited_for() {
     let (once, _answer) = oneshot::channel();
     intake.submit([Job::Command(commit(), ReplyTo::Once(once))]);
     assert!(waited(&intake).await.is_zero());
-    let commands = intake.take(Drained::default()).commands;
+    let commands = take(&intake).commands;
     assert_eq!(commands, [begin(), commit()]);
 }
 
@@ -123,7 +124,7 @@ async fn what_was_announced_goes_alone_after_a_while() {
     intake.filled().await;
     assert!(clock::now() - start >= ANNOUNCED_WAIT);
     assert!(clock::now() - start < ANNOUNCED_WAIT * 2);
-    assert_eq!(intake.take(Drained::default()).commands.len(), 2);
+    assert_eq!(take(&intake).commands.len(), 2);
     announce(&intake);
     assert!(!waited(&intake).await.is_zero(), "it is a new one's turn");
 }
@@ -144,14 +145,14 @@ async fn a_finish_waits_for_the_disk_and_for_nothing_else() {
     let intake = Intake::new();
     finish(&intake);
     assert!(waited(&intake).await.is_zero());
-    intake.take(Drained::default());
+    take(&intake);
     finish(&intake);
     finish(&intake);
     let meanwhile = tokio::time::timeout(ANNOUNCED_WAIT_LONGEST, intake.filled()).await;
     assert!(meanwhile.is_err(), "the first one is being written");
     intake.log_is_idle();
     assert!(waited(&intake).await.is_zero());
-    assert_eq!(intake.take(Drained::default()).commands.len(), 2);
+    assert_eq!(take(&intake).commands.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,7 +161,7 @@ async fn a_finish_goes_with_the_request_that_a_begin_promises() {
     announce(&intake);
     finish(&intake);
     assert!(!waited(&intake).await.is_zero());
-    intake.take(Drained::default());
+    take(&intake);
     intake.log_is_idle();
     finish(&intake);
     announce(&intake);
@@ -187,11 +188,11 @@ async fn a_finish_goes_with_the_request_that_follows_a_registration() {
     let intake = Intake::new();
     for (request, waits) in [(register, true), (commit(), false)] {
         intake.submit([Job::Command(request, ReplyTo::Nobody)]);
-        intake.take(Drained::default());
+        take(&intake);
         intake.log_is_idle();
         finish(&intake);
         assert_eq!(!waited(&intake).await.is_zero(), waits);
-        intake.take(Drained::default());
+        take(&intake);
     }
 }
 
@@ -205,7 +206,7 @@ async fn the_wait_for_a_request_follows_the_disk() {
         let expected = ANNOUNCED_WAIT_LONGEST.min(entry * ANNOUNCED_ENTRIES);
         // Timers count whole milliseconds.
         assert!(waited(&intake).await.abs_diff(expected) <= Duration::from_millis(1));
-        intake.take(Drained::default());
+        take(&intake);
     }
 }
 
@@ -230,7 +231,7 @@ async fn a_request_and_its_news_share_an_entry_in_either_order() {
     );
     done(&intake, xid());
     assert!(waited(&intake).await.is_zero());
-    assert_eq!(intake.take(Drained::default()).commands.len(), 3);
+    assert_eq!(take(&intake).commands.len(), 3);
     intake.log_is_idle();
     done(&intake, xid());
     ahead(&intake);
@@ -242,14 +243,14 @@ async fn a_request_whose_news_does_not_come_goes_alone() {
     let intake = Intake::new();
     ahead(&intake);
     assert!(!waited(&intake).await.is_zero());
-    intake.take(Drained::default());
+    take(&intake);
     ahead(&intake);
     assert!(
         !waited(&intake).await.is_zero(),
         "the entry that is written has no news"
     );
     done(&intake, xid());
-    intake.take(Drained::default());
+    take(&intake);
     ahead(&intake);
     assert!(
         waited(&intake).await.is_zero(),
@@ -264,14 +265,25 @@ async fn what_was_announced_goes_at_once_when_somebody_waits_for_it() {
     announce(&intake);
     intake.hurry();
     assert!(waited(&intake).await.is_zero());
-    intake.take(Drained::default());
+    take(&intake);
     for _ in 0..BATCH_COMMANDS {
         announce(&intake);
     }
     assert!(waited(&intake).await.is_zero(), "an entry's worth");
     announce(&intake);
-    intake.take(Drained::default());
+    take(&intake);
     assert!(waited(&intake).await.is_zero(), "left by a full entry");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_a_burst_is_due_at_once() {
+    let intake = Intake::new();
+    fill(&intake, 2);
+    announce(&intake);
+    let part = intake.take(2, Drained::default());
+    assert_eq!(part.commands, [commit(), commit()]);
+    assert!(waited(&intake).await.is_zero());
+    assert_eq!(take(&intake).commands, [begin()]);
 }
 
 #[test]
@@ -282,7 +294,7 @@ fn an_entry_has_a_size() {
         detail: "x".repeat(BATCH_BYTES / 4),
     });
     intake.submit((0..9).map(|_| Job::Command(big.clone(), ReplyTo::Nobody)));
-    assert_eq!(intake.take(Drained::default()).commands.len(), 4);
+    assert_eq!(take(&intake).commands.len(), 4);
 }
 
 #[tokio::test]

@@ -1,0 +1,115 @@
+//! How a burst of commands is cut into log entries.
+//!
+//! While a burst is one entry, the disk, the daemon and its clients take turns. In parts, they work
+//! side by side. But a part can cost a forced write, so the parts grow with the time of that write.
+
+use std::time::Duration;
+
+use accede_log::LogStats;
+
+use crate::{
+    clock,
+    limits::{BATCH_BYTES, BATCH_COMMANDS, ENTRIES_IN_FLIGHT, PART_COMMANDS, PART_WRITE},
+};
+
+/// How much an entry holds.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Weight {
+    pub(super) commands: usize,
+    pub(super) bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Parts {
+    /// What a forced write has lately taken.
+    write_time: Duration,
+    /// The log's counters at the last look.
+    seen: LogStats,
+}
+
+impl Parts {
+    /// Learns from the forced writes since the last call.
+    pub(super) fn observe(&mut self, now: LogStats) {
+        let writes = now.forced_writes.saturating_sub(self.seen.forced_writes);
+        let time = now.flush_time.saturating_sub(self.seen.flush_time);
+        if let Some(each) = time.checked_div(u32::try_from(writes).unwrap_or(u32::MAX)) {
+            self.write_time = clock::smoothed(self.write_time, each);
+            self.seen = now;
+        }
+    }
+
+    /// The most commands that the next entry takes.
+    pub(super) fn commands(&self) -> usize {
+        let slowness = self.write_time.div_duration_f64(PART_WRITE);
+        ((PART_COMMANDS as f64 * slowness) as usize).clamp(PART_COMMANDS, BATCH_COMMANDS)
+    }
+
+    /// Whether one more entry may be proposed. A full part gains nothing by waiting for company, so
+    /// it may exceed the number of entries in flight, though not what they could hold.
+    pub(super) fn has_room(
+        &self,
+        in_flight: impl ExactSizeIterator<Item = Weight>,
+        queued: impl FnOnce() -> usize,
+    ) -> bool {
+        if in_flight.len() < ENTRIES_IN_FLIGHT {
+            return true;
+        }
+        let (commands, bytes) = in_flight.fold((0, 0), |(commands, bytes), entry| {
+            (commands + entry.commands, bytes + entry.bytes)
+        });
+        commands + self.commands() <= ENTRIES_IN_FLIGHT * BATCH_COMMANDS
+            && bytes + BATCH_BYTES <= ENTRIES_IN_FLIGHT * BATCH_BYTES
+            && queued() >= self.commands()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::repeat_n;
+
+    use super::*;
+
+    /// The size of a part after a hundred more looks, with three forced writes before each.
+    fn after_writes_of(parts: &mut Parts, each: Duration) -> usize {
+        for _ in 0..100 {
+            let mut stats = parts.seen;
+            stats.forced_writes += 3;
+            stats.flush_time += 3 * each;
+            parts.observe(stats);
+            // Entries that have shared a write bring no news.
+            parts.observe(stats);
+        }
+        parts.commands()
+    }
+
+    #[test]
+    fn parts_follow_the_disk() {
+        let mut parts = Parts::default();
+        assert_eq!(after_writes_of(&mut parts, PART_WRITE / 4), PART_COMMANDS);
+        let slower = after_writes_of(&mut parts, PART_WRITE * 5);
+        assert!(slower.abs_diff(5 * PART_COMMANDS) <= 1, "{slower}");
+        assert_eq!(after_writes_of(&mut parts, PART_WRITE * 50), BATCH_COMMANDS);
+        assert_eq!(after_writes_of(&mut parts, PART_WRITE / 4), PART_COMMANDS);
+    }
+
+    fn has_room(entries: usize, bytes: usize, queued: usize) -> bool {
+        let commands = PART_COMMANDS;
+        Parts::default().has_room(repeat_n(Weight { commands, bytes }, entries), || queued)
+    }
+
+    #[test]
+    fn only_a_full_part_exceeds_the_entries_in_flight() {
+        assert!(has_room(ENTRIES_IN_FLIGHT - 1, BATCH_BYTES, 1));
+        assert!(!has_room(ENTRIES_IN_FLIGHT, 1, PART_COMMANDS - 1));
+        assert!(has_room(ENTRIES_IN_FLIGHT, 1, PART_COMMANDS));
+    }
+
+    /// The rest must stay in the queue, whose length decides when new work is refused.
+    #[test]
+    fn parts_in_flight_hold_no_more_than_whole_entries() {
+        let most = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;
+        assert!(has_room(most - 1, 1, usize::MAX));
+        assert!(!has_room(most, 1, usize::MAX));
+        assert!(!has_room(ENTRIES_IN_FLIGHT, BATCH_BYTES, usize::MAX));
+    }
+}
