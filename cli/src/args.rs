@@ -20,7 +20,7 @@ use clap_complete::Shell;
 
 pub(crate) use self::{
     access::{NewCertificates, NewToken, Tls, Token},
-    cluster::{Cluster, Recover, Restore},
+    cluster::{Cluster, DataDir, Recover, Restore},
     lock::{Lock, RowLocks, Run, Service},
     message::{Message, Relay, Which},
     subscription::{Remove, Subscription},

@@ -3,18 +3,21 @@
 use std::{
     fs::{self, File},
     io::Write as _,
-    path::Path,
+    os::unix::fs::{MetadataExt as _, lchown},
+    path::{Path, PathBuf},
 };
 
 use accede_proto::v1::Empty;
 use accede_server::{
     ServerConfig,
     backup::{self, Backup},
+    config::Place,
 };
 use serde_json::json;
 
 use crate::{
-    args::{Recover, Restore},
+    args::{self, DataDir, Recover, Restore},
+    check_config,
     client::{Coordinator, Target},
     clock,
     failure::Failure,
@@ -52,22 +55,76 @@ pub(crate) async fn take(path: &Path, target: &Target, output: Output) -> Result
 }
 
 pub(crate) fn restore(given: &Restore, output: Output) -> Result<(), Failure> {
+    let data_dir = data_dir(&given.place)?;
     let read = fs::read(&given.file).and_then(Backup::read);
     let read = read.map_err(cannot("read the backup", &given.file))?;
-    backup::restore(&ServerConfig::new(&given.data_dir), &read).map_err(Failure::failed)?;
-    tell(&given.data_dir, read.index(), output)
+    keeping_owner(&data_dir, || {
+        backup::restore(&ServerConfig::new(&data_dir), &read).map_err(Failure::failed)
+    })?;
+    tell(&data_dir, read.index(), output)
 }
 
 pub(crate) fn recover(given: &Recover, output: Output) -> Result<(), Failure> {
-    let index = backup::recover(&ServerConfig::new(&given.data_dir)).map_err(Failure::failed)?;
-    let at = text::wall_time(clock::since_1970().as_millis() as u64);
-    let note = json!({ "at": at, "by": given.by, "reason": given.reason, "index": index });
-    let path = given.data_dir.join("RECOVERIES");
-    let notes = File::options().create(true).append(true).open(&path);
-    notes
-        .and_then(|mut notes| writeln!(notes, "{note}"))
-        .map_err(cannot("write", &path))?;
-    tell(&given.data_dir, index, output)
+    let data_dir = data_dir(&given.place)?;
+    let index = keeping_owner(&data_dir, || {
+        let index = backup::recover(&ServerConfig::new(&data_dir)).map_err(Failure::failed)?;
+        let at = text::wall_time(clock::since_1970().as_millis() as u64);
+        let note = json!({ "at": at, "by": given.by, "reason": given.reason, "index": index });
+        let path = data_dir.join("RECOVERIES");
+        let notes = File::options().create(true).append(true).open(&path);
+        let noted = notes.and_then(|mut notes| writeln!(notes, "{note}"));
+        noted.map(|()| index).map_err(cannot("write", &path))
+    })?;
+    tell(&data_dir, index, output)
+}
+
+/// Never the default: that depends on the working directory, and a service's is another one.
+fn data_dir(given: &DataDir) -> Result<PathBuf, Failure> {
+    if let Some(data_dir) = &given.data_dir {
+        return Ok(data_dir.clone());
+    }
+    let settings = check_config::load(&args::Settings {
+        file: given.config.clone(),
+        flags: Vec::new(),
+    })?;
+    match settings.place_of("data_dir") {
+        Place::Default => Err(Failure::usage(
+            "no data directory is named; give --data-dir, or --config with a file that sets data_dir. \
+             The packaged service uses /var/lib/accede/data",
+        )),
+        _ => Ok(settings.server.data_dir),
+    }
+}
+
+/// What root writes goes to the owner of the directory, or of its parent if it is new: the packaged
+/// service has a dynamic user, as which nobody can run a command.
+fn keeping_owner<T>(
+    data_dir: &Path,
+    work: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let owner = data_dir
+        .ancestors()
+        .take(2)
+        .find_map(|dir| fs::metadata(dir).ok());
+    let done = work()?;
+    let Some(owner) = owner.filter(|owner| owner.uid() != 0) else {
+        return Ok(done);
+    };
+    let hand_over = |path: PathBuf| match fs::symlink_metadata(&path)?.uid() {
+        0 => lchown(&path, Some(owner.uid()), Some(owner.gid())),
+        _ => Ok(()),
+    };
+    // Files only: lost+found stays root's.
+    let handed = fs::read_dir(data_dir).and_then(|entries| {
+        let mut files = entries
+            .flatten()
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+        files.try_for_each(|file| hand_over(file.path()))?;
+        hand_over(data_dir.to_owned())
+    });
+    handed
+        .map(|()| done)
+        .map_err(cannot("change the owner of", data_dir))
 }
 
 fn tell(data_dir: &Path, index: u64, output: Output) -> Result<(), Failure> {

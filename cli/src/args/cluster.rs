@@ -43,14 +43,14 @@ Example:
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Decisions that had not reached this member are lost. Make sure that the others cannot come back with
-their data: they would be a second coordinator of the same databases.
+their data: they would be a second coordinator of the same databases. On a single node, this accepts
+the loss of a damaged last write.
 
 Example:
-  accede cluster recover --data-dir /var/lib/accede --by on-call --reason 'two disks are lost'")]
+  accede cluster recover --config /etc/accede.toml --by on-call --reason 'two disks are lost'")]
 pub(crate) struct Recover {
-    /// The member's data directory.
-    #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) data_dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) place: DataDir,
     /// Who does it; noted in the file RECOVERIES there.
     #[arg(long, value_name = "WHO", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) by: String,
@@ -62,14 +62,26 @@ pub(crate) struct Recover {
 /// `restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-In a cluster, restore one member only, and start the others with empty directories.
+The data directory must be empty or absent. In a cluster, restore one member only, and start the
+others with empty directories.
 
-Example:
-  accede restore /backups/accede.snap --data-dir /var/lib/accede")]
+Examples:
+  accede restore /backups/accede.snap --config /etc/accede.toml
+  accede restore /backups/accede.snap --data-dir /var/lib/accede/data")]
 pub(crate) struct Restore {
     /// What `accede backup` has written.
     pub(crate) file: PathBuf,
-    /// An empty directory; created if absent.
+    #[command(flatten)]
+    pub(crate) place: DataDir,
+}
+
+/// Where the daemon keeps its data, said as for `serve`.
+#[derive(Debug, Args)]
+pub(crate) struct DataDir {
+    /// The daemon's data directory; otherwise ACCEDE_DATA_DIR, or data_dir in the configuration file.
     #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) data_dir: PathBuf,
+    pub(crate) data_dir: Option<PathBuf>,
+    /// The daemon's configuration file.
+    #[arg(long, value_name = "FILE", env = "ACCEDE_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
 }

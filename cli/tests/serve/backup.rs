@@ -1,4 +1,4 @@
-//! Stop, copy, start: the backup that docs/operations.md describes.
+//! Backups, restores and a damaged directory, as docs/operations.md describes them.
 
 use std::{fs, path::Path};
 
@@ -9,7 +9,10 @@ use accede_proto::v1::{
 };
 use rustix::process::Signal;
 
-use crate::{daemon::Daemon, directory};
+use crate::{
+    daemon::{Daemon, run},
+    directory,
+};
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("created");
@@ -154,4 +157,82 @@ fn a_copy_of_a_stopped_coordinator_has_everything() {
     let (_, again) = daemon.ask(&["status"]);
     assert_eq!(status["cluster_id"], again["cluster_id"]);
     assert_eq!(again["resources"][0]["name"], "stock-db");
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("a plain path")
+}
+
+#[test]
+fn a_restore_lands_where_the_daemon_looks() {
+    const FOUNDING: &str = "founding a new, empty cluster";
+    let dir = directory();
+    let [state, backup, config] =
+        ["state", "backup", "accede.toml"].map(|name| dir.path().join(name));
+    let data = state.join("data");
+    let daemon = Daemon::start(&data);
+    assert!(daemon.start_log.contains(FOUNDING), "{}", daemon.start_log);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let xids = runtime.block_on(transactions(daemon.url()));
+    assert_eq!(daemon.ask(&["backup", text(&backup)]).0, Some(0));
+    daemon.end(Signal::TERM);
+
+    let restore = |place: &[&str]| run(&[&["restore", text(&backup)], place].concat());
+    for (place, reason) in [
+        (&[][..], "no data directory is named"),
+        (&["--data-dir", text(&state)], "contains the data directory"),
+    ] {
+        let (code, _, stderr) = restore(place);
+        assert!(code != Some(0) && stderr.contains(reason), "{stderr}");
+    }
+
+    fs::remove_dir_all(&state).expect("removed");
+    fs::write(&config, format!("data_dir = {:?}", text(&data))).expect("written");
+    assert_eq!(restore(&["--config", text(&config)]).0, Some(0));
+    let daemon = Daemon::start(&data);
+    assert!(!daemon.start_log.contains(FOUNDING));
+    look(&daemon, &xids);
+    daemon.end(Signal::TERM);
+
+    // In an empty directory, nothing tells the mistake until the daemon starts.
+    fs::remove_dir_all(&state).expect("removed");
+    assert_eq!(restore(&["--data-dir", text(&state)]).0, Some(0));
+    let log = &Daemon::start(&data).start_log;
+    assert!(
+        log.contains("the parent of the data directory holds a log"),
+        "{log}"
+    );
+}
+
+#[test]
+fn a_single_node_with_a_damaged_last_write_starts_only_after_an_operator_accepts_the_loss() {
+    let dir = directory();
+    let daemon = Daemon::start(dir.path());
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let xids = runtime.block_on(transactions(daemon.url()));
+    daemon.end(Signal::KILL);
+    let files = fs::read_dir(dir.path()).expect("readable");
+    let mut files = files.map(|file| file.expect("readable").path());
+    let has_damaged = files.any(|path| {
+        let mut content = fs::read(&path).expect("readable");
+        let has_the_log = content.windows(17).any(|part| part == b"the customer left");
+        let last = content.iter().rposition(|byte| *byte != 0);
+        last.filter(|_| has_the_log).is_some_and(|last| {
+            content[last] ^= 1;
+            fs::write(&path, content).is_ok()
+        })
+    });
+    assert!(has_damaged);
+
+    let place = ["--data-dir", text(dir.path())];
+    let (code, _, stderr) = run(&[&["serve", "--listen", "127.0.0.1:0"][..], &place].concat());
+    assert!(
+        code != Some(0) && stderr.contains("may have been acknowledged"),
+        "{stderr}"
+    );
+    let recover = ["cluster", "recover", "--by", "ann", "--reason", "no backup"];
+    let (code, _, stderr) = run(&[&recover[..], &place].concat());
+    assert_eq!(code, Some(0), "{stderr}");
+    let (_, back) = Daemon::start(dir.path()).ask(&["tx", "show", &xids[1]]);
+    assert_eq!(back["status"], "rolled-back");
 }

@@ -42,6 +42,8 @@ pub(crate) struct Daemon {
     child: Child,
     stderr: BufReader<ChildStderr>,
     pub(crate) addr: String,
+    /// What it has logged before it served.
+    pub(crate) start_log: String,
 }
 
 impl Daemon {
@@ -80,6 +82,7 @@ impl Daemon {
             child,
             stderr,
             addr,
+            start_log: seen,
         }
     }
 

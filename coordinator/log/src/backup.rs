@@ -13,6 +13,7 @@ use crate::raft::{members, types};
 use crate::snapshot::{self, Covers};
 use crate::start::{self, Recovered};
 use crate::wal::recover::Drive;
+use crate::wal::tail::Copies;
 use crate::wal::{Mark, Vote};
 use crate::{ClusterId, LogConfig, OpenError, StateMachine};
 
@@ -71,6 +72,7 @@ pub fn restore<S: StateMachine>(
             "it holds a log; name an empty directory",
         ));
     }
+    refuse_parent(config)?;
     let unreadable = |why| OpenError::unfit(dir, format!("the backup cannot be read: {why}"));
     machine.restore(&backup.content).map_err(unreadable)?;
     let mut config = config.clone();
@@ -100,7 +102,10 @@ pub fn recover<S: StateMachine>(
             "it holds no log; name the directory of a member that has one",
         )
     };
-    identity::read(config.fs.as_ref(), dir)?.ok_or_else(empty)?;
+    if identity::read(config.fs.as_ref(), dir)?.is_none() {
+        refuse_parent(config)?;
+        return Err(empty());
+    }
     let mut opened = open(config, machine)?;
     let from = opened.machine.applied().map_or(0, |id| id.index + 1);
     let unreadable = || OpenError::io("read the log in", dir);
@@ -113,8 +118,25 @@ pub fn recover<S: StateMachine>(
     go_on_alone(config, opened, last, adjust).map(|()| last.index)
 }
 
+/// The directory above a data directory is an easy mistake, and no daemon would look there.
+fn refuse_parent(config: &LogConfig) -> Result<(), OpenError> {
+    let (fs, dir) = (config.fs.as_ref(), &config.data_dir);
+    let names = fs.list(dir).unwrap_or_default();
+    let mut below = names.iter().map(|name| dir.join(name));
+    match below.find(|below| identity::is_in(fs, below)) {
+        Some(below) => {
+            let why = format!(
+                "it contains the data directory {}; name the directory of the setting data_dir",
+                below.display()
+            );
+            Err(OpenError::unfit(dir, why))
+        }
+        None => Ok(()),
+    }
+}
+
 fn open<S: StateMachine>(config: &LogConfig, machine: S) -> Result<Recovered<S>, OpenError> {
-    let opened = start::recover(config, machine, Drive::Inline)?;
+    let opened = start::recover(config, machine, Drive::Inline, Copies::NoneNeeded)?;
     opened.around.stopping.store(true, Relaxed);
     Ok(opened)
 }

@@ -60,6 +60,17 @@ pub enum OpenError {
         /// What is wrong there.
         what: String,
     },
+    /// The end of the only copy of the log was on disk, and cannot be read any more.
+    #[error(
+        "{} is damaged at byte {offset}, in a write that was completed and may have been acknowledged. Check the disk, and restore the directory from a backup; or accept the loss of that write with `accede cluster recover`",
+        file.display()
+    )]
+    DamagedEnd {
+        /// The segment file.
+        file: PathBuf,
+        /// Offset of the first byte that cannot be trusted.
+        offset: u64,
+    },
     /// A file that must be there is not.
     #[error(
         "{} lacks {what}: files were removed or not copied; restore the whole directory from a backup",

@@ -88,6 +88,11 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Identity>, OpenErro
     }))
 }
 
+/// Whether this is a data directory.
+pub(crate) fn is_in(fs: &dyn Fs, dir: &Path) -> bool {
+    matches!(read(fs, dir), Ok(Some(_)))
+}
+
 /// Writes the file, durable.
 pub(crate) fn write(fs: &dyn Fs, dir: &Path, identity: Identity) -> Result<(), OpenError> {
     let mut ids = identity.cluster.0.to_le_bytes().to_vec();

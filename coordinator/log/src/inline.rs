@@ -28,6 +28,7 @@ use crate::stats::LogStats;
 use crate::wal::format::Kind;
 use crate::wal::queue::Wal;
 use crate::wal::recover::Drive;
+use crate::wal::tail::Copies;
 use crate::wal::{LogEntry, Mark, Vote};
 
 /// A log of one voter that does all its work inside the calls.
@@ -57,7 +58,7 @@ impl<S: StateMachine> InlineLog<S> {
     /// # Errors
     /// As [`crate::Log::open`].
     pub fn open(config: &LogConfig, machine: S) -> Result<Self, OpenError> {
-        let recovered = start::recover(config, machine, Drive::Inline)?;
+        let recovered = start::recover(config, machine, Drive::Inline, Copies::None)?;
         at_once(recovered.close_gap()).map_err(OpenError::io("write", &config.data_dir))?;
         let Recovered {
             wal,
@@ -308,6 +309,9 @@ mod tests {
         let header = crate::wal::format::HEADER_BYTES as usize;
         let lost = fs.damage(&segment, |content| content[header..].fill(0));
         lost.expect("the segment is there");
+        // With this file the start would know that the entries were on disk, and refuse.
+        let lost = fs.damage(&config(&fs).data_dir.join("SYNCED"), Vec::clear);
+        lost.expect("the file is there");
         for more in 1..3 {
             let mut log = open(&fs);
             let (_, sum) = log.propose(bytes(1)).expect("the disk works");

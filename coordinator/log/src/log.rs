@@ -30,6 +30,7 @@ use crate::stats::LogStats;
 use crate::wal::Failure;
 use crate::wal::queue::Wal;
 use crate::wal::recover::Drive;
+use crate::wal::tail::Copies;
 
 /// Who decides entries at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,8 +147,9 @@ impl<S: StateMachine> Log<S> {
             Drive::Threads
         };
         let for_recovery = config.clone();
-        let recovered =
-            tokio::task::spawn_blocking(move || start::recover(&for_recovery, machine, drive));
+        let recovered = tokio::task::spawn_blocking(move || {
+            start::recover(&for_recovery, machine, drive, Copies::None)
+        });
         let recovered = recovered
             .await
             .map_err(|panic| core::not_started(&config, &panic))??;

@@ -19,6 +19,7 @@ use crate::wal::Mark;
 use crate::wal::format::VERSION;
 use crate::wal::queue::Wal;
 use crate::wal::recover::{self, Drive};
+use crate::wal::tail::{Copies, Tail};
 
 /// Entries read and applied at a time.
 const CHUNK: u64 = 1024;
@@ -45,13 +46,15 @@ impl<S: StateMachine> Recovered<S> {
     }
 }
 
-/// Opens the directory and applies everything that is decided. Blocks.
+/// Opens the directory and applies everything that is decided. `if_alone` counts if this node is the
+/// only voter. Blocks.
 pub(crate) fn recover<S: StateMachine>(
     config: &LogConfig,
     machine: S,
     drive: Drive,
+    if_alone: Copies,
 ) -> Result<Recovered<S>, OpenError> {
-    let opened = recover::open(config, drive)?;
+    let (opened, tail) = recover::read(config, drive)?;
     let identity = opened.identity;
     let wal = match drive {
         Drive::Threads => Wal::threaded(opened.writer)
@@ -82,7 +85,7 @@ pub(crate) fn recover<S: StateMachine>(
     };
     let caught_up = start
         .load_snapshot(&mut machine)
-        .and_then(|()| start.replay(&mut machine));
+        .and_then(|()| start.replay(&mut machine, tail, if_alone));
     if let Err(error) = caught_up {
         around.stopping.store(true, Relaxed);
         // The directory is free again when the caller hears of it.
@@ -178,9 +181,23 @@ impl Start<'_> {
 
     /// Applies the decided part of the log. With one voter that is all of it: what this replica
     /// has on disk, a majority has on disk.
-    fn replay<S: StateMachine>(&self, machine: &mut Machine<S>) -> Result<(), OpenError> {
+    fn replay<S: StateMachine>(
+        &self,
+        machine: &mut Machine<S>,
+        tail: Tail,
+        if_alone: Copies,
+    ) -> Result<(), OpenError> {
         let last = self.wal.shared.memory.lock().last();
-        let decided = if self.is_alone(machine, last)? {
+        let is_alone = self.is_alone(machine, last)?;
+        tail.settle(
+            &self.wal.shared,
+            if is_alone {
+                if_alone
+            } else {
+                Copies::Elsewhere
+            },
+        )?;
+        let decided = if is_alone {
             last
         } else {
             self.wal.shared.memory.lock().committed

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod chaos;
+mod damage;
 mod list;
 mod members;
 mod network;

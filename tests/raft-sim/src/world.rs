@@ -8,7 +8,7 @@ use std::{
 
 use accede_log::{
     Leadership, Log, LogConfig, OpenError,
-    cluster::{Member, MemberConfig, Role},
+    cluster::{Member, MemberConfig, MemberStatus, Role},
     sim::SimFs,
 };
 use parking_lot::Mutex;
@@ -124,9 +124,12 @@ impl World {
 
     /// The power goes: what was not forced to disk may be lost.
     pub(crate) async fn crash(&mut self, name: Name) {
-        self.disks
-            .entry(name)
-            .and_modify(|disk| *disk = disk.crash());
+        self.end(name, SimFs::crash).await;
+    }
+
+    /// Ends a member, and its disk in this way.
+    pub(crate) async fn end(&mut self, name: Name, how: fn(&SimFs) -> SimFs) {
+        self.disks.entry(name).and_modify(|disk| *disk = how(disk));
         self.net.listening.lock().remove(name);
         let log = self.log(name).cloned();
         if let Some(process) = self.processes.remove(name) {
@@ -200,7 +203,7 @@ impl World {
                 all.len() == self.listed.len()
                     && all
                         .iter()
-                        .all(|one| one.is_present && one.role != Role::Learner)
+                        .all(|one| one.is_present && one.role != Role::Learner && !has_cut(one))
             })
     }
 
@@ -255,6 +258,13 @@ impl World {
         })
         .await;
     }
+}
+
+pub(crate) fn has_cut(member: &MemberStatus) -> bool {
+    member
+        .problem
+        .as_ref()
+        .is_some_and(|problem| problem.contains("has cut"))
 }
 
 async fn pause() {

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
 use tokio::task::coop::unconstrained;
 
+use super::cut::ABSTAINS;
 use super::limits::{ANSWER, IDLE, MESSAGE_BYTES, REQUESTS_AT_ONCE};
 use super::wire::{self, Answer, Ask, Frames, Hello, Request};
 use super::{Connection, Member};
@@ -104,6 +105,9 @@ impl Member {
             });
         }
         let snapshot = admitted.map_err(io::Error::other)?;
+        if self.abstains_from(&request) {
+            return Err(io::Error::other(ABSTAINS));
+        }
         let decided = match &request.ask {
             Some(Ask::Piece(_)) => return Ok(Answer::default()),
             Some(Ask::Append(append)) => append.decided,

@@ -38,10 +38,12 @@ impl Line {
         request: Request,
     ) -> impl Future<Output = io::Result<Answer>> + use<> {
         let (caller, answer) = oneshot::channel();
-        let calls = self.calls.take().filter(|calls| !calls.is_closed());
-        let calls = calls.unwrap_or_else(|| self.open());
-        // If there is no room, the caller hears that the node does not answer.
-        let _ = self.calls.insert(calls).try_send((request, caller));
+        // If it is not sent, or there is no room, the caller hears that the node does not answer.
+        if !self.member.abstains_from(&request) {
+            let calls = self.calls.take().filter(|calls| !calls.is_closed());
+            let calls = calls.unwrap_or_else(|| self.open());
+            let _ = self.calls.insert(calls).try_send((request, caller));
+        }
         async move { answer.await.map_err(|_| io::ErrorKind::NotConnected.into()) }
     }
 

@@ -6,6 +6,7 @@
 //! only say where to look: who is a member stands in the log.
 
 mod answer;
+mod cut;
 mod founding;
 pub mod limits;
 pub(crate) mod line;
@@ -148,6 +149,7 @@ impl Member {
         *self.0.identity.lock() = Some(identity);
         *self.0.replica.lock() = Some(replica);
         self.spawn(self.clone().keep_members());
+        self.spawn(self.clone().catch_up_after_cut());
         self.spawn(self.clone().watch_membership(failure));
     }
 

@@ -49,7 +49,7 @@ impl Member {
     pub(super) fn hello(&self) -> Hello {
         let (config, identity) = (&self.0.config, *self.0.identity.lock());
         let seat = identity.map(|identity| identity.seat(&self.0.log));
-        let is_running = self.replica().is_ok();
+        let replica = self.replica().ok();
         let view = self.view();
         let nodes = view.nodes.keys().chain(&view.decided).copied();
         Hello {
@@ -64,13 +64,15 @@ impl Member {
             address: config.address.clone(),
             version: config.version.clone(),
             level: config.level,
-            is_running,
+            is_running: replica.is_some(),
             has_log: view.has_log,
             applied: view.applied,
             behind_ms: self.behind().map(|behind| behind.as_millis() as u64),
             term: view.term,
             leads: nodes.filter(|_| view.leads()).collect(),
             settings: config.settings,
+            last: replica.as_ref().and_then(|replica| replica.last()),
+            is_cut: replica.is_some_and(|replica| replica.is_cut()),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Member;
+use super::cut::ABSTAINS;
 use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
@@ -158,7 +159,9 @@ fn is_there<'a>(
 }
 
 fn difference(hello: &Hello, own: &Hello) -> Option<&'static str> {
-    if hello.level != own.level {
+    if hello.is_cut {
+        Some(ABSTAINS)
+    } else if hello.level != own.level {
         Some("its version has other formats; upgrade all members")
     } else if hello.listed != own.listed {
         Some("its setting members differs")

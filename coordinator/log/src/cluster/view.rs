@@ -6,11 +6,17 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::wire::{Answer, Request};
+use super::wire::{Answer, Mark, Request};
 
 /// The open log of a member.
 pub(crate) trait Replica: Send + Sync {
     fn view(&self) -> View;
+    /// The last entry of the log.
+    fn last(&self) -> Option<Mark>;
+    /// Whether a start has cut the log, and it has not caught up with a leader since.
+    fn is_cut(&self) -> bool;
+    /// Ends that, durably.
+    fn caught_up(&self) -> BoxFuture<'_, io::Result<()>>;
     /// `snapshot` holds the pieces that came before a request to install them.
     fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>>;
     /// Returns when the change is decided.

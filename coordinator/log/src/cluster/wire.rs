@@ -56,6 +56,12 @@ pub(crate) struct Hello {
     /// A digest of the settings that all members should share.
     #[prost(uint64, tag = "16")]
     pub(crate) settings: u64,
+    /// The last entry of its log. Versions of level 5 do not tell.
+    #[prost(message, optional, tag = "17")]
+    pub(crate) last: Option<Mark>,
+    /// Its log may lack entries that it has acknowledged.
+    #[prost(bool, tag = "18")]
+    pub(crate) is_cut: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -134,7 +140,8 @@ pub(crate) struct Entry {
     pub(crate) payload: Vec<u8>,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+/// Ordered as Raft compares logs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct Mark {
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,

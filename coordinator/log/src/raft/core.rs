@@ -19,6 +19,7 @@ use crate::cluster::Member;
 use crate::cluster::limits::{ELECTION_LEAST, ELECTION_MOST, HEARTBEAT, LOOK, WAITING_TO_APPLY};
 use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError};
+use crate::identity;
 use crate::start::Recovered;
 use crate::{Leadership, StateMachine};
 
@@ -51,10 +52,17 @@ pub(crate) async fn start<S: StateMachine>(
         .validate()
         .map_err(|e| failed(&e))?;
     let links = Links(member.cloned());
-    let raft = Core::<S>::new(node, Arc::new(settings), links, LogStore(wal), machine);
+    let raft = Core::<S>::new(
+        node,
+        Arc::new(settings),
+        links,
+        LogStore(Arc::clone(&wal)),
+        machine,
+    );
     let raft = raft.await.map_err(|e| failed(&e))?;
     let stand = async {
         if fresh && identity.seat.is_none() {
+            announce_founding(config, identity.cluster);
             let members = BTreeMap::from([(node, BasicNode::new(""))]);
             // Stands for election by itself.
             return raft.initialize(members).await.map_err(|e| failed(&e));
@@ -80,11 +88,26 @@ pub(crate) async fn start<S: StateMachine>(
     if let Some(member) = member {
         let running = Running {
             raft: raft.clone(),
+            wal,
             cluster: identity.cluster,
         };
         member.opened(identity, Arc::new(running), around.failure);
     }
     Ok(raft)
+}
+
+/// An operator who expected restored data, or a mounted volume, must be able to see this.
+fn announce_founding(config: &LogConfig, cluster: ClusterId) {
+    let data_dir = config.data_dir.display();
+    tracing::info!(%data_dir, %cluster, "the data directory holds no log; founding a new, empty cluster");
+    let parent = config.data_dir.parent();
+    if let Some(parent) = parent.filter(|parent| identity::is_in(config.fs.as_ref(), parent)) {
+        tracing::warn!(
+            parent = %parent.display(),
+            "the parent of the data directory holds a log, which is not used; if a backup was restored \
+             there, stop this daemon, empty its data directory, and restore into that"
+        );
+    }
 }
 
 fn settings(cluster: ClusterId) -> openraft::Config {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::BoxFuture;
 use openraft::alias::SnapshotOf;
@@ -22,10 +24,12 @@ use crate::cluster::wire::{self, Answer, Ask, Request};
 use crate::config::ClusterId;
 use crate::snapshot::{self, Unusable};
 use crate::wal::format::Kind;
+use crate::wal::queue::Wal;
 use crate::wal::{LogEntry, Mark, Vote};
 
 pub(crate) struct Running<S: StateMachine> {
     pub(crate) raft: Core<S>,
+    pub(crate) wal: Arc<Wal>,
     pub(crate) cluster: ClusterId,
 }
 
@@ -71,6 +75,19 @@ pub(crate) fn view<S: StateMachine>(raft: &Core<S>) -> View {
 impl<S: StateMachine> Replica for Running<S> {
     fn view(&self) -> View {
         view(&self.raft)
+    }
+
+    fn last(&self) -> Option<wire::Mark> {
+        let last = self.wal.shared.memory.lock().last();
+        last.map(|Mark { term, index }| wire::Mark { term, index })
+    }
+
+    fn is_cut(&self) -> bool {
+        self.wal.shared.is_cut.load(Relaxed)
+    }
+
+    fn caught_up(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(self.wal.caught_up())
     }
 
     fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>> {

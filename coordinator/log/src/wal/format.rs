@@ -24,6 +24,8 @@ pub(crate) const ALIGN: usize = 8;
 pub(crate) const RECORD_OVERHEAD: u64 = (RECORD_HEADER + ALIGN) as u64 + RESERVED_BYTES as u64;
 /// Kept free at the end of a segment for its seal.
 pub(crate) const SEAL_BYTES: usize = RECORD_HEADER;
+/// Zeros that follow the last record. Anything else there is what is left of a write.
+pub(crate) const END_MARK: [u8; RECORD_HEADER] = [0; RECORD_HEADER];
 /// Room for the vote, committed and purged records that open a segment, and its seal.
 const RESERVED_BYTES: usize = 3 * (RECORD_HEADER + ALIGN) + SEAL_BYTES;
 

@@ -8,6 +8,8 @@ pub(crate) mod queue;
 pub(crate) mod recover;
 pub(crate) mod scan;
 pub(crate) mod supply;
+mod synced;
+pub(crate) mod tail;
 pub(crate) mod writer;
 
 #[cfg(test)]
@@ -15,6 +17,7 @@ mod tests;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -82,6 +85,10 @@ pub(crate) enum Op {
         upto: Mark,
         done: Done,
     },
+    /// The log has everything again that a cut may have taken.
+    CaughtUp {
+        done: Done,
+    },
     /// Writes down what is decided, as the last act of an orderly shutdown: its own write proves
     /// that all before it was forced.
     Close {
@@ -96,6 +103,7 @@ impl Op {
             | Self::Vote { done, .. }
             | Self::Truncate { done, .. }
             | Self::Purge { done, .. }
+            | Self::CaughtUp { done }
             | Self::Close { done } => done,
         }
     }
@@ -107,6 +115,8 @@ pub(crate) struct Shared {
     pub(crate) memory: Mutex<Memory>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) failure: Failure,
+    /// A start has cut the log, and it has not caught up with a leader since.
+    pub(crate) is_cut: AtomicBool,
 }
 
 /// The first failure, kept for good.

@@ -111,6 +111,11 @@ impl Wal {
         self.submit_and_wait(|done| Op::Purge { upto, done }).await
     }
 
+    /// Notes that a log which was cut has caught up, once all that is queued is durable.
+    pub(crate) async fn caught_up(&self) -> io::Result<()> {
+        self.submit_and_wait(|done| Op::CaughtUp { done }).await
+    }
+
     /// Notes what is decided. It is written along with the next entries.
     pub(crate) fn save_committed(&self, committed: Option<Mark>) {
         self.shared.memory.lock().committed = committed;

@@ -10,12 +10,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use memmap2::MmapMut;
 use parking_lot::Mutex;
 
-use super::format::{BadHeader, HEADER_BYTES, SegmentHeader, VERSION};
+use super::format::{BadHeader, END_MARK, HEADER_BYTES, SegmentHeader, VERSION};
 use super::memory::Memory;
 use super::scan::{self, Scan};
 use super::supply::{Maker, Prepared, Supply, generation_of, remove_if_there, segment_name};
+use super::synced::SyncedFile;
+use super::tail::{Copies, Finding, Tail};
 use super::writer::{Current, Marks, Older, Writer};
-use super::{Failure, Shared};
+use super::{Failure, Shared, Vote};
 use crate::config::LogConfig;
 use crate::error::OpenError;
 use crate::fs::{self, Fs, FsFile, Mode};
@@ -39,9 +41,16 @@ pub(crate) struct Opened {
 
 const LOCK_NAME: &str = "LOCK";
 
-/// Opens a directory: takes its lock, checks whose it is, reads all segments, cuts a torn tail.
-/// Everything found is durable when this returns.
+/// Opens the directory of a log that has no other copy, and cuts a torn tail.
 pub(crate) fn open(config: &LogConfig, drive: Drive) -> Result<Opened, OpenError> {
+    let (opened, tail) = read(config, drive)?;
+    tail.settle(&opened.writer.shared, Copies::None)?;
+    Ok(opened)
+}
+
+/// Takes the lock of a directory, checks whose it is, and reads all segments. Everything found is
+/// durable when this returns.
+pub(crate) fn read(config: &LogConfig, drive: Drive) -> Result<(Opened, Tail), OpenError> {
     config.check()?;
     let fs = config.fs.as_ref();
     let dir = &config.data_dir;
@@ -99,8 +108,9 @@ pub(crate) fn open(config: &LogConfig, drive: Drive) -> Result<Opened, OpenError
         memory,
         older: VecDeque::new(),
     };
-    let writer = reading.run(&generations)?.into_writer(drive, lock)?;
-    Ok(Opened { identity, writer })
+    let (done, tail) = reading.run(&generations)?;
+    let writer = done.into_writer(drive, tail.synced.clone(), lock)?;
+    Ok((Opened { identity, writer }, tail))
 }
 
 fn take_lock(fs: &dyn Fs, dir: &Path) -> Result<Arc<dyn Any + Send + Sync>, OpenError> {
@@ -127,6 +137,7 @@ fn first_start(maker: &Maker, identity: Identity, leftovers: &[u64]) -> Result<(
         fs.remove(&path).map_err(OpenError::io("remove", &path))?;
     }
     make(maker, 1)?;
+    SyncedFile::create(fs, &maker.dir)?;
     identity::write(fs, &maker.dir, identity)
 }
 
@@ -182,10 +193,11 @@ struct Done<'a> {
     older: VecDeque<Older>,
     current: Current,
     next: Option<Prepared>,
+    is_cut: bool,
 }
 
 impl<'a> Reading<'a> {
-    fn run(mut self, generations: &[u64]) -> Result<Done<'a>, OpenError> {
+    fn run(mut self, generations: &[u64]) -> Result<(Done<'a>, Tail), OpenError> {
         self.no_gap(generations)?;
         let mut left = generations.iter().copied();
         while let Some(generation) = left.next() {
@@ -299,27 +311,46 @@ impl<'a> Reading<'a> {
         tail: OpenSegment,
         scan: &Scan,
         next: Option<Prepared>,
-    ) -> Result<Done<'a>, OpenError> {
-        let salt = self.maker.salt(tail.generation);
-        if let Some((batch, end)) = scan::last_batch(&tail.content, scan.end, salt) {
-            if batch as usize > scan.end {
-                return Err(OpenError::DamagedMiddle {
-                    file: tail.path,
-                    offset: scan.end as u64,
-                    what: format!("{}, and records of a later write follow", scan.why),
-                });
-            }
-            tracing::warn!(
-                file = %tail.path.display(), offset = scan.end,
-                "removing an incomplete write from the end of the log; it was never acknowledged"
-            );
-            // Whole records of the torn write must not come back to life behind a new one.
-            let zeros = vec![0; end - scan.end];
-            fs::write_all_at(tail.file.as_ref(), &zeros, scan.end as u64)
-                .map_err(OpenError::io("write", &tail.path))?;
+    ) -> Result<(Done<'a>, Tail), OpenError> {
+        let later = scan::last_batch(&tail.content, scan.end, self.maker.salt(tail.generation));
+        if later.is_some_and(|(batch, _)| batch as usize > scan.end) {
+            return Err(OpenError::DamagedMiddle {
+                file: tail.path,
+                offset: scan.end as u64,
+                what: format!("{}, and records of a later write follow", scan.why),
+            });
         }
         force(self.maker, &tail)?;
         self.check_start()?;
+        let (synced, known) = SyncedFile::open(self.maker.fs.as_ref(), &self.maker.dir)?;
+        let mark = scan.end..tail.content.len().min(scan.end + END_MARK.len());
+        let is_marked = END_MARK.starts_with(&tail.content[mark.clone()]);
+        // Older versions wrote no mark, so a recycled segment goes on with its former records.
+        let may_lack_mark = known.is_none() && self.memory.purged.is_some();
+        let end = Tail {
+            finding: match known {
+                Some(known) if known.end > (tail.generation, scan.end as u32) => Finding::Damaged,
+                _ if later.is_none() && (is_marked || may_lack_mark) => Finding::Clean,
+                _ => Finding::Incomplete,
+            },
+            path: tail.path,
+            file: Arc::clone(&tail.file),
+            generation: tail.generation,
+            stale: scan.end
+                ..later.map_or(if is_marked { scan.end } else { mark.end }, |(_, end)| end),
+            synced,
+        };
+        let logged = self.memory.vote.map(|vote| (vote.term, vote.node));
+        if let Some((term, node)) = known
+            .and_then(|known| known.vote)
+            .filter(|vote| Some(*vote) > logged)
+        {
+            self.memory.vote = Some(Vote {
+                term,
+                node,
+                committed: false,
+            });
+        }
         let current = Current {
             generation: tail.generation,
             file: tail.file,
@@ -334,13 +365,15 @@ impl<'a> Reading<'a> {
                 self.memory.committed = last;
             }
         }
-        Ok(Done {
+        let done = Done {
             maker: self.maker,
             memory: self.memory,
             older: self.older,
             current,
             next,
-        })
+            is_cut: known.is_some_and(|known| known.is_cut),
+        };
+        Ok((done, end))
     }
 
     /// The oldest entry must follow what was purged.
@@ -370,6 +403,7 @@ impl Done<'_> {
     fn into_writer(
         self,
         drive: Drive,
+        synced: SyncedFile,
         lock: Arc<dyn Any + Send + Sync>,
     ) -> Result<Writer, OpenError> {
         let Self {
@@ -378,6 +412,7 @@ impl Done<'_> {
             older,
             current,
             next,
+            is_cut,
         } = self;
         let supply = match drive {
             Drive::Inline => Supply::inline(maker.clone()),
@@ -401,7 +436,10 @@ impl Done<'_> {
             memory: Mutex::new(memory),
             counters,
             failure: Failure::new(),
+            is_cut: is_cut.into(),
         });
-        Ok(Writer::new(shared, supply, current, older, marks, lock))
+        Ok(Writer::new(
+            shared, supply, current, older, marks, synced, lock,
+        ))
     }
 }

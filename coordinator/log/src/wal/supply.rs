@@ -8,7 +8,7 @@ use std::thread;
 
 use parking_lot::{Condvar, Mutex};
 
-use super::format::{Salt, SegmentHeader};
+use super::format::{END_MARK, Salt, SegmentHeader};
 use crate::config::{ClusterId, SPARE_SEGMENTS};
 use crate::fs::{Fs, FsFile, Mode, write_all_at};
 #[cfg(feature = "planted-bugs")]
@@ -77,7 +77,11 @@ impl Maker {
             generation,
             segment_bytes: self.segment_bytes,
         };
-        write_all_at(file.as_ref(), &header.encode(), 0)?;
+        write_all_at(
+            file.as_ref(),
+            &[&header.encode()[..], &END_MARK].concat(),
+            0,
+        )?;
         file.sync_data()?;
         // The name comes last: a file that bears it always has a good header.
         self.fs

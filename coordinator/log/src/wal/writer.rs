@@ -8,9 +8,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::format::{self, HEADER_BYTES, Kind, Record, SEAL_BYTES, Salt};
+use super::format::{self, END_MARK, HEADER_BYTES, Kind, Record, SEAL_BYTES, Salt};
 use super::places::Written;
 use super::supply::{Prepared, Supply};
+use super::synced::{Synced, SyncedFile};
 use super::{LogEntry, Mark, Op, Shared, Vote};
 use crate::clock::Stopwatch;
 use crate::config::ClusterId;
@@ -57,6 +58,9 @@ pub(crate) struct Writer {
     pub(crate) current: Current,
     pub(crate) older: VecDeque<Older>,
     pub(crate) marks: Marks,
+    synced: SyncedFile,
+    /// The term and node of the vote that is durable in that file.
+    synced_vote: Option<(u64, u64)>,
     salt: Salt,
     buffer: Vec<u8>,
     written: Vec<Written>,
@@ -71,6 +75,7 @@ impl Writer {
         current: Current,
         older: VecDeque<Older>,
         marks: Marks,
+        synced: SyncedFile,
         lock: Arc<dyn Any + Send + Sync>,
     ) -> Self {
         let cluster = supply.maker().cluster;
@@ -82,6 +87,8 @@ impl Writer {
             current,
             older,
             marks,
+            synced,
+            synced_vote: marks.vote.map(|vote| (vote.term, vote.node)),
             salt,
             buffer: Vec::new(),
             written: Vec::new(),
@@ -126,6 +133,7 @@ impl Writer {
                     self.put_mark(Kind::Purged, *upto)?;
                     purged = true;
                 }
+                Op::CaughtUp { .. } => self.end_cut()?,
                 Op::Close { .. } => self.put_close()?,
             }
         }
@@ -216,6 +224,19 @@ impl Writer {
         Ok(())
     }
 
+    fn end_cut(&mut self) -> io::Result<()> {
+        if !self.buffer.is_empty() {
+            self.flush()?;
+        }
+        self.shared.is_cut.store(false, Relaxed);
+        self.synced.write_durably(self.on_disk())
+    }
+
+    fn on_disk(&self) -> Synced {
+        let end = (self.current.generation, self.current.offset);
+        Synced::new(end, self.marks.vote, self.shared.is_cut.load(Relaxed))
+    }
+
     /// Adds a record to the buffer; goes on in the next segment if this one is full.
     fn put(&mut self, record: Record<'_>) -> io::Result<u32> {
         let needed = format::record_bytes(record.payload.len()) + SEAL_BYTES;
@@ -303,7 +324,11 @@ impl Writer {
 
     /// One write, one forced write.
     fn flush(&mut self) -> io::Result<()> {
-        let watch = Stopwatch::start();
+        let (watch, bytes) = (Stopwatch::start(), self.buffer.len());
+        // Only a seal can leave no room for it.
+        if self.fits(END_MARK.len()) {
+            self.buffer.extend_from_slice(&END_MARK);
+        }
         write_all_at(
             self.current.file.as_ref(),
             &self.buffer,
@@ -316,7 +341,7 @@ impl Writer {
             self.current.file.sync_data()?;
         }
         let counters = &self.shared.counters;
-        counters.flushed(self.buffer.len(), watch.elapsed());
+        counters.flushed(bytes, watch.elapsed());
         counters
             .entries
             .fetch_add(self.written.len() as u64, Relaxed);
@@ -329,10 +354,18 @@ impl Writer {
             self.written.clear();
         }
         // Segments are at most 1 GiB, and `put` keeps the buffer inside.
-        self.current.offset += self.buffer.len() as u32;
+        self.current.offset += bytes as u32;
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_KEPT);
-        Ok(())
+        let synced = self.on_disk();
+        if std::mem::replace(&mut self.synced_vote, synced.vote) == synced.vote {
+            return self.synced.write(synced);
+        }
+        self.shared
+            .counters
+            .forced_writes_aside
+            .fetch_add(1, Relaxed);
+        self.synced.write_durably(synced)
     }
 
     /// Gives up segments whose entries are all purged, oldest first.

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::{all, append, entry, filled, now, open, records, segment};
+use super::{all, append, entry, filled_and_cut_off, now, open, records, segment};
 use crate::sim::{Faults, SimFs};
 use crate::wal::queue::Wal;
 use crate::wal::{LogEntry, Mark};
@@ -201,7 +201,7 @@ fn a_crash_at_any_moment_of_a_start_is_harmless() {
         let mut at = 0;
         loop {
             let (fs, sure) = if torn {
-                let (fs, entries) = filled(at, 6, 40);
+                let (fs, entries) = filled_and_cut_off(at, 6, 40);
                 let from = records(&fs)[3].0;
                 fs.damage(&segment(1), |content| content[from + 5] ^= 0xff)
                     .unwrap();

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod reads;
+mod tails;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,6 +82,12 @@ fn filled(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
     (fs.kill(), entries)
 }
 
+/// The same after a power cut that has kept nothing of the file `SYNCED` but its first state.
+fn filled_and_cut_off(seed: u64, count: u64, bytes: usize) -> (SimFs, Vec<LogEntry>) {
+    let (fs, entries) = filled(seed, count, bytes);
+    (fs.crash_losing_all(), entries)
+}
+
 /// Offsets of all records in the first segment, with the batch each belongs to.
 fn records(fs: &SimFs) -> Vec<(usize, usize, u32)> {
     let content = fs::read_file(fs, &segment(1)).unwrap();
@@ -154,7 +161,7 @@ fn a_cut_tail_loses_only_the_cut_records() {
     let found = records(&pristine);
     let (from, to) = (found[found.len() - 3].0, found[found.len() - 1].1);
     for cut in from..=to {
-        let (fs, _) = filled(2, 7, 40);
+        let (fs, _) = filled_and_cut_off(2, 7, 40);
         fs.damage(&segment(1), |content| content[cut..].fill(0))
             .unwrap();
         // A record whose padding alone was cut is whole.
@@ -173,13 +180,13 @@ fn a_cut_tail_loses_only_the_cut_records() {
 }
 
 #[test]
-fn a_flipped_byte_is_cut_in_the_last_write_and_refused_before() {
+fn after_a_power_cut_a_flipped_byte_is_cut_in_the_last_write_and_refused_before() {
     let (pristine, entries) = filled(3, 9, 20);
     let found = records(&pristine);
     let last_batch = found.iter().map(|(_, _, batch)| *batch).max().unwrap() as usize;
     let end = found[found.len() - 1].1;
     for at in HEADER_BYTES as usize..end {
-        let (fs, _) = filled(3, 9, 20);
+        let (fs, _) = filled_and_cut_off(3, 9, 20);
         fs.damage(&segment(1), |content| content[at] ^= 0x10)
             .unwrap();
         match open(&fs) {
@@ -291,7 +298,7 @@ fn another_cluster_and_newer_versions_are_refused() {
 
 #[test]
 fn whole_records_of_a_torn_write_do_not_come_back() {
-    let (fs, entries) = filled(8, 6, 40);
+    let (fs, entries) = filled_and_cut_off(8, 6, 40);
     // The first record of the last write is torn, its second and third are whole.
     let found = records(&fs);
     fs.damage(&segment(1), |content| content[found[3].0 + 5] ^= 0xff)
@@ -338,7 +345,7 @@ fn recycled_segments_never_give_back_old_records() {
     }
     // In use, prepared, spare: bounded for ever.
     let files = fs.list(Path::new("/data")).unwrap();
-    assert!(files.len() <= 8, "{files:?}");
+    assert!(files.len() <= 9, "{files:?}");
 }
 
 #[test]
@@ -365,7 +372,7 @@ fn a_full_disk_is_told_by_name_and_found_early() {
     let fs = SimFs::new(11);
     let wal = open(&fs).unwrap();
     fs.set_faults(Faults {
-        capacity: Some(2 * 16 * 1024 + 32 + 100),
+        capacity: Some(2 * 16 * 1024 + 32 + 48 + 100),
         ..Faults::default()
     });
     let mut index = 0;

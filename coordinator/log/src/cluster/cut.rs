@@ -1,0 +1,60 @@
+//! A member whose start has cut its log may have lost entries that it acknowledged. Its vote could then
+//! elect a leader without them:
+//!
+//! 1. The leader and this member have a commit on disk; the third member lags.
+//! 2. Both crash, and this member's copy is damaged.
+//! 3. It elects the third member, which overwrites the former leader's sound copy.
+//!
+//! So it votes, also for itself, only while all voters answer, and only for a log that is as far as each
+//! of theirs. After a power cut of all members, that still elects one. It ends when the member has caught up.
+
+use tokio::time::sleep;
+
+use super::Member;
+use super::limits::LOOK;
+use super::wire::{Ask, Hello, Request};
+
+/// What operators and other members are told.
+pub(super) const ABSTAINS: &str = "it has cut the end of its log; until it has caught up with a leader, \
+                                   it votes only while all voters answer";
+
+impl Member {
+    /// Whether this is a request for a vote that this member must neither send nor grant.
+    pub(super) fn abstains_from(&self, request: &Request) -> bool {
+        if !matches!(request.ask, Some(Ask::Elect(_))) || !self.hello().is_cut {
+            return false;
+        }
+        let present = self.present();
+        let is_covered = |voter| {
+            present
+                .get(voter)
+                .is_some_and(|hello| hello.last <= request.last)
+        };
+        !self.view().voters.iter().flatten().all(is_covered)
+    }
+
+    /// Waits until this member has what a leader had after the cut, which is all that it can have lost.
+    pub(super) async fn catch_up_after_cut(self) {
+        if !self.hello().is_cut {
+            return;
+        }
+        tracing::warn!("this member may lack entries: {ABSTAINS}");
+        loop {
+            let own = self.hello();
+            let is_matched = |leader: &Hello| {
+                let is_current = !leader.leads.is_empty() && leader.term >= own.term;
+                is_current && own.last >= leader.last && own.applied >= leader.applied
+            };
+            if self.present().values().any(is_matched) {
+                break;
+            }
+            sleep(LOOK).await;
+        }
+        // If this fails, the log has ended and says why.
+        if let Ok(replica) = self.replica()
+            && replica.caught_up().await.is_ok()
+        {
+            tracing::info!("this member has caught up with the leader, and votes as usual");
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The file `SYNCED`: how far the log was on disk. It tells a damaged last write from a torn one, which
+//! the segment alone cannot.
+//!
+//! It is written after each fsync of the log and before the acknowledgement, mostly without an fsync of
+//! its own. So it is never ahead of the log, survives a killed process, and may lag after a power cut.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::Vote;
+use super::format::{u32_at, u64_at};
+use crate::error::OpenError;
+use crate::fs::{self, Fs, FsFile, Mode};
+
+pub(super) const NAME: &str = "SYNCED";
+const MAGIC: &[u8; 8] = b"ACCDSYN\n";
+const VERSION: u32 = 1;
+const BYTES: usize = 48;
+const HAS_VOTE: u32 = 1;
+const IS_CUT: u32 = 2;
+
+/// What the file says.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Synced {
+    /// The generation of a segment, and the offset in it.
+    pub(super) end: (u64, u32),
+    /// Term and node. A copy, so that no cut of the log lets this node vote twice.
+    pub(super) vote: Option<(u64, u64)>,
+    /// The log was cut, and has not caught up with a leader since.
+    pub(super) is_cut: bool,
+}
+
+impl Synced {
+    pub(super) fn new(end: (u64, u32), vote: Option<Vote>, is_cut: bool) -> Self {
+        let vote = vote.map(|vote| (vote.term, vote.node));
+        Self { end, vote, is_cut }
+    }
+
+    fn encode(self) -> [u8; BYTES] {
+        let flags = self.vote.map_or(0, |_| HAS_VOTE) | if self.is_cut { IS_CUT } else { 0 };
+        let (term, node) = self.vote.unwrap_or_default();
+        let mut bytes = [0; BYTES];
+        bytes[..8].copy_from_slice(MAGIC);
+        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.end.0.to_le_bytes());
+        bytes[24..28].copy_from_slice(&self.end.1.to_le_bytes());
+        bytes[28..32].copy_from_slice(&flags.to_le_bytes());
+        bytes[32..40].copy_from_slice(&term.to_le_bytes());
+        bytes[40..].copy_from_slice(&node.to_le_bytes());
+        let checksum = crc32fast::hash(&bytes);
+        bytes[12..16].copy_from_slice(&checksum.to_le_bytes());
+        bytes
+    }
+
+    /// A file that cannot be read proves nothing, and may have said that the log was cut.
+    fn decode(bytes: &[u8]) -> Self {
+        let read = |bytes: &[u8]| Self {
+            end: (u64_at(bytes, 16), u32_at(bytes, 24)),
+            vote: (u32_at(bytes, 28) & HAS_VOTE != 0)
+                .then(|| (u64_at(bytes, 32), u64_at(bytes, 40))),
+            is_cut: u32_at(bytes, 28) & IS_CUT != 0,
+        };
+        let found = bytes.get(..BYTES).map(read);
+        let whole = found.filter(|found| bytes.starts_with(&found.encode()));
+        whole.unwrap_or(Self::new((0, 0), None, true))
+    }
+}
+
+/// The open file.
+#[derive(Clone, Debug)]
+pub(crate) struct SyncedFile(Arc<dyn FsFile>);
+
+impl SyncedFile {
+    /// With what it says; nothing if it had to be created, as in the directory of an older version.
+    pub(super) fn open(fs: &dyn Fs, dir: &Path) -> Result<(Self, Option<Synced>), OpenError> {
+        let path = dir.join(NAME);
+        let found = match fs::read_file(fs, &path) {
+            Ok(bytes) => Some(Synced::decode(&bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Self::create(fs, dir)?;
+                None
+            }
+            Err(error) => return Err(OpenError::io("read", &path)(error)),
+        };
+        let file = fs.open(&path, Mode::Write);
+        Ok((
+            Self(file.map_err(OpenError::io("open", &path))?.into()),
+            found,
+        ))
+    }
+
+    /// For a log of which nothing is known to be on disk.
+    pub(super) fn create(fs: &dyn Fs, dir: &Path) -> Result<(), OpenError> {
+        fs::write_file(fs, dir, NAME, &[&Synced::default().encode()])
+            .map_err(OpenError::io("write", &dir.join(NAME)))
+    }
+
+    pub(super) fn write(&self, synced: Synced) -> io::Result<()> {
+        fs::write_all_at(self.0.as_ref(), &synced.encode(), 0)
+    }
+
+    pub(super) fn write_durably(&self, synced: Synced) -> io::Result<()> {
+        self.write(synced)?;
+        self.0.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_read_and_written_as_ever_and_damage_counts_as_a_cut() {
+        let golden = include_bytes!("../../tests/golden/synced-v1/SYNCED");
+        let synced = Synced {
+            end: (3, 5280),
+            vote: Some((7, 9)),
+            is_cut: false,
+        };
+        assert_eq!((Synced::decode(golden), &synced.encode()), (synced, golden));
+        for at in 0..BYTES {
+            let mut damaged = *golden;
+            damaged[at] ^= 4;
+            for bytes in [&damaged, &golden[..at]] {
+                assert_eq!(Synced::decode(bytes), Synced::new((0, 0), None, true));
+            }
+        }
+    }
+}

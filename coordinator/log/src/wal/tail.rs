@@ -1,0 +1,95 @@
+//! The bytes behind the last good record of the log, and what a start does with them.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Shared;
+use super::synced::{self, Synced, SyncedFile};
+use crate::error::OpenError;
+use crate::fs::{self, FsFile};
+
+/// What they are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// Nothing was written there.
+    Clean,
+    /// A write that is not known to have been completed: torn, or damaged after a power cut.
+    Incomplete,
+    /// They were on disk, and may have been acknowledged.
+    Damaged,
+}
+
+/// Who else has the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Copies {
+    /// Nobody: this node is the only voter.
+    None,
+    /// The same, and an operator accepts what is lost.
+    NoneNeeded,
+    /// Other members, from which this one gets back what it cuts.
+    Elsewhere,
+}
+
+/// The end of a log that has been read. Nothing may be written before it is [settled](Self::settle).
+#[must_use]
+pub(crate) struct Tail {
+    pub(super) finding: Finding,
+    pub(super) path: PathBuf,
+    pub(super) file: Arc<dyn FsFile>,
+    pub(super) generation: u64,
+    /// What has to become zeros: whole records of a cut write must not come back behind a new one.
+    pub(super) stale: Range<usize>,
+    pub(super) synced: SyncedFile,
+}
+
+impl Tail {
+    /// Cuts what cannot be read, unless that would lose what was acknowledged.
+    pub(crate) fn settle(self, shared: &Shared, copies: Copies) -> Result<(), OpenError> {
+        let (file, offset) = (self.path.display(), self.stale.start);
+        match (self.finding, copies) {
+            (Finding::Clean, _) => {}
+            (Finding::Damaged, Copies::None) => {
+                return Err(OpenError::DamagedEnd {
+                    file: self.path,
+                    offset: offset as u64,
+                });
+            }
+            (Finding::Damaged, _) => tracing::error!(
+                %file, offset,
+                "removing a damaged write from the end of the log; it may have been acknowledged, and is \
+                 lost unless another member has it. Check the disk"
+            ),
+            (Finding::Incomplete, _) => tracing::warn!(
+                %file, offset,
+                "removing an incomplete write from the end of the log. That is expected after a power \
+                 cut, but a damaged disk can look the same"
+            ),
+        }
+        let is_cut = copies == Copies::Elsewhere
+            && (self.finding != Finding::Clean || shared.is_cut.load(Relaxed));
+        shared.is_cut.store(is_cut, Relaxed);
+        // First, so that no crash leaves a log that looks whole.
+        let synced = Synced::new(
+            (self.generation, offset as u32),
+            shared.memory.lock().vote,
+            is_cut,
+        );
+        let noted = self.synced.write_durably(synced);
+        noted.map_err(OpenError::io(
+            "write",
+            &self.path.with_file_name(synced::NAME),
+        ))?;
+        if !self.stale.is_empty() {
+            fs::write_all_at(
+                self.file.as_ref(),
+                &vec![0; self.stale.len()],
+                offset as u64,
+            )
+            .and_then(|()| self.file.sync_data())
+            .map_err(OpenError::io("write", &self.path))?;
+        }
+        Ok(())
+    }
+}
