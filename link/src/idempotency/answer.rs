@@ -8,9 +8,23 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use prost::Message as _;
 use tonic::{Code, body::Body};
 
-use super::limits::MAX_IDEMPOTENT_BODY_BYTES;
+use super::{
+    limits::MAX_IDEMPOTENT_BODY_BYTES,
+    protocol::{self, Protocol},
+};
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// What becomes of an answer and its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It commits.
+    Success,
+    /// It rolls back, and the answer says so.
+    Failure,
+    /// It rolls back. The answer must be replaced: the caller could take it for a success.
+    Unclear,
+}
 
 /// All of a response.
 #[derive(Debug)]
@@ -111,20 +125,47 @@ impl Answer {
         Some((kept.request, answer))
     }
 
-    /// A redirect is one, too: it is what a form is answered with.
-    pub fn is_success(&self) -> bool {
-        self.status.as_u16() < 400 && self.grpc_statuses().all(|status| status == "0")
+    /// What a caller that speaks this protocol makes of it.
+    pub fn verdict(&self, asked: Protocol) -> Verdict {
+        // Other redirects are what a form is answered with. These two ask for the request again.
+        let is_refused = self.status.as_u16() >= 400
+            || matches!(
+                self.status,
+                StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
+            );
+        let (in_headers, in_trailers) = (statuses(&self.headers), statuses(&self.trailers));
+        let in_body = self.statuses_in_body(asked);
+        let is_ok = |codes: &Option<Vec<Code>>| {
+            codes
+                .as_ref()
+                .is_some_and(|all| all.iter().all(|code| *code == Code::Ok))
+        };
+        let nothing_failed =
+            !is_refused && [&in_headers, &in_trailers, &in_body].into_iter().all(is_ok);
+        // Browsers do not see trailers.
+        let seen = match asked {
+            Protocol::Http if nothing_failed => return Verdict::Success,
+            Protocol::Http if is_refused => return Verdict::Failure,
+            Protocol::Http => return Verdict::Unclear,
+            Protocol::Grpc => [in_headers, in_trailers],
+            Protocol::GrpcWeb | Protocol::GrpcWebText => [in_headers, in_body],
+            Protocol::ConnectStream => [None, in_body],
+        };
+        let seen: Vec<Code> = seen.into_iter().flatten().flatten().collect();
+        if nothing_failed && self.status == StatusCode::OK && !seen.is_empty() {
+            Verdict::Success
+        } else if !seen.contains(&Code::Ok) && (!seen.is_empty() || self.status.as_u16() >= 300) {
+            Verdict::Failure
+        } else {
+            Verdict::Unclear
+        }
     }
 
-    /// Whether it has ended as gRPC requires.
-    pub fn has_grpc_status(&self) -> bool {
-        self.grpc_statuses().next().is_some()
-    }
-
-    fn grpc_statuses(&self) -> impl Iterator<Item = &HeaderValue> {
-        [&self.trailers, &self.headers]
-            .into_iter()
-            .flat_map(|headers| headers.get_all(GRPC_STATUS))
+    fn statuses_in_body(&self, asked: Protocol) -> Option<Vec<Code>> {
+        match Protocol::of(&self.headers) {
+            Protocol::Http => asked.statuses_in(&self.body),
+            own => own.statuses_in(&self.body),
+        }
     }
 
     /// For a repeat of its request.
@@ -152,21 +193,155 @@ impl Answer {
 
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.grpc_statuses().next() {
-            Some(code) => write!(f, "{:?}", Code::from_bytes(code.as_bytes())),
+        let all = [
+            statuses(&self.trailers),
+            statuses(&self.headers),
+            self.statuses_in_body(Protocol::Http),
+        ];
+        match all.iter().flatten().flatten().next() {
+            Some(code) => write!(f, "{code:?}"),
             None => write!(f, "{}", self.status.as_u16()),
         }
     }
 }
 
-/// A refusal of either layer.
-pub fn plain(codes: (StatusCode, Code), text: String, is_grpc: bool) -> Response<Body> {
-    crate::propagate::plain_answer(codes, text, is_grpc, Body::new)
+/// `None`: one cannot be read.
+fn statuses(headers: &HeaderMap) -> Option<Vec<Code>> {
+    let values = headers.get_all(GRPC_STATUS).iter();
+    values
+        .map(|value| protocol::status(value.as_bytes()))
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn frame(flags: u8, content: &str) -> Vec<u8> {
+        [
+            &[flags][..],
+            &(content.len() as u32).to_be_bytes(),
+            content.as_bytes(),
+        ]
+        .concat()
+    }
+
+    fn grpc_status(value: &str) -> HeaderMap {
+        let value = HeaderValue::from_str(value)
+            .ok()
+            .filter(|value| !value.is_empty());
+        value
+            .map(|value| (GRPC_STATUS, value))
+            .into_iter()
+            .collect()
+    }
+
+    /// The request has the answer's content type.
+    fn verdict(
+        kind: &'static str,
+        status: u16,
+        [header, trailer]: [&str; 2],
+        body: &[u8],
+    ) -> Verdict {
+        let mut headers = grpc_status(header);
+        headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        let answer = Answer {
+            status: StatusCode::from_u16(status).expect("a status"),
+            headers,
+            extensions: Extensions::new(),
+            body: Bytes::copy_from_slice(body),
+            trailers: grpc_status(trailer),
+        };
+        answer.verdict(Protocol::of(&answer.headers))
+    }
+
+    #[test]
+    fn only_what_every_caller_takes_for_a_failure_is_passed_on_after_a_rollback() {
+        use Verdict::{Failure, Success, Unclear};
+        for (kind, status, statuses, expected) in [
+            ("text/html", 201, ["", ""], Success),
+            ("text/html", 303, ["", ""], Success),
+            ("text/html", 307, ["", ""], Failure),
+            ("text/html", 308, ["", ""], Failure),
+            ("text/html", 404, ["0", ""], Failure),
+            ("text/html", 200, ["", "5"], Unclear),
+            ("application/grpc", 200, ["", "0"], Success),
+            ("application/grpc", 200, ["", "00"], Success),
+            ("application/grpc+proto", 200, ["5", ""], Failure),
+            ("application/grpc", 503, ["", ""], Failure),
+            ("application/grpc", 303, ["", ""], Failure),
+            ("application/grpc", 200, ["", ""], Unclear),
+            ("application/grpc", 200, ["", "fine"], Unclear),
+            ("application/grpc", 200, ["0", "5"], Unclear),
+            ("application/grpc", 500, ["0", ""], Unclear),
+            ("application/grpc-web", 200, ["0", ""], Success),
+            ("application/grpc-web", 200, ["7", ""], Failure),
+            ("application/grpc-web", 200, ["", "0"], Unclear),
+        ] {
+            assert_eq!(
+                verdict(kind, status, statuses, b""),
+                expected,
+                "{kind} {status} {statuses:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_status_in_the_body_is_read() {
+        use Verdict::{Failure, Success, Unclear};
+        use base64::{Engine as _, prelude::BASE64_STANDARD};
+        let message = frame(0, "grpc-status:9");
+        for (end, expected) in [
+            (frame(0x80, "grpc-status:0\r\n"), Success),
+            (
+                frame(0x80, "grpc-message: grpc-status:3\r\nGrpc-Status: 0"),
+                Success,
+            ),
+            (
+                frame(0x80, "grpc-status:3\r\ngrpc-message:grpc-status:0\r\n"),
+                Failure,
+            ),
+            (frame(0x80, "grpc-message:none"), Unclear),
+            (frame(0x81, "grpc-status:0"), Unclear),
+            (frame(0x80, "grpc-status:0\r\n")[..18].to_vec(), Unclear),
+            (
+                [frame(0x80, "grpc-status:0"), frame(0x80, "grpc-status:3")].concat(),
+                Unclear,
+            ),
+            (Vec::new(), Unclear),
+        ] {
+            let (whole, none) = ([&message[..], &end].concat(), ["", ""]);
+            let in_parts =
+                [&message[..4], &message[4..], &end].map(|part| BASE64_STANDARD.encode(part));
+            let found = [
+                verdict("Application/GRPC-Web+proto", 200, none, &whole),
+                verdict(
+                    "application/grpc-web-text",
+                    200,
+                    none,
+                    BASE64_STANDARD.encode(&whole).as_bytes(),
+                ),
+                verdict(
+                    "application/grpc-web-text+proto",
+                    200,
+                    none,
+                    in_parts.concat().as_bytes(),
+                ),
+            ];
+            assert_eq!(found, [expected; 3], "{}", end.escape_ascii());
+        }
+        for (end, expected) in [
+            ("{}", Success),
+            (r#"{"error":{"code":"aborted"}}"#, Failure),
+            ("{", Unclear),
+        ] {
+            let body = [frame(0, "{}"), frame(2, end)].concat();
+            assert_eq!(
+                verdict("application/connect+json", 200, ["", ""], &body),
+                expected
+            );
+        }
+    }
 
     #[tokio::test]
     async fn stored_answers_stay_readable() {

@@ -3,7 +3,9 @@
 
 mod answer;
 pub mod limits;
+mod protocol;
 mod request;
 
-pub use answer::{Answer, plain, whole};
+pub use answer::{Answer, Verdict, whole};
+pub use protocol::Protocol;
 pub use request::{Caller, MalformedKey, digest, id, key};

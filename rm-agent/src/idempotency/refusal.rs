@@ -1,6 +1,6 @@
 //! What the layer answers by itself.
 
-use accede_link::idempotency::{MalformedKey, limits::MAX_IDEMPOTENT_BODY_BYTES, plain};
+use accede_link::idempotency::{MalformedKey, Protocol, limits::MAX_IDEMPOTENT_BODY_BYTES};
 use http::{Response, StatusCode};
 use tonic::{Code, body::Body};
 
@@ -26,6 +26,8 @@ pub(super) enum Refusal {
         "the answer broke off, or has more than {MAX_IDEMPOTENT_BODY_BYTES} bytes; nothing took effect"
     )]
     AnswerBody,
+    #[error("nothing took effect: the answer did not say clearly whether the call succeeded")]
+    AnswerUnclear,
     #[error(
         "the request may or may not have taken effect; repeat it with the same Idempotency-Key"
     )]
@@ -33,7 +35,7 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    pub(super) fn into_response(self, is_grpc: bool) -> Response<Body> {
+    pub(super) fn into_response(self, protocol: Protocol) -> Response<Body> {
         let codes = match &self {
             Self::NoKey | Self::MalformedKey(_) | Self::NoToken => {
                 (StatusCode::BAD_REQUEST, Code::InvalidArgument)
@@ -41,13 +43,15 @@ impl Refusal {
             Self::OtherRequest => (StatusCode::UNPROCESSABLE_ENTITY, Code::FailedPrecondition),
             Self::AnswerForgotten => (StatusCode::CONFLICT, Code::AlreadyExists),
             Self::RequestBody => (StatusCode::PAYLOAD_TOO_LARGE, Code::OutOfRange),
-            Self::AnswerBody => (StatusCode::INTERNAL_SERVER_ERROR, Code::Internal),
+            Self::AnswerBody | Self::AnswerUnclear => {
+                (StatusCode::INTERNAL_SERVER_ERROR, Code::Internal)
+            }
             Self::Database(error) => {
                 // Callers from outside are not told what the database said.
                 tracing::warn!(%error, "the local transaction of a request has failed");
                 (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable)
             }
         };
-        plain(codes, self.to_string(), is_grpc)
+        protocol.refusal(codes, self.to_string())
     }
 }

@@ -2,10 +2,7 @@
 
 use std::task::{Context, Poll};
 
-use accede_link::{
-    idempotency::{self, Answer, whole},
-    propagate,
-};
+use accede_link::idempotency::{self, Answer, Protocol, Verdict, whole};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -66,7 +63,7 @@ where
     fn call(&mut self, request: Request<In>) -> Self::Future {
         // The one that was found ready serves this request.
         let Self { mut inner, layer } = std::mem::replace(self, self.clone());
-        let is_grpc = propagate::is_grpc(request.headers());
+        let protocol = Protocol::of(request.headers());
         let request = request.map(Body::new);
         Box::pin(async move {
             let once = Once::new(layer.pool.clone());
@@ -74,12 +71,12 @@ where
                 Ok(Admitted::New(mut request, claim)) => {
                     request.extensions_mut().insert(once.clone());
                     let response = inner.call(request).await?.map(Body::new);
-                    conclude(once, claim, response).await
+                    conclude(once, claim, response, protocol).await
                 }
                 Ok(Admitted::Repeat(response)) => Ok(response),
                 Err(refusal) => Err(refusal),
             };
-            Ok(answered.unwrap_or_else(|refusal| refusal.into_response(is_grpc)))
+            Ok(answered.unwrap_or_else(|refusal| refusal.into_response(protocol)))
         })
     }
 }
@@ -147,16 +144,21 @@ async fn conclude<DB: Notes>(
     once: Once<DB>,
     claim: Option<Claim>,
     response: Response<Body>,
+    protocol: Protocol,
 ) -> Result<Response<Body>, Refusal> {
     let Some(mut tx) = once.end().await else {
         return Ok(response);
     };
     let answer = Answer::read(response).await.ok_or(Refusal::AnswerBody)?;
-    if answer.is_success() {
-        if let Some(claim) = claim {
-            DB::keep_answer(&mut tx, claim.id, &answer.to_kept(claim.digest)).await?;
+    match answer.verdict(protocol) {
+        Verdict::Success => {
+            if let Some(claim) = claim {
+                DB::keep_answer(&mut tx, claim.id, &answer.to_kept(claim.digest)).await?;
+            }
+            tx.commit().await?;
         }
-        tx.commit().await?;
+        Verdict::Failure => {}
+        Verdict::Unclear => return Err(Refusal::AnswerUnclear),
     }
     Ok(answer.into_response())
 }

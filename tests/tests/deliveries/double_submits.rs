@@ -70,7 +70,10 @@ const KEY: &str = "Idempotency-Key";
 impl Client {
     /// The count after a success, with a star if it is a repeat; otherwise the status.
     async fn post(&self, path: &str, headers: Headers<'_>, body: &str) -> String {
-        let request = reqwest::Client::new()
+        let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
+        let request = client
+            .build()
+            .expect("a client")
             .post(format!("http://{}{path}", self.0))
             .body(body.to_owned());
         let request = headers.iter().fold(request, |request, (name, value)| {
@@ -109,6 +112,8 @@ impl Client {
             // Failures change nothing, and are not remembered.
             ("/a", &[(KEY, "2")], "500", "500"),
             ("/a", &[(KEY, "2")], "403", "403"),
+            ("/a", &[(KEY, "2")], "307", "307"),
+            ("/a", &[(KEY, "2")], "308", "308"),
             ("/a", &[(KEY, "2")], "huge", "500"),
             ("/a", &[(KEY, "2")], "tea", "2"),
             ("/a", &[], "tea", "3"),
@@ -206,6 +211,34 @@ async fn in_axum_on_each_database() -> Result<()> {
         client.repeats().await?;
         client.races(&g).await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_grpc_web_the_last_frame_decides() -> Result<()> {
+    const KIND: (&str, &str) = ("content-type", "application/grpc-web+proto");
+    let g = Ground::new("").await?;
+    let agent = g.agent().postgres("db", &g.url).start().await?;
+    let answer = async |Extension(once): Extension<Once>, status: String| {
+        let mut tx = once.transaction().await.expect("a connection");
+        hear(&mut *tx, &status).await.expect("written");
+        (
+            [KIND],
+            [b"\x80\0\0\0\x0dgrpc-status:", status.as_bytes()].concat(),
+        )
+    };
+    let layer = IdempotencyLayer::new(agent.pool("db")?);
+    let address = serve(Router::new().route("/", post(answer).layer(layer))).await?;
+    for status in ["9", "", "0", "0"] {
+        let request = reqwest::Client::new().post(format!("http://{address}"));
+        request
+            .header(KIND.0, KIND.1)
+            .header(KEY, "1")
+            .body(status)
+            .send()
+            .await?;
+    }
+    assert_eq!(g.heard().await?, ["0"]);
     Ok(())
 }
 

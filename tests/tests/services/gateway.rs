@@ -6,8 +6,9 @@ use accede_tm_client::{Options, gateway::TransactionLayer};
 use anyhow::Result;
 use axum::{
     Router,
+    body::Bytes,
     extract::Path,
-    http::{HeaderMap, Method, StatusCode},
+    http::{HeaderMap, Method, StatusCode, header::CONTENT_TYPE},
     routing::any,
 };
 use tokio::{net::TcpListener, sync::Semaphore};
@@ -17,6 +18,7 @@ use crate::{Counter, Ground};
 const XID: &str = "x-accede-xid";
 
 /// A service that adds to a counter, and answers with the status in its path and the XID that it got.
+/// A request with a content type gets its own body back instead.
 struct Edge {
     ground: Ground,
     counter: Counter,
@@ -30,7 +32,10 @@ impl Edge {
         let (ground, gate) = (Ground::new().await?, Arc::new(Semaphore::new(0)));
         let counter = ground.counter().await?;
         let (adds, waits) = (counter.clone(), Arc::clone(&gate));
-        let handle = async move |Path(status): Path<u16>, method: Method, headers: HeaderMap| {
+        let handle = async move |Path(status): Path<u16>,
+                                 method: Method,
+                                 headers: HeaderMap,
+                                 body: Bytes| {
             if method == Method::POST {
                 adds.add().await.expect("it adds");
             }
@@ -38,10 +43,12 @@ impl Edge {
                 waits.acquire().await.expect("it is open").forget();
             }
             let xid = headers.get(XID).map(|xid| xid.as_bytes().to_vec());
-            (
-                StatusCode::from_u16(status).expect("a status"),
-                xid.unwrap_or_default(),
-            )
+            let kind = headers.get(CONTENT_TYPE).cloned();
+            let (kind, body) = match kind {
+                Some(kind) => (HeaderMap::from_iter([(CONTENT_TYPE, kind)]), body.to_vec()),
+                None => (HeaderMap::new(), xid.unwrap_or_default()),
+            };
+            (StatusCode::from_u16(status).expect("a status"), kind, body)
         };
         let layer = TransactionLayer::new(ground.client.clone(), Options::new("edge"));
         let routes = Router::new().route("/{status}", any(handle)).layer(layer);
@@ -73,7 +80,13 @@ async fn send(request: reqwest::RequestBuilder) -> Result<(u16, String)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_success_commits_and_any_other_answer_rolls_back() -> Result<()> {
     let edge = Edge::new().await?;
-    for (status, ending) in [(303, "committed"), (404, "rolled"), (500, "rolled")] {
+    for (status, ending) in [
+        (303, "committed"),
+        (307, "rolled"),
+        (308, "rolled"),
+        (404, "rolled"),
+        (500, "rolled"),
+    ] {
         let (answered, xid) = send(edge.post(status)).await?;
         assert_eq!(answered, status);
         edge.ground
@@ -82,6 +95,32 @@ async fn a_success_commits_and_any_other_answer_rolls_back() -> Result<()> {
         edge.counter.until(1).await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_of_grpc_web_ends_as_its_caller_is_told() -> Result<()> {
+    let edge = Edge::new().await?;
+    let (worked, failed) = (
+        b"\x80\0\0\0\x0dgrpc-status:0",
+        b"\x80\0\0\0\x0dgrpc-status:9",
+    );
+    let call = async |answer: &'static [u8]| {
+        let request = edge
+            .post(200)
+            .header(CONTENT_TYPE, "application/grpc-web+proto");
+        let response = request.body(answer).send().await?;
+        anyhow::Ok((
+            response.headers().get("grpc-status").cloned(),
+            response.bytes().await?,
+        ))
+    };
+    assert_eq!(call(worked).await?, (None, worked[..].into()));
+    edge.ground.until_says("tx list", "committed").await?;
+    assert_eq!(call(failed).await?, (None, failed[..].into()));
+    edge.counter.until(1).await?;
+    let (status, body) = call(&worked[..12]).await?;
+    assert!(status.is_some_and(|status| status != "0") && body.is_empty());
+    edge.counter.until(1).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,10 @@ use std::{
     task::{Context, Poll},
 };
 
-use accede_link::{idempotency::Caller, propagate};
+use accede_link::{
+    idempotency::{Caller, Protocol},
+    propagate,
+};
 use bytes::Bytes;
 use http::{Request, Response, header::CONNECTION, request::Parts};
 use tonic::body::Body;
@@ -118,7 +121,7 @@ where
         let Self { mut inner, layer } = std::mem::replace(self, self.clone());
         let mut request = request.map(Body::new);
         propagate::remove(request.headers_mut());
-        let is_grpc = propagate::is_grpc(request.headers());
+        let protocol = Protocol::of(request.headers());
         Box::pin(async move {
             if request.method().is_safe() {
                 return Ok(inner.call(request).await?.map(Body::new));
@@ -132,12 +135,12 @@ where
                         .transaction
                         .scope(async { Ok(inner.call(request).await?.map(Body::new)) });
                     let response = called.await?;
-                    open.conclude(response, is_grpc).await
+                    open.conclude(response, protocol).await
                 }
                 Ok(request::Admitted::Repeat(response)) => Ok(response),
                 Err(refusal) => Err(refusal),
             };
-            Ok(answered.unwrap_or_else(|refusal| refusal.into_response(is_grpc)))
+            Ok(answered.unwrap_or_else(|refusal| refusal.into_response(protocol)))
         })
     }
 }

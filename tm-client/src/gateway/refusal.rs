@@ -1,6 +1,6 @@
 //! What the layer answers by itself.
 
-use accede_link::idempotency::{MalformedKey, limits::MAX_IDEMPOTENT_BODY_BYTES, plain};
+use accede_link::idempotency::{MalformedKey, Protocol, limits::MAX_IDEMPOTENT_BODY_BYTES};
 use http::{HeaderValue, Response, StatusCode, header::RETRY_AFTER};
 use tonic::{Code, body::Body};
 
@@ -27,6 +27,8 @@ pub(super) enum Refusal {
         "nothing took effect: the answer broke off, or has more than {MAX_IDEMPOTENT_BODY_BYTES} bytes"
     )]
     AnswerBody,
+    #[error("nothing took effect: the answer did not say clearly whether the call succeeded")]
+    AnswerUnclear,
     #[error(
         "nothing took effect: an answer with more than {MAX_RESULT_BYTES} bytes cannot be kept for repeats"
     )]
@@ -50,12 +52,14 @@ fn of_commit(error: &CommitError) -> String {
 }
 
 impl Refusal {
-    pub(super) fn into_response(self, is_grpc: bool) -> Response<Body> {
+    pub(super) fn into_response(self, protocol: Protocol) -> Response<Body> {
         let codes = match &self {
             Self::NoKey | Self::MalformedKey(_) => (StatusCode::BAD_REQUEST, Code::InvalidArgument),
             Self::OtherRequest => (StatusCode::UNPROCESSABLE_ENTITY, Code::FailedPrecondition),
             Self::RequestBody => (StatusCode::PAYLOAD_TOO_LARGE, Code::OutOfRange),
-            Self::AnswerBody | Self::AnswerTooLarge => (StatusCode::BAD_GATEWAY, Code::Internal),
+            Self::AnswerBody | Self::AnswerUnclear | Self::AnswerTooLarge => {
+                (StatusCode::BAD_GATEWAY, Code::Internal)
+            }
             Self::CannotBegin(_) => (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable),
             Self::Commit(error) if error.is_unknown() => {
                 (StatusCode::GATEWAY_TIMEOUT, Code::Unknown)
@@ -65,7 +69,7 @@ impl Refusal {
         if let Some(error) = std::error::Error::source(&self) {
             tracing::warn!(%error, "the transaction of a request has failed");
         }
-        let mut response = plain(codes, self.to_string(), is_grpc);
+        let mut response = protocol.refusal(codes, self.to_string());
         if matches!(self, Self::Running | Self::CannotBegin(_)) {
             response
                 .headers_mut()

@@ -1,6 +1,6 @@
 //! The way of one request: begin, claim its key, hold its answer back, decide.
 
-use accede_link::idempotency::{self, Answer, whole};
+use accede_link::idempotency::{self, Answer, Protocol, Verdict, whole};
 use accede_proto::v1::{self, claim::State, transaction_event, transaction_request};
 use http::{Request, Response};
 use http_body_util::Full;
@@ -77,20 +77,23 @@ impl Open {
     pub(super) async fn conclude(
         self,
         response: Response<Body>,
-        is_grpc: bool,
+        protocol: Protocol,
     ) -> Result<Response<Body>, Refusal> {
         let answer = self
             .transaction
             .scope(Answer::read(response))
             .await
             .ok_or(Refusal::AnswerBody)?;
-        // An answer of gRPC without its status has broken off.
-        if !answer.is_success() || (is_grpc && !answer.has_grpc_status()) {
+        let verdict = answer.verdict(protocol);
+        if verdict != Verdict::Success {
             // Its time-out does it if this fails.
             let _ = self
                 .transaction
                 .roll_back(format!("the answer was not a success: {answer}"))
                 .await;
+            if verdict == Verdict::Unclear {
+                return Err(Refusal::AnswerUnclear);
+            }
         } else if let Some(digest) = self.digest {
             let kept = answer.to_kept(digest);
             if kept.len() > MAX_RESULT_BYTES {
