@@ -33,6 +33,14 @@ groups:
           summary: Branches cannot be finished, no agent of their database is attached.
           action: accede status; start the service that serves the database
           console: /console/tx?waits-for=agent
+      - alert: AccedeUndoMissing
+        expr: increase(accede_undo_missing_total[10m]) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: A database has probably lost branches of committed transactions, in a failover or a restore.
+          action: the coordinator's log names them, with the words: no undo record; see docs/operations.md
+          console: /console/participants
       - alert: AccedeImpossiblePromise
         expr: accede_impossible_promises > 0
         for: 0m

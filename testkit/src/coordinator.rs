@@ -69,7 +69,9 @@ impl Coordinator {
             requests: 0,
             registered: Vec::new(),
         };
-        inner.apply(Command::TakeOffice(TakeOffice::default()));
+        for command in TakeOffice::default().with_level() {
+            inner.apply(command);
+        }
         Self {
             inner: Mutex::new(inner),
             deaf: AtomicBool::new(false),

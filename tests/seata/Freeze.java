@@ -1,4 +1,5 @@
 import java.sql.SQLException;
+import java.util.concurrent.locks.LockSupport;
 import org.apache.seata.rm.tcc.api.*;
 
 /** A TCC action whose try learns something that phase two needs. */
@@ -25,6 +26,8 @@ public class Freeze implements FreezeAction {
     }
 
     static boolean finish(String how, BusinessActionContext context) throws SQLException {
+        // Long enough to be overtaken, if phase two ran side by side.
+        if ("slow".equals(context.getActionContext("amount"))) LockSupport.parkNanos(300_000_000);
         Service.note(how + " " + context.getActionContext("amount") + " " + context.getActionContext("receipt"));
         return true;
     }

@@ -18,6 +18,7 @@ import org.springframework.context.support.GenericApplicationContext;
  */
 public class Service {
     static final BufferedReader INPUT = new BufferedReader(new InputStreamReader(System.in));
+    static final String APPLICATION = System.getenv().getOrDefault("APPLICATION", "shop");
     static GenericApplicationContext spring;
     static DataSource plain, at, xa;
 
@@ -28,8 +29,12 @@ public class Service {
 
     public static void main(String[] urls) throws Exception {
         register(new GenericApplicationContext(), urls);
+        start(urls);
+    }
+
+    static void start(String[] urls) throws Exception {
         spring.registerBeanDefinition("seata", BeanDefinitionBuilder.rootBeanDefinition(GlobalTransactionScanner.class)
-            .addConstructorArgValue("shop").addConstructorArgValue("shop").getBeanDefinition());
+            .addConstructorArgValue(APPLICATION).addConstructorArgValue("shop").getBeanDefinition());
         spring.refresh();
         serve(urls);
     }

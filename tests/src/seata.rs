@@ -25,7 +25,13 @@ pub fn long(text: &str) -> Vec<u8> {
 /// The first fields of a registration.
 #[must_use]
 pub fn who(version: &str) -> Vec<u8> {
-    [version, "shop", "group", ""].map(text).concat()
+    who_of("shop", version)
+}
+
+/// The same for another application.
+#[must_use]
+pub fn who_of(application: &str, version: &str) -> Vec<u8> {
+    [version, application, "group", ""].map(text).concat()
 }
 
 /// A frame with a message of the type `code`.

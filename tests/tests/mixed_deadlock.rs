@@ -124,3 +124,45 @@ async fn what_nobody_can_see_ends_by_the_lock_time_out() -> anyhow::Result<()> {
     s.end().await;
     Ok(())
 }
+
+/// X has changed a line, and Y has deleted its product locally. The undo of X needs that product.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delete_of_the_parent_makes_way_for_a_rollback() -> anyhow::Result<()> {
+    let s = Surroundings::new(|pool| pool.lock_wait(LOCK_WAIT)).await?;
+    let lines = "CREATE TABLE line (id int PRIMARY KEY, product bigint REFERENCES stock);
+                 INSERT INTO line VALUES (1, 2)";
+    sqlx::raw_sql(lines).execute(s.pool.plain()).await?;
+    for change in [
+        "DELETE FROM line WHERE id = 1",
+        "UPDATE line SET product = 1 WHERE id = 1",
+    ] {
+        let x = s.transactions.begin(Options::new("x")).await?;
+        let y = s.transactions.begin(Options::new("y")).await?;
+        let mut first = s.pool.begin_in(x.xid()).await?;
+        sqlx::query(change).execute(&mut first).await?;
+        first.commit().await?;
+
+        let mut waiting = s.pool.begin_in(y.xid()).await?;
+        sqlx::query("DELETE FROM stock WHERE product = 2")
+            .execute(&mut waiting)
+            .await?;
+        let waiting = tokio::spawn(waiting.commit());
+        s.waits_at_the_coordinator(y.xid()).await?;
+        x.roll_back("sold out").await?;
+        let refused = waiting.await?.expect_err("it had to let go");
+        let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
+            panic!("{refused}");
+        };
+        assert_eq!(why.code, RefusalCode::HolderRollingBack, "{change}");
+        y.roll_back("refused").await?;
+        accede_tests::eventually("the line is back", SOON, async || {
+            sqlx::query("SELECT FROM line WHERE product = 2")
+                .fetch_one(s.pool.plain())
+                .await
+                .ok()
+        })
+        .await?;
+    }
+    s.end().await;
+    Ok(())
+}

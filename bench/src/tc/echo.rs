@@ -157,6 +157,7 @@ fn branch(request: v1::BranchRequest) -> Option<v1::BranchEvent> {
         Body::Done(_)
         | Body::Withdrawn(_)
         | Body::Doomed(_)
+        | Body::UndoMissing(_)
         | Body::Blocked(_)
         | Body::PromisesSeen(_)
         | Body::AskName(_)

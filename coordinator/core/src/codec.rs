@@ -47,8 +47,9 @@ pub(crate) use self::{
 pub const BATCH_VERSION: u8 = 1;
 
 /// Members of a cluster compare this number. Raise it with every new version of a batch or a snapshot,
-/// every new tag, and every change of what an entry does.
-pub const LEVEL: u32 = 5;
+/// every new tag, and every change of what an entry does. Such a change applies only from
+/// [`Command::RaiseLevel`] on.
+pub const LEVEL: u32 = 6;
 
 /// What one log entry holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use crate::{
         Attempt, BranchId, DatabaseId, Epoch, LockKey, ProcessId, RequestId, Resource, Timestamp,
         WallTime, WorkerId, Xid,
     },
-    keyed::{AddBranch, BeginKeyed},
+    keyed::{AddBranch, AmendKeyed, BeginKeyed},
     lock_mode::RowLock,
     mode::Mode,
     named_lock::{BeginUnderLock, RenewLock, TakeLock},
@@ -109,6 +109,12 @@ pub enum Command {
     LeaseForIds(ProcessId),
     /// Somebody wants numbers of a sequence.
     TakeNumbers(TakeNumbers),
+    /// Later entries follow the rules of this [level](crate::codec::LEVEL). It never goes down.
+    RaiseLevel(u32),
+    /// As [`RegisterBranch`], for a branch that only one application can finish.
+    RegisterOwned(Box<RegisterOwned>),
+    /// A transaction with a key gets other options.
+    AmendKeyed(AmendKeyed),
 }
 
 impl Command {
@@ -118,6 +124,7 @@ impl Command {
         match self {
             Self::Begin(c) => Some(c.xid),
             Self::RegisterBranch(c) => Some(c.xid),
+            Self::RegisterOwned(c) => Some(c.register.xid),
             Self::CheckLocks(c) => Some(c.xid),
             Self::BranchDone(c) => Some(c.xid),
             Self::WithdrawBranch(c) => Some(c.xid),
@@ -133,12 +140,14 @@ impl Command {
             Self::AmendBranch(c) => Some(c.xid),
             Self::BeginKeyed(c) => Some(c.xid),
             Self::AddBranch(c) => Some(c.xid),
+            Self::AmendKeyed(c) => Some(c.xid),
             Self::BeginUnderLock(c) => Some(c.begin.xid),
             Self::TakeLock(c) => Some(c.xid),
             Self::RenewLock(c) => Some(c.xid),
             Self::ClaimKey(c) => Some(c.xid),
             Self::CommitWithResult(c) => Some(c.xid),
             Self::TakeOffice(_)
+            | Self::RaiseLevel(_)
             | Self::LeaseForIds(_)
             | Self::TakeNumbers(_)
             | Self::LeaseWorker(_)
@@ -157,10 +166,23 @@ impl Command {
 }
 
 impl Command {
+    /// The branch that it registers, if it does.
+    #[must_use]
+    pub fn registration(&self) -> Option<&RegisterBranch> {
+        if let Self::RegisterBranch(register) = self {
+            Some(register)
+        } else if let Self::RegisterOwned(owned) = self {
+            Some(&owned.register)
+        } else {
+            None
+        }
+    }
+
     /// Bytes of branches' payloads in it.
     pub(crate) fn payload_bytes(&self) -> u64 {
         match self {
             Self::RegisterBranch(c) => c.payload.len() as u64,
+            Self::RegisterOwned(c) => c.register.payload.len() as u64,
             Self::StartSaga(c) => c.steps.iter().map(|step| step.input.len() as u64).sum(),
             _ => 0,
         }
@@ -172,6 +194,17 @@ impl Command {
 pub struct TakeOffice {
     /// How long ended transactions stay known; out of bounds, the nearest bound counts.
     pub retention: Retention,
+}
+
+impl TakeOffice {
+    /// A leader's first entry, which also turns on the rules of this version.
+    #[must_use]
+    pub fn with_level(self) -> [Command; 2] {
+        [
+            Command::TakeOffice(self),
+            Command::RaiseLevel(crate::codec::LEVEL),
+        ]
+    }
 }
 
 /// Takes a worker id, or renews the lease on `worker` if this process holds it.
@@ -269,6 +302,16 @@ pub struct RegisterBranch {
     /// Of XA: the caller can keep its local transaction open, with all its statements done, until
     /// it is ordered to prepare or to commit it.
     pub can_keep_open: bool,
+}
+
+/// A branch whose orders go to agents of one application only. Such branches are finished one at a
+/// time: committed in the order of their registration, except those of AT, and rolled back in reverse.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RegisterOwned {
+    /// The branch.
+    pub register: RegisterBranch,
+    /// The name of the application.
+    pub application: Arc<str>,
 }
 
 /// Waits until no other transaction holds the rows, without taking them.

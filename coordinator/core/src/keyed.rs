@@ -55,6 +55,17 @@ pub struct CalledBranch {
     pub payload: Payload,
 }
 
+/// Replaces what a later request has changed of [`Keyed`], until the transaction has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AmendKeyed {
+    /// The transaction.
+    pub xid: Xid,
+    /// For all later calls.
+    pub options: Payload,
+    /// Ignored after the decision.
+    pub in_turn: bool,
+}
+
 /// Adds a branch to an undecided transaction with a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddBranch {

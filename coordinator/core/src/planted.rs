@@ -106,11 +106,13 @@ pub enum Bug {
     KeyFreedBeforeUndo,
     /// A caller that names a lower bound gets the numbers right above it, taken or not.
     SequenceStartsAnew,
+    /// Requests keep their local locks while they wait for the shared row locks of a rollback.
+    UndoIgnoresSharedLocks,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 49] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -159,6 +161,7 @@ impl Bug {
         Self::TokensFollowTheClock,
         Self::KeyFreedBeforeUndo,
         Self::SequenceStartsAnew,
+        Self::UndoIgnoresSharedLocks,
     ];
 
     /// Its name for people.
@@ -213,6 +216,7 @@ impl Bug {
             Self::TokensFollowTheClock => "tokens-follow-the-clock",
             Self::KeyFreedBeforeUndo => "key-freed-before-undo",
             Self::SequenceStartsAnew => "sequence-starts-anew",
+            Self::UndoIgnoresSharedLocks => "undo-ignores-shared-locks",
         }
     }
 }

@@ -33,8 +33,9 @@ use crate::{
 
 /// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
 /// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
-/// 7 timelines and traces, 8 the keys of transactions, 9 named locks, claimed keys and sequences.
-const SNAPSHOT_VERSION: u8 = 9;
+/// 7 timelines and traces, 8 the keys of transactions, 9 named locks, claimed keys and sequences,
+/// 10 the level and the applications of branches.
+const SNAPSHOT_VERSION: u8 = 10;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -47,6 +48,8 @@ const WITH_URLS: u8 = 6;
 const WITH_TIMELINES: u8 = 7;
 const WITH_KEYS: u8 = 8;
 const WITH_SERVICES: u8 = 9;
+const WITH_LEVEL: u8 = 10;
+const WITH_APPLICATIONS: u8 = 10;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -71,6 +74,7 @@ impl State {
         w.varint(self.epoch.0);
         w.varint(self.grace_until.0);
         put_retention(&mut w, self.retention);
+        w.varint(self.level.into());
         w.list(&self.workers, |w, (id, worker)| {
             w.varint(id.0.into());
             put_worker_record(w, worker);
@@ -122,6 +126,10 @@ impl State {
             retention: match version {
                 WITH_RETENTION.. => get_retention(&mut r)?.allowed(),
                 _ => Retention::UNWRITTEN,
+            },
+            level: match version {
+                WITH_LEVEL.. => r.small("level")?,
+                _ => 0,
             },
             ..Self::default()
         };

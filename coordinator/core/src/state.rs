@@ -30,6 +30,8 @@ use crate::{
 pub struct State {
     pub(crate) now: Timestamp,
     pub(crate) epoch: Epoch,
+    /// Whose rules apply; 0 in logs of level 5 and before.
+    pub(crate) level: u32,
     /// Nothing expires before.
     pub(crate) grace_until: Timestamp,
     pub(crate) retention: Retention,

@@ -8,7 +8,7 @@ pub use self::branch::Branch;
 use crate::{
     command::RepairVerb,
     effect::Order,
-    id::{BranchId, Epoch, ProcessId, RequestId, Resource, Timestamp, WallTime, Xid},
+    id::{BranchId, Epoch, RequestId, Resource, Timestamp, WallTime, Xid},
     keyed::Keyed,
     mode::Mode,
     named_lock::NamedLock,
@@ -216,13 +216,6 @@ impl Transaction {
     #[must_use]
     pub fn keyed(&self) -> Option<&Keyed> {
         self.keyed.as_deref()
-    }
-
-    /// Whether the commit of a branch waits for those before it.
-    pub(crate) fn commits_in_turn(&self, branch: &Branch) -> bool {
-        self.keyed().is_some_and(|keyed| keyed.in_turn)
-            && branch.agent == ProcessId(0)
-            && !self.is_step(branch.id)
     }
 
     /// Whether it delivers a message.

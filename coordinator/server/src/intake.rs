@@ -247,12 +247,15 @@ fn shed_from(command: &Command) -> Option<usize> {
         Command::LeaseWorker(lease) => lease.worker.is_none().then_some(QUEUE_FOR_NEW_WORK),
         Command::AddBranch(_)
         | Command::RegisterBranch(_)
+        | Command::RegisterOwned(_)
         | Command::CheckLocks(_)
         | Command::TakeLock(_)
         | Command::ClaimKey(_)
         | Command::TakeNumbers(_)
         | Command::StartSaga(_) => Some(QUEUE_FOR_BRANCHES),
         Command::TakeOffice(_)
+        | Command::RaiseLevel(_)
+        | Command::AmendKeyed(_)
         | Command::EndLease(_)
         | Command::BindResource(_)
         | Command::NameAction(_)

@@ -27,12 +27,12 @@ use table::{
     FLUSH_MAX, FLUSH_SUM, FORCED, LEADER, LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT,
     OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES, PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE,
     PROMISES_OLDEST, QUEUE, REFUSALS, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX,
-    SPANS, STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UPTIME, WAITING, WORKERS,
+    SPANS, STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
 /// The verbs of commands, in the order of [`verb`].
-const VERBS: [&str; 36] = [
+const VERBS: [&str; 38] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -69,6 +69,8 @@ const VERBS: [&str; 36] = [
     "commit_with_result",
     "lease_for_ids",
     "take_numbers",
+    "raise_level",
+    "amend_keyed",
 ];
 
 fn verb(command: &Command) -> usize {
@@ -78,7 +80,7 @@ fn verb(command: &Command) -> usize {
         Command::EndLease(_) => 2,
         Command::Begin(_) => 3,
         Command::BindResource(_) => 4,
-        Command::RegisterBranch(_) => 5,
+        Command::RegisterBranch(_) | Command::RegisterOwned(_) => 5,
         Command::CheckLocks(_) => 6,
         Command::BranchDone(_) => 7,
         Command::WithdrawBranch(_) => 8,
@@ -109,6 +111,8 @@ fn verb(command: &Command) -> usize {
         Command::CommitWithResult(_) => 33,
         Command::LeaseForIds(_) => 34,
         Command::TakeNumbers(_) => 35,
+        Command::RaiseLevel(_) => 36,
+        Command::AmendKeyed(_) => 37,
     }
 }
 
@@ -192,6 +196,7 @@ pub(crate) struct Metrics {
     pub(crate) archive_removed: Counter,
     archive_dropped: Vec<Counter>,
     alone: Counter,
+    undo_missing: Counter,
     steps: Vec<Counter>,
     pub(crate) transaction_sessions: Gauge,
     pub(crate) branch_sessions: Gauge,
@@ -201,6 +206,7 @@ pub(crate) struct Metrics {
     /// For alarms: the exporter's counters cannot be read.
     timed_out: AtomicU64,
     overloaded: AtomicU64,
+    lost_branches: AtomicU64,
 }
 
 /// What is only looked at when somebody asks for the metrics.
@@ -250,6 +256,7 @@ impl Metrics {
             archived: one(&ARCHIVED),
             archive_removed: one(&ARCHIVE_REMOVED),
             alone: one(&PROMISES_ALONE),
+            undo_missing: one(&UNDO_MISSING),
             steps: series(&STEPS_OVER, &STEPS),
             archive_dropped: series(&ARCHIVE_DROPPED, &LEFT_OUT),
             transaction_sessions: recorder
@@ -260,6 +267,7 @@ impl Metrics {
             times: Histograms::new(),
             timed_out: AtomicU64::new(0),
             overloaded: AtomicU64::new(0),
+            lost_branches: AtomicU64::new(0),
             render: recorder.handle(),
             recorder,
         }
@@ -285,6 +293,12 @@ impl Metrics {
         if let Some(counter) = self.refusals.get(code as usize) {
             counter.increment(1);
         }
+    }
+
+    /// The first commit order of a branch found no undo record.
+    pub(crate) fn undo_missing(&self) {
+        self.undo_missing.increment(1);
+        self.lost_branches.fetch_add(1, Relaxed);
     }
 
     /// Steps that participants of 3PC did by themselves.

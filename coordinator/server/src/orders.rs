@@ -1,7 +1,8 @@
 //! Which agents are attached, and the orders that are out or wait for one.
 //!
 //! An order goes to the agent that registered the branch, else to any agent of the resource,
-//! else it waits where operators see it. It stays here until the state machine has taken note of
+//! else it waits where operators see it. If the branch belongs to an application, only agents of that
+//! one count. It stays here until the state machine has taken note of
 //! its outcome; a lost agent's orders go to others, or to itself when it comes back.
 
 mod promises;
@@ -52,6 +53,7 @@ struct Table {
 struct Agent {
     session: Arc<BranchSession>,
     name: String,
+    application: Option<Arc<str>>,
     resources: Vec<Resource>,
     since: Instant,
     open: u32,
@@ -62,8 +64,12 @@ struct Agent {
 
 struct Open {
     order: Order,
+    /// Whose agents alone may get it.
+    application: Option<Arc<str>>,
     span: Option<Box<TraceContext>>,
     sent: Option<Sent>,
+    /// An agent may have carried it out before it was last sent.
+    is_repeat: bool,
     /// Since when it is open, or its agent away.
     since: Instant,
 }
@@ -72,7 +78,7 @@ struct Open {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Sending {
     Sent,
-    /// For the one agent that it should go to.
+    /// For the one agent or application that it should go to.
     Waits,
     /// No agent has room.
     NoRoom,
@@ -105,6 +111,7 @@ impl Orders {
         &self,
         session: &Arc<BranchSession>,
         name: String,
+        application: Option<Arc<str>>,
         resources: &[Resource],
     ) {
         let mut table = self.table.lock();
@@ -116,6 +123,7 @@ impl Orders {
         let agent = Agent {
             session: Arc::clone(session),
             name,
+            application,
             resources: resources.to_vec(),
             since: clock::now(),
             open: 0,
@@ -171,22 +179,44 @@ impl Orders {
     }
 
     /// An order of the state machine; takes the place of an earlier one for the same branch.
-    pub(crate) fn open(&self, order: Order, span: Option<TraceContext>) {
+    pub(crate) fn open(
+        &self,
+        order: Order,
+        application: Option<Arc<str>>,
+        span: Option<TraceContext>,
+    ) {
         let mut table = self.table.lock();
         let key = (order.xid, order.branch);
         table.close(key);
         let since = clock::now();
         let (sent, span) = (None, span.map(Box::new));
+        let is_repeat = order.attempt > Attempt(1);
         table.open.insert(
             key,
             Open {
                 order,
+                application,
                 span,
                 sent,
+                is_repeat,
                 since,
             },
         );
         table.send(key);
+    }
+
+    /// The orders that are open now are owed from former leaders, which may have sent them.
+    pub(crate) fn inherit(&self) {
+        for open in self.table.lock().open.values_mut() {
+            open.is_repeat = true;
+        }
+    }
+
+    /// The resource of an order that this agent has, if nobody has had it before.
+    pub(crate) fn first_sent_to(&self, agent: ProcessId, key: Key) -> Option<Resource> {
+        let table = self.table.lock();
+        let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
+        (open.sent?.to == agent).then(|| Arc::clone(&open.order.resource))
     }
 
     /// The state machine no longer wants this order carried out.

@@ -1,6 +1,6 @@
 //! A request about a whole transaction: prepare, submit or abort.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{HeaderName, HeaderValue};
@@ -110,7 +110,7 @@ impl Global {
             question,
             options: Options {
                 headers: headers(given.branch_headers)?,
-                request_timeout_ms: ms(given.request_timeout).unwrap_or(REQUEST_TIMEOUT_MS),
+                request_timeout_ms: ms(given.request_timeout).unwrap_or(0),
                 retry_interval_ms,
                 retry_limit: if kind == Kind::Saga {
                     given.retry_limit.try_into().unwrap_or(0)
@@ -139,6 +139,39 @@ impl Global {
     #[must_use]
     pub fn content(&self) -> u64 {
         digest(self.steps.iter().map(|step| step.branch.encode_to_vec()))
+    }
+}
+
+impl Options {
+    /// How long one call may take.
+    #[must_use]
+    pub fn request_timeout(&self) -> Duration {
+        Duration::from_millis(match self.request_timeout_ms {
+            0 => REQUEST_TIMEOUT_MS,
+            given => given,
+        })
+    }
+
+    /// Takes over what a later request has set for the calls, and keeps the rest.
+    ///
+    /// # Errors
+    /// If the two have too many headers together.
+    pub fn amended_by(mut self, later: &Self) -> Result<Self, Error> {
+        let is_replaced = |name: &str| {
+            later
+                .headers
+                .keys()
+                .any(|new| new.eq_ignore_ascii_case(name))
+        };
+        self.headers.retain(|name, _| !is_replaced(name));
+        self.headers.extend(later.headers.clone());
+        let newest = |kept, later| if later == 0 { kept } else { later };
+        Ok(Self {
+            headers: headers(self.headers)?,
+            request_timeout_ms: newest(self.request_timeout_ms, later.request_timeout_ms),
+            retry_interval_ms: newest(self.retry_interval_ms, later.retry_interval_ms),
+            ..self
+        })
     }
 }
 

@@ -73,6 +73,7 @@ fn words_in_the_text_of_an_error_do_not_change_its_meaning() {
 fn what_stands_in_logs_keeps_its_bytes() {
     let global = saga("branch_headers", json!({"k": "v", "Host": "h"})).unwrap();
     let options = kept::Options {
+        request_timeout_ms: 3000,
         retry_interval_ms: 1,
         retry_limit: 2,
         delay_ms: 3,

@@ -94,8 +94,10 @@ pub enum BranchStatus {
     Never,
     /// Of XA: the database knows no such transaction.
     NotPrepared,
-    /// To an order: it has failed, and may work later.
+    /// Any other status. It counts as a failure; an order may work later.
     Other,
+    /// Its phase one is under way or has worked.
+    PhaseOneOk,
 }
 
 /// What came of an order.
@@ -219,6 +221,7 @@ impl Fields<'_> {
 
     fn status(&mut self) -> Read<BranchStatus> {
         Ok(match self.0.try_get_u8()? {
+            1 | 2 => BranchStatus::PhaseOneOk,
             3 | 4 => BranchStatus::PhaseOneFailed,
             5 => BranchStatus::Committed,
             8 => BranchStatus::RolledBack,

@@ -37,21 +37,37 @@ impl Resource {
         let is_database = ["jdbc:", "://", "tcp(", "unix(", "@/", "password="]
             .iter()
             .any(|sign| given.contains(sign));
-        let mut name = match is_database {
+        let name = match is_database {
             true => format!("{PREFIX}{}", without_login(&without_password(given))),
             false => format!("{PREFIX}{application}/{given}"),
         };
         let hash = Sha256::digest(&name);
-        if name.len() > most_bytes {
-            let end = format!("~{hash:.16x}");
-            name.truncate(name.floor_char_boundary(most_bytes - end.len()));
-            name += &end;
-        }
         Self {
-            name,
+            name: shortened(name, most_bytes),
             database: hash.first_chunk().copied().filter(|_| is_database),
         }
     }
+}
+
+/// Takes the place of the application in the name of an action that none has announced yet.
+pub const ANY_APPLICATION: &str = "*";
+
+/// The application whose action `given` has this resource name.
+#[must_use]
+pub fn provider<'a>(name: &'a str, given: &str) -> Option<&'a str> {
+    let (application, action) = name.strip_prefix(PREFIX)?.split_once('/')?;
+    (action == given && application != ANY_APPLICATION).then_some(application)
+}
+
+/// A name of more than `most_bytes` ends in a hash, so that it stays apart from others.
+#[must_use]
+pub fn shortened(mut name: String, most_bytes: usize) -> String {
+    if name.len() > most_bytes {
+        let end = format!("~{:.16x}", Sha256::digest(&name));
+        name.truncate(name.floor_char_boundary(most_bytes - end.len()));
+        name += &end;
+    }
+    name
 }
 
 /// `…;password=secret;…`

@@ -41,6 +41,12 @@ impl Why {
             "has heard that the commit is decided, and waits for the others to hear of it; it may \
              commit by itself"
                 .to_owned()
+        } else if branch.waiting_for_agent && !branch.application.is_empty() {
+            format!(
+                "waits for an agent: no instance of the application {:?} that serves this resource is \
+                 connected, and no other application can finish the branch. It continues as soon as one is",
+                branch.application
+            )
         } else if branch.waiting_for_agent {
             format!(
                 "waits for an agent: no process that serves {} is attached to the coordinator. \
@@ -100,12 +106,13 @@ impl Why {
             self.problem(problem);
         }
         if branch.waiting_for_agent {
+            let missing = match branch.application.as_str() {
+                "" => format!("a service that serves {}", branch.resource),
+                application => format!("the application {application:?}"),
+            };
             self.offer(
                 "accede status".to_owned(),
-                format!(
-                    "Lists the attached agents. Start a service that serves {}.",
-                    branch.resource
-                ),
+                format!("Lists the attached agents. Start {missing}."),
             );
         }
         for (verb, effect) in repairs(summary, branch) {

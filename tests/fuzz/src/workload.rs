@@ -43,7 +43,9 @@ impl Workload {
             orders: Vec::new(),
             sequence: 0,
         };
-        workload.apply(&Command::TakeOffice(TakeOffice::default()), 0);
+        for command in TakeOffice::default().with_level() {
+            workload.apply(&command, 0);
+        }
         for (resource, number) in RESOURCES.into_iter().zip(1..) {
             let bind = BindResource {
                 resource: resource.into(),

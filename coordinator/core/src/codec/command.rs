@@ -1,5 +1,7 @@
 //! One command to and from bytes.
 
+use alloc::boxed::Box;
+
 use super::{
     DecodeError, Reader, Writer,
     id::{
@@ -18,11 +20,12 @@ use super::{
 use crate::{
     command::{
         AmendBranch, Begin, BindResource, Blocked, BranchDone, Command, Commit, DoomBranch,
-        EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem, Repair,
-        RepairVerb, RollBack, TakeNumbers, TakeOffice, Trace, WithdrawBranch,
+        EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem,
+        RegisterOwned, Repair, RepairVerb, RollBack, TakeNumbers, TakeOffice, Trace,
+        WithdrawBranch,
     },
     id::{Attempt, BranchId, Epoch, Xid},
-    keyed::{AddBranch, BeginKeyed},
+    keyed::{AddBranch, AmendKeyed, BeginKeyed},
     mode::Mode,
     named_lock::{BeginUnderLock, RenewLock, TakeLock},
     once::{ClaimKey, CommitWithResult},
@@ -36,6 +39,10 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
         Command::TakeOffice(TakeOffice { retention }) => {
             w.u8(tag::TAKE_OFFICE);
             put_retention(w, *retention);
+        }
+        Command::RaiseLevel(level) => {
+            w.u8(tag::RAISE_LEVEL);
+            w.varint((*level).into());
         }
         Command::Expire => w.u8(tag::EXPIRE),
         Command::LeaseWorker(LeaseWorker {
@@ -110,7 +117,15 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.str(by);
             w.str(reason);
         }
-        Command::RegisterBranch(register) => put_register_branch(w, register),
+        Command::RegisterBranch(register) => {
+            w.u8(tag::REGISTER_BRANCH);
+            put_register_branch(w, register);
+        }
+        Command::RegisterOwned(owned) => {
+            w.u8(tag::REGISTER_OWNED);
+            put_register_branch(w, &owned.register);
+            w.str(&owned.application);
+        }
         Command::CheckLocks(check) => put_check_locks(w, check),
         Command::BranchDone(BranchDone { xid, branch }) => {
             put_branch(w, tag::BRANCH_DONE, *xid, *branch);
@@ -191,6 +206,10 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.u8(tag::BEGIN_KEYED);
             BeginKeyed::put(w, begin);
         }
+        Command::AmendKeyed(amend) => {
+            w.u8(tag::AMEND_KEYED);
+            AmendKeyed::put(w, amend);
+        }
         Command::AddBranch(add) => {
             w.u8(tag::ADD_BRANCH);
             AddBranch::put(w, add);
@@ -225,6 +244,7 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
         tag::TAKE_OFFICE => Command::TakeOffice(TakeOffice {
             retention: get_retention(r)?,
         }),
+        tag::RAISE_LEVEL => Command::RaiseLevel(r.small("level")?),
         tag::EXPIRE => Command::Expire,
         tag::LEASE_WORKER => Command::LeaseWorker(LeaseWorker {
             process: get_process(r)?,
@@ -258,6 +278,7 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             above: r.varint()?,
         }),
         tag::BEGIN_KEYED => Command::BeginKeyed(BeginKeyed::get(r)?.into()),
+        tag::AMEND_KEYED => Command::AmendKeyed(AmendKeyed::get(r)?),
         tag::ADD_BRANCH => Command::AddBranch(AddBranch::get(r)?),
         tag::AMEND_BRANCH => Command::AmendBranch(AmendBranch {
             xid: get_xid(r)?,
@@ -280,7 +301,11 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             by: r.string()?,
             reason: r.string()?,
         }),
-        tag::REGISTER_BRANCH => get_register_branch(r)?,
+        tag::REGISTER_BRANCH => Command::RegisterBranch(get_register_branch(r)?),
+        tag::REGISTER_OWNED => Command::RegisterOwned(Box::new(RegisterOwned {
+            register: get_register_branch(r)?,
+            application: r.shared_str()?,
+        })),
         tag::CHECK_LOCKS => get_check_locks(r)?,
         tag::BRANCH_DONE => Command::BranchDone(BranchDone {
             xid: get_xid(r)?,

@@ -4,7 +4,7 @@ use super::{
     DecodeError, Reader, Writer, get_mode, get_process, get_request, get_step, get_xid, put_mode,
     put_request, put_step, put_xid,
 };
-use crate::keyed::{AddBranch, BeginKeyed, CalledBranch, Keyed};
+use crate::keyed::{AddBranch, AmendKeyed, BeginKeyed, CalledBranch, Keyed};
 
 impl BeginKeyed {
     pub(super) fn put(w: &mut Writer, begin: &Self) {
@@ -42,6 +42,22 @@ impl AddBranch {
             xid: get_xid(r)?,
             request: get_request(r)?,
             branch: CalledBranch::get(r)?,
+        })
+    }
+}
+
+impl AmendKeyed {
+    pub(super) fn put(w: &mut Writer, amend: &Self) {
+        put_xid(w, amend.xid);
+        w.bytes(&amend.options);
+        w.bool(amend.in_turn);
+    }
+
+    pub(super) fn get(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            xid: get_xid(r)?,
+            options: r.bytes()?.into(),
+            in_turn: r.bool()?,
         })
     }
 }

@@ -43,7 +43,6 @@ pub(super) fn put_register_branch(w: &mut Writer, register: &RegisterBranch) {
         can_keep_open,
     } = register;
     let agent_asks = *agent == request.process;
-    w.u8(tag::REGISTER_BRANCH);
     put_xid(w, *xid);
     put_request(w, *request);
     let has_modes = locks.iter().any(|lock| lock.mode != LockMode::Exclusive);
@@ -69,7 +68,7 @@ pub(super) fn put_register_branch(w: &mut Writer, register: &RegisterBranch) {
     }
 }
 
-pub(super) fn get_register_branch(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
+pub(super) fn get_register_branch(r: &mut Reader<'_>) -> Result<RegisterBranch, DecodeError> {
     let xid = get_xid(r)?;
     let request = get_request(r)?;
     let known = AGENT_ASKS | HOLDS_LOCAL_LOCKS | HAS_MODES | HAS_PAYLOAD | CAN_KEEP_OPEN;
@@ -92,7 +91,7 @@ pub(super) fn get_register_branch(r: &mut Reader<'_>) -> Result<Command, DecodeE
         0 => Payload::default(),
         _ => Payload::from(r.bytes()?),
     };
-    Ok(Command::RegisterBranch(RegisterBranch {
+    Ok(RegisterBranch {
         xid,
         request,
         agent,
@@ -103,7 +102,7 @@ pub(super) fn get_register_branch(r: &mut Reader<'_>) -> Result<Command, DecodeE
         wait_limit_ms,
         holds_local_locks: flags & HOLDS_LOCAL_LOCKS != 0,
         can_keep_open: flags & CAN_KEEP_OPEN != 0,
-    }))
+    })
 }
 
 pub(super) fn put_check_locks(w: &mut Writer, check: &CheckLocks) {

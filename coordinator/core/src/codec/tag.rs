@@ -38,3 +38,6 @@ pub(super) const CLAIM_KEY: u8 = 34;
 pub(super) const COMMIT_WITH_RESULT: u8 = 35;
 pub(super) const LEASE_FOR_IDS: u8 = 36;
 pub(super) const TAKE_NUMBERS: u8 = 37;
+pub(super) const RAISE_LEVEL: u8 = 38;
+pub(super) const REGISTER_OWNED: u8 = 39;
+pub(super) const AMEND_KEYED: u8 = 40;

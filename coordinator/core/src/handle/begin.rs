@@ -124,7 +124,11 @@ impl Context<'_> {
             .disarm(parked.until, Timer::Parked(xid));
         for command in parked.commands {
             let (request, reply) = match command {
-                Command::RegisterBranch(c) => (c.request, self.register_branch(c)),
+                Command::RegisterBranch(c) => (c.request, self.register_branch(c, None)),
+                Command::RegisterOwned(c) => (
+                    c.register.request,
+                    self.register_branch(c.register, Some(c.application)),
+                ),
                 Command::CheckLocks(c) => (c.request, self.check_locks(c)),
                 Command::StartSaga(c) => (c.request, self.start_saga(c)),
                 // Its caller was answered when it was parked; the same id is another request's.

@@ -79,6 +79,11 @@ impl Context<'_> {
     }
 }
 
+pub(super) fn options_fit(options: &[u8]) -> Result<(), Rejection> {
+    let what = "the headers of a transaction's calls";
+    size::check(what, options.len(), MAX_PAYLOAD_BYTES)
+}
+
 /// The bytes of all its payloads, if it keeps to the limits.
 fn checked_bytes(
     BeginKeyed {
@@ -90,11 +95,7 @@ fn checked_bytes(
 ) -> Result<usize, Rejection> {
     let steps = plan.as_deref().unwrap_or_default();
     size::check("a transaction's key", keyed.key.len(), MAX_TEXT_BYTES)?;
-    size::check(
-        "the headers of a transaction's calls",
-        keyed.options.len(),
-        MAX_PAYLOAD_BYTES,
-    )?;
+    options_fit(&keyed.options)?;
     size::check(
         "the number of branches",
         branches.len() + steps.len(),

@@ -43,11 +43,12 @@ impl Context<'_> {
         let mut freed = BTreeSet::new();
         for (id, pre_commits) in done {
             freed.extend(self.take_locks_of(xid, id));
+            let calls_in_turn = self.state.calls_in_turn();
             let transaction = self.indexed(xid);
             let is_step = transaction.is_step(id);
             let in_turn = transaction
                 .branch(id)
-                .is_some_and(|branch| transaction.commits_in_turn(branch));
+                .is_some_and(|branch| transaction.turn_of(branch, calls_in_turn).is_some());
             match pre_commits {
                 true => self.order_pre_commit(xid, id),
                 // It was done for good.
@@ -78,7 +79,7 @@ impl Context<'_> {
             }
         }
         for branch in &self.indexed(xid).branches.clone() {
-            self.refuse_waiters_with_local_locks(xid, &branch.resource, &branch.locks);
+            self.make_way_for_undo(xid, branch);
         }
         self.go_on(xid);
         reply

@@ -2,6 +2,7 @@
 
 mod add_branch;
 mod amend_branch;
+mod amend_keyed;
 mod begin;
 mod begin_keyed;
 mod bind_resource;
@@ -20,6 +21,7 @@ mod lease_worker;
 mod name_action;
 mod prepare_message;
 mod publish;
+mod raise_level;
 mod register_branch;
 mod remove_subscription;
 mod repair;
@@ -36,6 +38,7 @@ mod withdraw_branch;
 mod decide;
 mod deliver;
 mod known;
+mod make_way;
 mod note;
 mod one_phase;
 mod phase_two;

@@ -90,8 +90,10 @@ impl Context<'_> {
     /// Does what is next after a branch is over: in a rollback those are undone that wait for no
     /// other; a transaction without unfinished branches ends.
     pub(super) fn go_on(&mut self, xid: Xid) {
-        let transaction = self.indexed(xid);
+        let calls_in_turn = self.state.calls_in_turn();
+        let transaction = &*self.indexed(xid);
         if transaction.decision() == Some(Decision::RollBack) && transaction.lock.is_none() {
+            let in_turn = transaction.next_in_turn(calls_in_turn);
             let mut seen = BTreeSet::new();
             let mut next = Vec::new();
             #[cfg(feature = "planted-bugs")]
@@ -119,7 +121,9 @@ impl Context<'_> {
                     forgotten.push(branch.id);
                     continue;
                 }
-                if first_in_line && waits {
+                let has_turn = transaction.turn_of(branch, calls_in_turn).is_none()
+                    || in_turn.contains(&Some(branch.id));
+                if first_in_line && has_turn && waits {
                     next.push(branch.id);
                 }
             }
@@ -139,23 +143,20 @@ impl Context<'_> {
                 self.effects.pop();
                 self.branch_is_finished(xid, id);
             }
-        } else if transaction.keyed.is_some() && transaction.decision().is_some() {
+        } else if transaction.decision() == Some(Decision::Commit) {
             self.commit_next_in_turn(xid);
         }
         self.end_if_over(xid);
     }
 
     pub(super) fn commit_next_in_turn(&mut self, xid: Xid) {
-        let transaction = &*self.indexed(xid);
-        let next = transaction
-            .branches
-            .iter()
-            .find(|b| !b.status.is_over() && transaction.commits_in_turn(b));
-        if let Some(id) = next
-            .filter(|b| b.status == BranchStatus::Done)
-            .map(|b| b.id)
-        {
-            self.order(xid, id);
+        let calls_in_turn = self.state.calls_in_turn();
+        let in_turn = self.indexed(xid).next_in_turn(calls_in_turn);
+        for id in in_turn.into_iter().flatten() {
+            let branch = self.indexed(xid).branch(id);
+            if branch.is_some_and(|branch| branch.status == BranchStatus::Done) {
+                self.order(xid, id);
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! A branch joins with all its row locks, or not at all.
 
+use alloc::sync::Arc;
+
 use super::size;
 use crate::{
     command::RegisterBranch,
@@ -11,15 +13,20 @@ use crate::{
 };
 
 impl Context<'_> {
-    pub(crate) fn register_branch(&mut self, command: RegisterBranch) -> Reply {
-        if let Err(rejection) = check(&command) {
+    pub(crate) fn register_branch(
+        &mut self,
+        command: RegisterBranch,
+        application: Option<Arc<str>>,
+    ) -> Reply {
+        if let Err(rejection) = check(&command, application.as_deref()) {
             return Reply::Refused(rejection);
         }
-        self.want(Wanted::Register(command))
+        self.want(Wanted::Register(command, application))
     }
 }
 
-fn check(command: &RegisterBranch) -> Result<(), Rejection> {
+fn check(command: &RegisterBranch, application: Option<&str>) -> Result<(), Rejection> {
+    size::name("an application's name", application.unwrap_or_default())?;
     size::name("a resource's name", &command.resource)?;
     let locks = command.locks.iter();
     size::locks(locks.map(|lock| (&lock.key, &lock.mode)))?;

@@ -15,7 +15,6 @@ use crate::{
         MAX_BRANCHES, MAX_LOCK_WAIT_MS, MAX_PARKED_REQUESTS, MAX_REQUESTS, MAX_WAITING_REQUESTS,
         PARK_MS,
     },
-    lock_mode::RowLock,
     mode::{Mode, Place},
     named_lock::TakeLock,
     reply::{Rejection, Reply, Waiter, Whereabouts},
@@ -41,11 +40,7 @@ impl Context<'_> {
             return repeat;
         }
         if self.state.whereabouts(xid) == Whereabouts::NotBegun {
-            let command = match wanted {
-                Wanted::Register(c) => Command::RegisterBranch(c),
-                Wanted::Check(c) => Command::CheckLocks(c),
-            };
-            return self.park(xid, request, command);
+            return self.park(xid, request, wanted.into());
         }
         let answer = match self
             .admit(&wanted)
@@ -234,20 +229,6 @@ impl Context<'_> {
         Ok(Answer::Waiting(id))
     }
 
-    /// A holder that is rolling back needs the local locks that the request holds.
-    fn holder_in_the_way(&self, wanted: &Wanted) -> Option<Rejection> {
-        if !wanted.holds_local_locks() {
-            return None;
-        }
-        let undoing = |xid: &Xid| {
-            let transaction = self.state.transactions.get(*xid);
-            // One that is delegated has all the local locks that it needs.
-            transaction.is_some_and(|t| !matches!(t.status, Status::Active | Status::Delegated))
-        };
-        let holder = self.state.locks.writers(wanted).find(undoing)?;
-        Some(Rejection::HolderRollingBack { holder })
-    }
-
     fn cycle(&self, wanted: &Wanted, ticket: Option<TicketId>) -> Option<Vec<Xid>> {
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::CyclesAllowed) {
@@ -287,7 +268,7 @@ impl Context<'_> {
     /// Gives a request what it wanted; nothing is in its way. Also says who may wait for it from
     /// now on.
     fn grant(&mut self, wanted: Wanted, queued: Option<Timestamp>) -> (Answer, BTreeSet<Xid>) {
-        let Wanted::Register(register) = wanted else {
+        let Wanted::Register(register, application) = wanted else {
             return (Answer::LocksFree, BTreeSet::new());
         };
         let RegisterBranch {
@@ -317,6 +298,7 @@ impl Context<'_> {
         make_room(branches);
         branches.push(Branch {
             agent: register.agent,
+            application,
             locks,
             ..branch
         });
@@ -484,6 +466,7 @@ impl Context<'_> {
         for command in parked.commands {
             let request = match command {
                 Command::RegisterBranch(c) => c.request,
+                Command::RegisterOwned(c) => c.register.request,
                 Command::CheckLocks(c) => c.request,
                 Command::WithdrawBranch(c) => c.request,
                 Command::StartSaga(c) => c.request,
@@ -493,21 +476,6 @@ impl Context<'_> {
                 waiter: Waiter::Request(xid, request),
                 reply: Reply::Refused(Rejection::NotBegun),
             });
-        }
-    }
-
-    /// Refuses, among the requests queued for these rows, those whose local locks the undo needs.
-    pub(super) fn refuse_waiters_with_local_locks(
-        &mut self,
-        holder: Xid,
-        resource: &crate::id::Resource,
-        locks: &[RowLock],
-    ) {
-        for id in self.state.locks.queued_behind(resource, locks) {
-            let ticket = self.state.locks.ticket(id);
-            if ticket.is_some_and(|t| t.wanted.holds_local_locks() && t.wanted.xid() != holder) {
-                self.refuse_ticket(id, Rejection::HolderRollingBack { holder });
-            }
         }
     }
 

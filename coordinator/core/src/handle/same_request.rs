@@ -37,7 +37,7 @@ pub(super) fn repeats(known: &Command, command: &Command) -> bool {
 pub(super) fn digest(wanted: &Wanted) -> u64 {
     let mut hash = Folded::default();
     hash.write_u64(match wanted {
-        Wanted::Register(_) => 1,
+        Wanted::Register(..) => 1,
         Wanted::Check(_) => 2,
     });
     hash.write(wanted.resource().as_bytes());
@@ -45,7 +45,7 @@ pub(super) fn digest(wanted: &Wanted) -> u64 {
         hash.write(key);
         digest_mode(&mut hash, mode);
     }
-    if let Wanted::Register(register) = wanted {
+    if let Wanted::Register(register, _) = wanted {
         digest_end(&mut hash, register);
     }
     hash.finish()

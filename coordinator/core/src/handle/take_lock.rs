@@ -34,7 +34,7 @@ impl Context<'_> {
             Some(token) => Reply::LockHeld { token },
             None => {
                 let branch = command.as_branch(&transaction.name);
-                self.want(Wanted::Register(branch))
+                self.want(Wanted::Register(branch, None))
             }
         })
     }

@@ -112,6 +112,21 @@ impl RowLocks {
             .filter(|holder| *holder != wanted.xid())
     }
 
+    /// The other transactions that hold rows shared for which `wanted` has to wait: for them, or for an
+    /// earlier request that waits for them.
+    pub(crate) fn readers_in_the_way<'a>(
+        &'a self,
+        wanted: &'a Wanted,
+        ticket: Option<TicketId>,
+    ) -> impl Iterator<Item = Xid> {
+        let xid = wanted.xid();
+        let rows = self.rows_of(wanted);
+        rows.filter(move |(row, mode)| !row.admits(xid, mode, ticket))
+            .flat_map(|(row, _)| row.holds())
+            .filter(move |(holder, mode)| **mode == LockMode::Shared && *holder != xid)
+            .map(|(holder, _)| holder)
+    }
+
     /// The rows of a request that are held or queued for, each with the mode wanted.
     fn rows_of<'a>(&'a self, wanted: &'a Wanted) -> impl Iterator<Item = (&'a Row, &'a LockMode)> {
         let rows = self.rows.get(wanted.resource());
@@ -127,7 +142,7 @@ impl RowLocks {
             if planted::is(Bug::WaiterSkipped) && !row.is_held() {
                 return true;
             }
-            row.is_free_for(xid, mode) && (row.lets_pass(mode, ticket) || row.is_held_by(xid))
+            row.admits(xid, mode, ticket)
         })
     }
 

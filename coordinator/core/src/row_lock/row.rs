@@ -72,8 +72,13 @@ impl Row {
         self.holds().any(|(holder, _)| holder == xid)
     }
 
+    /// True if neither a holder nor the queue is in the way of a request of `xid`.
+    pub(super) fn admits(&self, xid: Xid, mode: &LockMode, ticket: Option<TicketId>) -> bool {
+        self.is_free_for(xid, mode) && (self.lets_pass(mode, ticket) || self.is_held_by(xid))
+    }
+
     /// True if no holder is in the way of `xid`. Most rows have one holder or none.
-    pub(super) fn is_free_for(&self, xid: Xid, mode: &LockMode) -> bool {
+    fn is_free_for(&self, xid: Xid, mode: &LockMode) -> bool {
         match (&self.exclusive, &self.together) {
             (Some(holder), _) => holder.xid == xid,
             (None, None) => true,
@@ -209,7 +214,7 @@ impl Row {
 
     /// True if the queue lets a request pass that has `ticket` in it, or none yet: shared ones pass
     /// shared ones, everyone else is served in order.
-    pub(super) fn lets_pass(&self, mode: &LockMode, ticket: Option<TicketId>) -> bool {
+    fn lets_pass(&self, mode: &LockMode, ticket: Option<TicketId>) -> bool {
         let mut earlier = self
             .queue
             .iter()

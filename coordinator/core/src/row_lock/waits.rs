@@ -111,7 +111,7 @@ impl RowLocks {
     }
 
     fn will_hold(&self, ticket: TicketId) -> bool {
-        matches!(self.tickets[&ticket].wanted, Wanted::Register(_))
+        matches!(self.tickets[&ticket].wanted, Wanted::Register(..))
     }
 
     /// The cycle that `wanted` would close by waiting: begins with its own transaction, each

@@ -2,7 +2,10 @@
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
-use super::{WITH_MESSAGES, WITH_PAYLOADS, WITH_PRE_COMMIT, WITH_ROW_LOCK_MODES, WITH_SAGAS};
+use super::{
+    WITH_APPLICATIONS, WITH_MESSAGES, WITH_PAYLOADS, WITH_PRE_COMMIT, WITH_ROW_LOCK_MODES,
+    WITH_SAGAS,
+};
 use crate::{
     codec::{
         DecodeError, Reader, Writer, get_asker, get_branch_id, get_command, get_mode, get_problem,
@@ -262,6 +265,7 @@ fn put_branch(w: &mut Writer, b: &Branch) {
     w.str(&b.resource);
     put_mode(w, b.mode);
     w.fixed(b.agent.0);
+    w.option(b.application.as_deref(), Writer::str);
     w.u8(match b.status {
         BranchStatus::Registered => 1,
         BranchStatus::Done => 2,
@@ -301,6 +305,10 @@ fn get_branch(r: &mut Reader<'_>, version: u8) -> Get<Branch> {
         resource: r.shared_str()?,
         mode: get_mode(r)?,
         agent: get_process(r)?,
+        application: match version {
+            WITH_APPLICATIONS.. => r.option(Reader::shared_str)?,
+            _ => None,
+        },
         status: get_branch_status(r)?,
         was_done: r.bool()?,
         locks: match version {
@@ -515,18 +523,15 @@ pub(super) fn put_ticket(w: &mut Writer, id: TicketId, ticket: &Ticket) {
     w.varint(id.0);
     w.varint(ticket.since.0);
     w.varint(ticket.until.0);
-    let command = match &ticket.wanted {
-        Wanted::Register(c) => Command::RegisterBranch(c.clone()),
-        Wanted::Check(c) => Command::CheckLocks(c.clone()),
-    };
-    put_command(w, &command);
+    put_command(w, &ticket.wanted.clone().into());
 }
 
 pub(super) fn get_ticket(r: &mut Reader<'_>) -> Get<(TicketId, Ticket)> {
     let id = TicketId(r.varint()?);
     let (since, until) = (Timestamp(r.varint()?), Timestamp(r.varint()?));
     let wanted = match get_command(r)? {
-        Command::RegisterBranch(c) => Wanted::Register(c),
+        Command::RegisterBranch(c) => Wanted::Register(c, None),
+        Command::RegisterOwned(c) => Wanted::Register(c.register, Some(c.application)),
         Command::CheckLocks(c) => Wanted::Check(c),
         _ => {
             return Err(DecodeError::OutOfRange {
@@ -556,6 +561,7 @@ pub(super) fn get_parked(r: &mut Reader<'_>) -> Get<Parked> {
         matches!(
             c,
             Command::RegisterBranch(_)
+                | Command::RegisterOwned(_)
                 | Command::CheckLocks(_)
                 | Command::WithdrawBranch(_)
                 | Command::StartSaga(_)

@@ -40,7 +40,7 @@ pub(crate) fn whole(xid: Xid, process: ProcessId, key: &str) -> BeginKeyed {
 }
 
 impl World {
-    fn begin_keyed(&mut self, key: &str, change: impl FnOnce(&mut BeginKeyed)) -> Reply {
+    pub(super) fn begin_keyed(&mut self, key: &str, change: impl FnOnce(&mut BeginKeyed)) -> Reply {
         let mut begin = whole(self.next_xid(), CLIENT, key);
         change(&mut begin);
         self.apply(Command::BeginKeyed(begin.into()))
@@ -136,9 +136,34 @@ fn a_branch_is_added_once_and_only_before_the_decision() {
         Reply::Refused(Rejection::DifferentContent)
     );
     w.roll_back(xid);
-    assert_eq!(w.orders().len(), 4);
+    assert_eq!(w.orders().len(), 2, "the question, and the newest of TCC");
     assert_eq!(
         w.apply(add("c")),
         Reply::Refused(Rejection::AlreadyDecided(Decision::RollBack))
     );
+}
+
+#[test]
+fn options_change_until_the_end_and_the_order_until_the_decision() {
+    let mut w = World::new();
+    let xid = w.prepared("k");
+    let amend = |w: &mut World, options: &[u8], in_turn| {
+        let options = options.into();
+        let reply = w.apply(Command::AmendKeyed(AmendKeyed {
+            xid,
+            options,
+            in_turn,
+        }));
+        assert_eq!(reply, Reply::Ok);
+        let keyed = w.state.transaction(xid).and_then(Transaction::keyed);
+        keyed.map(|keyed| (keyed.options.len(), keyed.in_turn))
+    };
+    assert_eq!(amend(&mut w, b"two", false), Some((3, false)));
+    w.finish(xid, BranchId(3), Outcome::Ran(Payload::default()));
+    assert_eq!(amend(&mut w, b"three", true), Some((5, false)));
+    for id in [2, 1] {
+        w.finish(xid, BranchId(id), Outcome::Finished);
+    }
+    assert_eq!(amend(&mut w, b"late", true), Some((0, false)));
+    assert_eq!(w.state.counts().payload_bytes, 0);
 }

@@ -481,8 +481,8 @@ fn a_rolled_back_escrow_holds_its_row_until_it_is_undone() {
 }
 
 #[test]
-fn readers_do_not_hold_up_their_own_rollback() {
-    let mut w = World::new();
+fn at_level_5_a_writer_waits_for_a_reader_that_rolls_back() {
+    let mut w = World::at_level_5();
     let (t1, t2) = (w.begin(), w.begin());
     take(&mut w, t1, "1", &Shared);
     w.done(t1, BranchId(1));
@@ -490,6 +490,45 @@ fn readers_do_not_hold_up_their_own_rollback() {
     let writer = wait(&mut w, t2, "1", &Exclusive);
     w.finish(t1, BranchId(1), Outcome::Finished);
     assert_eq!(w.answers()[0].0, writer);
+}
+
+#[test]
+fn no_request_waits_with_local_locks_for_a_reader_that_rolls_back() {
+    let mut w = World::new();
+    let [t1, t2, t3, t4, t5] = [(); 5].map(|()| w.begin());
+    take(&mut w, t1, "1", &Shared);
+    let writer = wait(&mut w, t2, "1", &Exclusive);
+    let mut patient = w.in_mode(t3, "1", &Exclusive);
+    patient.holds_local_locks = false;
+    w.apply(Command::RegisterBranch(patient));
+    let behind_patient = wait(&mut w, t4, "1", &Shared);
+    w.roll_back(t1);
+    let refused = Reply::Refused(Rejection::HolderRollingBack { holder: t1 });
+    assert_eq!(
+        w.answers(),
+        [writer, behind_patient].map(|waiter| (waiter, refused.clone()))
+    );
+    for mode in [Exclusive, escrow(1, 5), Shared] {
+        let late = w.in_mode(t5, "1", &mode);
+        assert_eq!(w.apply(Command::RegisterBranch(late)), refused, "{mode:?}");
+    }
+}
+
+#[test]
+fn a_reader_that_rolls_back_fails_no_request_that_waits_for_others() {
+    let mut w = World::new();
+    let [t1, t2, t3, t4] = [(); 4].map(|()| w.begin());
+    take(&mut w, t1, "1", &Shared);
+    take(&mut w, t2, "2", &Exclusive);
+    let sibling = |w: &mut World, xid| {
+        let mut both = w.registration(xid, "a", &["1", "2"]);
+        both.locks[0].mode = Shared;
+        w.apply(Command::RegisterBranch(both))
+    };
+    sibling(&mut w, t3);
+    w.roll_back(t1);
+    assert_eq!(w.answers(), []);
+    assert!(matches!(sibling(&mut w, t4), Reply::Waiting(_)));
 }
 
 #[test]

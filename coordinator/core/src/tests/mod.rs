@@ -25,6 +25,7 @@ mod saga;
 mod subscribers;
 mod three_phase;
 mod timeline;
+mod turns;
 mod workers;
 
 use alloc::{
@@ -58,6 +59,13 @@ pub(super) const AGENT: ProcessId = ProcessId(2);
 
 impl World {
     pub(super) fn new() -> Self {
+        let mut world = Self::at_level_5();
+        world.apply(Command::RaiseLevel(codec::LEVEL));
+        world
+    }
+
+    /// As in the logs that have no level.
+    pub(super) fn at_level_5() -> Self {
         let mut world = Self::without_actions();
         for action in ["freeze", "ship"] {
             assert_eq!(world.name_action(action), Reply::Ok);
@@ -512,7 +520,7 @@ fn nobody_waits_in_a_circle(state: &State) {
         };
         while let Some(granted) = free(&locks) {
             let left = locks.dequeue(granted).expect("it waits");
-            let Wanted::Register(register) = left.ticket.wanted else {
+            let Wanted::Register(register, _) = left.ticket.wanted else {
                 continue;
             };
             let of = holds.get_mut(&register.xid).expect("waiters are known");

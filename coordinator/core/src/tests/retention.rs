@@ -269,12 +269,27 @@ fn a_snapshot_of_version_9_is_read() {
     w.begin_named("open", Some(lock));
     w.begin_named("without a lock", Some(work));
     w.numbers("invoice", 10, 0);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v9.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v9.bin");
+    assert_eq!(old[0], 9);
+    assert_eq!(State::from_snapshot(old), Ok(w.state));
+}
+
+#[test]
+fn a_snapshot_of_version_10_is_read() {
+    let mut w = as_in_version_6();
+    w.apply(Command::RaiseLevel(6));
+    let (begun, early) = (w.begin(), w.next_xid());
+    // One is granted, one waits for its row, and one for its begin.
+    for (xid, row) in [(begun, "9"), (begun, "1"), (early, "8")] {
+        let register = w.registration(xid, "a", &[row]);
+        w.owned(register);
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v10.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 9);
+    assert_eq!(old[0], 10);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

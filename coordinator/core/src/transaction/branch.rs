@@ -1,6 +1,6 @@
 //! The record of a branch.
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
 use crate::{
     command::Problem,
@@ -20,6 +20,7 @@ pub struct Branch {
     pub(crate) resource: Resource,
     pub(crate) mode: Mode,
     pub(crate) agent: ProcessId,
+    pub(crate) application: Option<Arc<str>>,
     pub(crate) status: BranchStatus,
     pub(crate) was_done: bool,
     /// The row locks it holds; empty once they are released.
@@ -52,6 +53,7 @@ impl Branch {
             resource,
             mode,
             agent: ProcessId(0),
+            application: None,
             status: BranchStatus::Registered,
             was_done: false,
             locks: Vec::new(),
@@ -88,6 +90,11 @@ impl Branch {
     #[must_use]
     pub fn agent(&self) -> ProcessId {
         self.agent
+    }
+    /// The application whose agents alone can finish it; `None`: any agent of its resource can.
+    #[must_use]
+    pub fn application(&self) -> Option<&Arc<str>> {
+        self.application.as_ref()
     }
     /// Where it stands.
     #[must_use]

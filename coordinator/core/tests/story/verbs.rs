@@ -380,7 +380,9 @@ impl World {
 
     fn take_office(&mut self) -> Told<News> {
         self.index += 1;
-        let (reply, _) = self.apply(Command::TakeOffice(TakeOffice::default()))?;
+        let [first, level] = TakeOffice::default().with_level();
+        let (reply, _) = self.apply(first)?;
+        self.apply(level)?;
         let owed = self.state.resume();
         Ok(News {
             reply: Some(reply),

@@ -26,6 +26,7 @@ use crate::{
 };
 
 /// One order, in DTM's words.
+#[derive(Clone)]
 struct Call {
     gid: String,
     kind: Kind,
@@ -34,6 +35,8 @@ struct Call {
     options: Options,
     /// The wall time before which it is not made.
     not_before_ms: u64,
+    /// For the first commit of XA: the branches behind it. See [`Callbacks::commit_xa`].
+    xa_behind: Option<Vec<Branch>>,
 }
 
 /// What it means, and the same for people.
@@ -51,7 +54,12 @@ impl Call {
             }
             _ => 0,
         };
+        let begins_xa_commit =
+            (known.kind, order.action, order.branch.0) == (Kind::Xa, Action::Commit, 1);
+        let behind = transaction.branches().iter().skip(1);
+        let behind = behind.filter_map(|branch| Branch::decode(branch.payload()).ok());
         Some(Self {
+            xa_behind: begins_xa_commit.then(|| behind.collect()),
             gid: known.gid.to_owned(),
             kind: known.kind,
             action: order.action,
@@ -170,14 +178,8 @@ impl Callbacks {
         }
         // Boxed, so that the many calls that wait for their time stay small.
         let mut answer = Box::pin(self.ask(call, url)).await;
-        // 1. A service prepares its branch in MySQL, closes that connection, and answers.
-        // 2. The commit comes before the database has seen the end of the connection.
-        // 3. The database says that it knows no such branch, which the SDK reports as a success.
-        if (call.kind, call.action) == (Kind::Xa, Action::Commit)
-            && matches!(answer, Ok((Verdict::Success, _)))
-        {
-            sleep(DTM_XA_AGAIN).await;
-            answer = Box::pin(self.ask(call, url)).await;
+        if let (Some(behind), Ok((Verdict::Success, _))) = (&call.xa_behind, &answer) {
+            answer = Box::pin(self.commit_xa(call, behind)).await;
         }
         let (verdict, said) = answer.unwrap_or_else(|error| {
             (
@@ -192,16 +194,36 @@ impl Callbacks {
         }
     }
 
+    /// Each commit of XA is sent twice, because the first one can come too early:
+    ///
+    /// 1. A service prepares its branch in MySQL, closes that connection, and answers.
+    /// 2. The commit comes before the database has seen the end of the connection.
+    /// 3. The database says that it knows no such branch, which the SDK reports as a success.
+    ///
+    /// The first branch has had its first call. The others get theirs now, so that they do not keep their
+    /// locks during the delay, and their second one when it is their turn.
+    async fn commit_xa(&self, first: &Call, behind: &[Branch]) -> Result<Answer, BoxError> {
+        let mut early = first.clone();
+        for branch in behind.iter().filter(|branch| !branch.forward.is_empty()) {
+            early.branch = branch.clone();
+            if !matches!(
+                self.ask(&early, &branch.forward).await,
+                Ok((Verdict::Success, _))
+            ) {
+                break;
+            }
+        }
+        sleep(DTM_XA_AGAIN).await;
+        self.ask(first, &first.branch.forward).await
+    }
+
     async fn ask(&self, call: &Call, url: &str) -> Result<Answer, BoxError> {
         let (target, url) = self.dtm_target(url)?;
         let mut headers = HeaderMap::new();
         for (name, value) in &call.options.headers {
             headers.insert(name.parse::<HeaderName>()?, value.parse()?);
         }
-        let (_turn, limit) = (
-            self.turn(&url).await,
-            Duration::from_millis(call.options.request_timeout_ms),
-        );
+        let (_turn, limit) = (self.turn(&url).await, call.options.request_timeout());
         let answered = match target {
             Target::Http { query, .. } => {
                 let mut url = Url::clone(&url);

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use accede_core::{Command, ProcessId, Resource, State, Xid};
+use accede_core::{BranchId, Command, ProcessId, Resource, State, Xid};
 use accede_proto::v1::{
     Attached, Backlog, BranchEvent, BranchRequest, Empty, MessagesSeen, OpenBranchSession, Refusal,
-    branch_event, branch_request::Body, refusal::Code,
+    UndoMissing, branch_event, branch_request::Body, refusal::Code,
 };
 use tonic::Streaming;
 
@@ -96,7 +96,7 @@ async fn open(
     let names: Vec<&str> = resources.iter().map(|resource| &**resource).collect();
     tracing::info!(name, agent = agent.0, resources = ?names, "an agent attached");
     // After the answer is queued: what waits for the agent comes behind it.
-    hub.orders.attach(&session, name, &resources);
+    hub.orders.attach(&session, name, None, &resources);
     Some((session, resources))
 }
 
@@ -306,6 +306,10 @@ impl Reader {
                 job(Command::PrepareMessage(half), BranchAsk::PrepareMessage)
             }
             Some(Body::MessagesSeen(seen)) => self.messages_seen(hub, tag, seen).map(|()| None),
+            Some(Body::UndoMissing(missing)) => {
+                self.undo_missing(tag, missing);
+                Ok(None)
+            }
             Some(Body::Announce(announce)) => self.listed.announce(announce).map(|()| None),
             Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
                 "the session is open already; open another stream to show other resources",
@@ -314,6 +318,28 @@ impl Reader {
                 "the request is empty or of a kind that this coordinator does not know",
             ))),
         }
+    }
+
+    fn undo_missing(&self, tag: u64, mut missing: UndoMissing) {
+        let session = &self.session;
+        missing.branches.retain(|one| {
+            let Some(xid) = Xid::new(one.xid) else {
+                return false;
+            };
+            let Some(resource) = session.orders.first_sent_to(session.agent, (xid, BranchId(one.branch))) else {
+                return false;
+            };
+            session.metrics.undo_missing();
+            tracing::warn!(
+                %xid,
+                branch = one.branch,
+                ?resource,
+                "the first commit order of a branch found no undo record: its database has probably lost \
+                 the branch, although the transaction has committed; check its rows"
+            );
+            true
+        });
+        session.push(tag, branch_event::Body::UndoMissing(missing));
     }
 
     fn messages_seen(&self, hub: &Hub, tag: u64, seen: MessagesSeen) -> Result<(), Box<Refusal>> {

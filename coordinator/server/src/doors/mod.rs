@@ -15,7 +15,7 @@ pub(crate) mod port;
 pub(crate) mod registry;
 mod resources;
 mod scan;
-mod seata;
+pub(crate) mod seata;
 mod situation;
 mod subscriptions;
 pub(crate) mod transactions;

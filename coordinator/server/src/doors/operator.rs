@@ -256,6 +256,9 @@ impl OperatorDoor {
                 .map_or("", |_| convert::saga::direction(branch))
                 .to_owned(),
             held_back_by: 0,
+            application: super::seata::bound_application(branch)
+                .map(ToString::to_string)
+                .unwrap_or_default(),
         }
     }
 }

@@ -1,8 +1,11 @@
 //! The effects: what must happen outside.
 
+use std::sync::Arc;
+
 use accede_core::{BranchId, Decision, Effect, Mode, Order, RollBackReason, Xid};
 
 use super::Driver;
+use crate::doors::seata::bound_application;
 
 impl Driver {
     /// Carries one effect out; never waits. It may have been carried out before.
@@ -16,7 +19,8 @@ impl Driver {
             }
             Effect::Order(order) => {
                 let span = self.hub.span_of(&order);
-                self.hub.orders.open(order, span);
+                let application = self.application_of(&order);
+                self.hub.orders.open(order, application, span);
             }
             Effect::DropOrder { xid, branch } => {
                 self.hub.orders.drop_order(xid, branch);
@@ -43,6 +47,16 @@ impl Driver {
             }
             Effect::Stuck { xid, branch } => self.stuck(xid, branch),
         }
+    }
+
+    fn application_of(&self, order: &Order) -> Option<Arc<str>> {
+        // Spares all other orders the lock on the state.
+        if !order.resource.starts_with(accede_seata::names::PREFIX) {
+            return None;
+        }
+        let state = self.hub.state.read();
+        let branches = state.transaction(order.xid)?.branches();
+        bound_application(branches.get(order.branch.0 as usize - 1)?).cloned()
     }
 
     fn is_of_dtm(&self, order: &Order) -> bool {

@@ -4,7 +4,7 @@
 //! its clock to their time → it logs `TakeOffice` → it does what they have left undone. Any change of
 //! the leadership on the way, or later, ends the office.
 
-use accede_core::{Command, Epoch, TakeOffice, Timestamp};
+use accede_core::{Epoch, TakeOffice, Timestamp};
 use accede_log::Leadership;
 
 use super::{Driver, InFlight, Kind, parts::Weight, refuse, waiters::Waiters};
@@ -42,7 +42,7 @@ impl Driver {
     pub(super) async fn propose_office(&mut self) {
         self.follow_the_log();
         let retention = self.hub.config.retention();
-        let commands = [Command::TakeOffice(TakeOffice { retention })];
+        let commands = TakeOffice { retention }.with_level();
         self.propose(&commands, Vec::new(), Vec::new(), Kind::TakeOffice)
             .await;
     }
@@ -66,6 +66,7 @@ impl Driver {
         for effect in owed {
             self.carry_out(effect);
         }
+        self.hub.orders.inherit();
         if let Some(archive) = &self.hub.archive {
             archive.catch_up();
         }
@@ -120,7 +121,7 @@ impl Driver {
 mod tests {
     use std::sync::Arc;
 
-    use accede_core::{WallTime, codec};
+    use accede_core::{Command, WallTime, codec};
     use accede_log::Log;
     use tempfile::TempDir;
     use tokio::sync::watch;

@@ -64,7 +64,7 @@ impl Schedule {
     /// A job comes behind those that are `queued`.
     pub(super) fn add(&mut self, job: &Job, queued: &VecDeque<Job>) {
         if let Job::Command(request, _) | Job::Ahead(request, _) = job {
-            self.more_to_come = matches!(request, Command::RegisterBranch(_));
+            self.more_to_come = request.registration().is_some();
         }
         if let Job::Command(command, _) | Job::Announced(command, _) = job {
             self.has_news |= matches!(
@@ -151,8 +151,7 @@ fn xid_of(command: &Command) -> Option<Xid> {
         Command::Begin(begin) => Some(begin.xid),
         Command::BeginUnderLock(under) => Some(under.begin.xid),
         Command::BranchDone(done) => Some(done.xid),
-        Command::RegisterBranch(register) => Some(register.xid),
         Command::Commit(commit) => Some(commit.xid),
-        _ => None,
+        _ => command.registration().map(|register| register.xid),
     }
 }

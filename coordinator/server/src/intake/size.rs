@@ -13,10 +13,8 @@ pub(super) fn size(command: &Command) -> usize {
         Command::TakeNumbers(take) => take.sequence.len(),
         Command::NameAction(name) => name.action.len(),
         Command::LeaseWorker(lease) => lease.name.len(),
-        Command::RegisterBranch(branch) => {
-            let locks = branch.locks.iter().map(row_lock_size).sum::<usize>();
-            locks + branch.resource.len() + branch.payload.len()
-        }
+        Command::RegisterBranch(branch) => branch_size(branch),
+        Command::RegisterOwned(owned) => branch_size(&owned.register) + owned.application.len(),
         Command::CheckLocks(check) => {
             check.locks.iter().map(|key| key.len() + 4).sum::<usize>() + check.resource.len()
         }
@@ -38,6 +36,7 @@ pub(super) fn size(command: &Command) -> usize {
         Command::DropMessage(drop) => drop.notice.as_deref().map_or(0, message_size),
         Command::StartSaga(start) => start.steps.iter().map(step_size).sum(),
         Command::AmendBranch(amend) => amend.payload.len(),
+        Command::AmendKeyed(amend) => amend.options.len(),
         Command::BeginKeyed(begin) => {
             let parts = begin
                 .branches
@@ -56,6 +55,11 @@ pub(super) fn size(command: &Command) -> usize {
         _ => 0,
     };
     FIXED + variable
+}
+
+fn branch_size(branch: &accede_core::RegisterBranch) -> usize {
+    let locks = branch.locks.iter().map(row_lock_size).sum::<usize>();
+    locks + branch.resource.len() + branch.payload.len()
 }
 
 fn called_size(branch: &accede_core::CalledBranch) -> usize {

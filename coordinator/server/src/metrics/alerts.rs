@@ -83,6 +83,17 @@ pub const ALERTS: &[Alert] = &[
         value: Value::Now(|s| s.orders.unattached as f64),
     },
     Alert {
+        name: "AccedeUndoMissing",
+        query: "increase(accede_undo_missing_total[10m])",
+        above: 0.0,
+        minutes: 0,
+        critical: true,
+        summary: "A database has probably lost branches of committed transactions, in a failover or a restore.",
+        action: "the coordinator's log names them, with the words: no undo record; see docs/operations.md",
+        page: "/console/participants",
+        value: Value::Over(10, |a, b| (b.lost_branches - a.lost_branches) as f64),
+    },
+    Alert {
         name: "AccedeImpossiblePromise",
         query: "accede_impossible_promises",
         above: 0.0,

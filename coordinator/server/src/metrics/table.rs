@@ -84,6 +84,12 @@ pub(super) const STUCK: Metric = counter(
     "branches",
     "Branches that became stuck. A person must repair them.",
 );
+pub(super) const UNDO_MISSING: Metric = counter(
+    "accede_undo_missing_total",
+    "",
+    "branches",
+    "Branches of AT whose first commit order found no undo record: their database has probably lost them.",
+);
 pub(super) const STEPS_OVER: Metric = counter(
     "accede_saga_attempts_total",
     "outcome",
@@ -329,6 +335,7 @@ pub const TABLE: &[Metric] = &[
     DECIDED,
     ROLLED_BACK,
     STUCK,
+    UNDO_MISSING,
     STEPS_OVER,
     COMMANDS,
     REFUSALS,

@@ -53,6 +53,7 @@ impl Table {
         for key in lost {
             if let Some(open) = self.open.get_mut(&key) {
                 open.sent = None;
+                open.is_repeat = true;
                 open.since = clock::now();
                 let unsent = self.unsent.entry(Arc::clone(&open.order.resource));
                 unsent.or_default().insert(key);
@@ -65,6 +66,7 @@ impl Table {
             && let Some(sent) = open.sent.take()
             && let Some(agent) = self.agents.get_mut(&sent.to)
         {
+            open.is_repeat = true;
             agent.open = agent.open.saturating_sub(1);
             agent.messages.remove(&open.order);
         }
@@ -164,10 +166,16 @@ impl Table {
             unsent.or_default().insert(key);
             return Sending::Waits;
         }
+        let mut left = Sending::NoRoom;
         if let Some(agents) = self.by_resource.get(&order.resource) {
             for offset in 0..agents.len() {
                 let process = agents[(self.turn + offset) % agents.len()];
-                if try_agent(&mut self.agents, process) {
+                // With the same URL, another application may have another schema. It would find no undo
+                // record there, and report a success.
+                let is_foreign = |agent: &Agent| agent.application != open.application;
+                if open.application.is_some() && self.agents.get(&process).is_some_and(is_foreign) {
+                    left = Sending::Waits;
+                } else if try_agent(&mut self.agents, process) {
                     self.turn = self.turn.wrapping_add(1);
                     return Sending::Sent;
                 }
@@ -175,6 +183,6 @@ impl Table {
         }
         let unsent = self.unsent.entry(Arc::clone(&order.resource));
         unsent.or_default().insert(key);
-        Sending::NoRoom
+        left
     }
 }

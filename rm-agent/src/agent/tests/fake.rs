@@ -160,8 +160,12 @@ impl Database for Fake {
     fn delete_undo<'a>(
         &'a self,
         branches: &'a [BranchKey],
-    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        Box::pin(self.step(Done::Deleted(branches.to_vec())))
+    ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
+        Box::pin(async {
+            self.step(Done::Deleted(branches.to_vec()))
+                .await
+                .map(|()| Vec::new())
+        })
     }
 
     fn roll_back(

@@ -41,7 +41,7 @@ impl Coordinator {
         }
         self.write(
             out,
-            &[Command::TakeOffice(TakeOffice::default())],
+            &TakeOffice::default().with_level(),
             true,
             Vec::new(),
             Vec::new(),

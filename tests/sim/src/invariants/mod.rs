@@ -37,6 +37,7 @@ mod same_answer;
 mod same_ending;
 mod served_in_order;
 mod tokens_grow;
+mod undo_not_blocked;
 mod unique_xids;
 mod work_needs_lock;
 mod writers_never_wait;
@@ -76,6 +77,7 @@ pub(crate) fn all(databases: &[Database]) -> Vec<Box<dyn Invariant>> {
         Box::new(served_in_order::ServedInOrder),
         Box::new(no_cycle::NoCycle),
         Box::new(blocked_let_go::BlockedLetGo),
+        Box::new(undo_not_blocked::UndoNotBlocked),
         Box::new(late_messages::LateMessages::default()),
         Box::new(attempts_grow::AttemptsGrow::default()),
         Box::new(saga_order::SagaOrder::default()),

@@ -318,6 +318,19 @@ impl Locks {
             .map(|place| &self.waiting[place])
     }
 
+    /// A transaction that rolls back, and a request with local locks that waits for one of its rows.
+    pub(crate) fn blocked_undo(&self, state: &State) -> Option<(Xid, &Wish)> {
+        let rolls_back = |xid: &Xid| {
+            let known = state.transaction(*xid);
+            known.is_some_and(|transaction| transaction.decision() == Some(Decision::RollBack))
+        };
+        let mut waiting = self.waiting.iter().enumerate();
+        waiting.find_map(|(place, wish)| {
+            let blockers = wish.local.then(|| self.blockers(place))?;
+            Some((blockers.into_iter().find(rolls_back)?, wish))
+        })
+    }
+
     /// Transactions that wait for each other, if there are any.
     pub(crate) fn cycle(&self) -> Option<Vec<Xid>> {
         let mut waits: BTreeMap<Xid, BTreeSet<Xid>> = BTreeMap::new();

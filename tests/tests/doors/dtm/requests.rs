@@ -178,6 +178,69 @@ async fn repeats_change_nothing_and_no_confirm_is_given_up() -> Result<()> {
 }
 
 #[tokio::test]
+async fn branches_are_finished_one_after_the_other_in_dtms_order() -> Result<()> {
+    let at = Branches::new().await?;
+    let newest_first = "/500/b#02 /500/b#02 /500/a#01 /500/a#01";
+    let oldest_first = "/500/a#01 /500/a#01 /500/b#02 /500/b#02";
+    // The first branch is committed once more, after the others have had their first call.
+    let with_second_commit = "/500/a#01 /500/a#01 /500/b#02 /500/a#01 /500/b#02";
+    for (kind, verb, end, expected) in [
+        ("tcc", "abort", ROLLED_BACK, newest_first),
+        ("tcc", "submit", COMMITTED, newest_first),
+        ("xa", "abort", ROLLED_BACK, oldest_first),
+        ("xa", "submit", COMMITTED, with_second_commit),
+    ] {
+        let gid = format!("{kind}-{verb}");
+        let global = at.global(kind, &gid, &[], &Value::Null);
+        at.ok("prepare", &global).await?;
+        for (id, url) in [("01", at.url("500/a")), ("02", at.url("500/b"))] {
+            let branch = json!({"gid": gid, "trans_type": kind, "branch_id": id,
+                                "confirm": url, "cancel": url, "url": url});
+            at.ok("registerBranch", &branch).await?;
+        }
+        at.ok(verb, &global).await?;
+        assert_eq!(at.paths(&gid, end).await?, expected, "{gid}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn options_of_a_later_request_count() -> Result<()> {
+    let mut at = Branches::new().await?;
+    let early = json!({"branch_headers": {"Authorization": "old", "tenant": "7"}});
+    let late = json!({"branch_headers": {"authorization": "new"}});
+    for (kind, verb, end) in [
+        ("tcc", "submit", COMMITTED),
+        ("tcc", "abort", ROLLED_BACK),
+        ("msg", "submit", COMMITTED),
+    ] {
+        let gid = format!("{kind}-{verb}");
+        let global = |at: &Branches, more| {
+            let steps: &[&str] = if kind == "msg" { &["500/500/a"] } else { &[] };
+            let mut body = at.global(kind, &gid, steps, more);
+            if kind == "msg" {
+                body["query_prepared"] = at.url("q").into();
+            }
+            body
+        };
+        at.ok("prepare", &global(&at, &early)).await?;
+        if kind == "tcc" {
+            at.ok("registerBranch", &registration(&at, &gid, "500/500/a"))
+                .await?;
+        }
+        at.ok(verb, &global(&at, &late)).await?;
+        at.ground.crash().await?;
+        let calls = at.calls(&gid, end).await?;
+        assert!(!calls.is_empty());
+        for call in calls {
+            let sent = ["authorization", "tenant"].map(|name| &call.headers[name]);
+            assert_eq!(sent, ["new", "7"], "{}", call.line);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_submit_after_the_time_out_is_no_success() -> Result<()> {
     let at = Branches::new().await?;
     let tcc = at.global("tcc", "g", &[], &json!({"timeout_to_fail": 3}));

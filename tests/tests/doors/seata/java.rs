@@ -9,17 +9,33 @@ use crate::{
     program::{self, Program, jdbc},
 };
 
+pub(super) const TABLES: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int); INSERT INTO stock VALUES (1, 0), (2, 0);
+    CREATE TABLE note (what varchar(99));
+    CREATE TABLE undo_log (id serial, branch_id bigint, xid varchar(128), context varchar(128), rollback_info BLOB,
+        log_status int, log_created timestamp NULL, log_modified timestamp NULL, UNIQUE (xid, branch_id))";
+
 /// `databases`: the URLs of that for AT and that for XA.
 pub(super) async fn start(
     version: &str,
     ground: &Ground,
     databases: &[String; 2],
 ) -> Result<Program> {
+    start_with(version, ground, databases, &[]).await
+}
+
+/// The same with environment variables.
+pub(super) async fn start_with(
+    version: &str,
+    ground: &Ground,
+    databases: &[String; 2],
+    variables: &[(&str, &str)],
+) -> Result<Program> {
     let built = program::build("seata", version).await?;
     let home = tempfile::tempdir_in(&ground.folder)?.keep();
     let mut java = program::java(&built, set_up(&home, version, &ground.door)?);
     Program::start(
         java.args(databases.iter().map(|url| jdbc(url)))
+            .envs(variables.iter().copied())
             .current_dir(home),
     )
     .await
@@ -42,5 +58,9 @@ fn set_up(home: &Path, version: &str, door: &str) -> Result<&'static str> {
         home.join("file.conf"),
         format!("service {{ vgroupMapping.shop = default, default.grouplist = {door:?} }}"),
     )?;
-    Ok("Service")
+    Ok(if version.ends_with("dubbo") {
+        "Dubbo"
+    } else {
+        "Service"
+    })
 }

@@ -1,5 +1,8 @@
 //! Clients of Apache Seata.
 
+mod applications;
 mod frames;
 mod java;
 mod on_java;
+mod phase_two;
+mod wire;

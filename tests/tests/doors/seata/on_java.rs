@@ -10,13 +10,9 @@ use anyhow::{Context as _, Result, ensure};
 use axum::http::HeaderMap;
 use sqlx::raw_sql;
 
-use super::java;
+use super::java::{self, TABLES};
 use crate::{SOON, ground::Ground, program::Program, sql::sql};
 
-const TABLES: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int); INSERT INTO stock VALUES (1, 0), (2, 0);
-    CREATE TABLE note (what varchar(99));
-    CREATE TABLE undo_log (id serial, branch_id bigint, xid varchar(128), context varchar(128), rollback_info BLOB,
-        log_status int, log_created timestamp NULL, log_modified timestamp NULL, UNIQUE (xid, branch_id))";
 const AT: &str = "at UPDATE stock SET n = n + 1 WHERE id = 1";
 const XA: &str = "xa UPDATE stock SET n = n + 1 WHERE id = 1";
 const FREE_ROW: &str = "locked UPDATE stock SET n = n + 1 WHERE id = 2";
@@ -63,6 +59,25 @@ impl Shop<'_> {
         self.front.fails("throw", "sold out").await?;
         self.left(["0", "0", &format!("cancel 31 {receipt}")])
             .await?;
+        self.front
+            .does(&["order", "Freeze slow", "Freeze 2", "return"])
+            .await?;
+        self.left([
+            "0",
+            "0",
+            &format!("confirm slow {receipt}, confirm 2 {receipt}"),
+        ])
+        .await?;
+        self.front
+            .does(&["order", "Freeze 1", "Freeze slow"])
+            .await?;
+        self.front.fails("throw", "sold out").await?;
+        self.left([
+            "0",
+            "0",
+            &format!("cancel slow {receipt}, cancel 1 {receipt}"),
+        ])
+        .await?;
         if self.version.starts_with('2') {
             let xid = self.front.does(&["order", "Book 0", "return"]).await?;
             self.ground.until(&xid, "has committed").await?;

@@ -456,6 +456,47 @@ fn golden_of_services() -> Vec<(Command, &'static str)> {
     ]
 }
 
+fn golden_of_level_6() -> Vec<(Command, &'static str)> {
+    let (xid, process) = (Xid::new(0x0123_4567_89ab_cdef).unwrap(), ProcessId(1));
+    let register = RegisterBranch {
+        xid,
+        request: RequestId {
+            process,
+            sequence: 2,
+        },
+        agent: process,
+        resource: "r".into(),
+        mode: Mode::At,
+        locks: vec![],
+        payload: Payload::default(),
+        wait_limit_ms: 5,
+        holds_local_locks: false,
+        can_keep_open: false,
+    };
+    let (application, options) = ("a".into(), b"o"[..].into());
+    vec![
+        (Command::RaiseLevel(6), "2606"),
+        (
+            Command::RegisterOwned(
+                RegisterOwned {
+                    register,
+                    application,
+                }
+                .into(),
+            ),
+            "27efcdab89674523010100000000000000020101720100050161",
+        ),
+        (
+            Command::AmendKeyed(crate::AmendKeyed {
+                xid,
+                options,
+                in_turn: true,
+            }),
+            "28efcdab8967452301016f01",
+        ),
+    ]
+}
+
 fn key(bytes: &[u8]) -> LockKey {
     LockKey::from(bytes)
 }
@@ -468,7 +509,7 @@ fn hex(bytes: &[u8]) -> String {
 fn the_bytes_of_version_1_stay_readable() {
     // at 1000, wall 1_767_225_600_000, one command.
     let head = "01e80780d0eab6b73301";
-    for (command, expected) in golden().into_iter().chain(golden_of_services()) {
+    for (command, expected) in [golden(), golden_of_services(), golden_of_level_6()].concat() {
         let (at, wall) = (Timestamp(1000), WallTime::XID_EPOCH);
         let bytes = encode_batch(at, wall, core::slice::from_ref(&command));
         assert_eq!(hex(&bytes), format!("{head}{expected}"), "{command:?}");

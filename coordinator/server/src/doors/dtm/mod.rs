@@ -3,7 +3,7 @@
 //! | DTM | here |
 //! |---|---|
 //! | saga | a plan |
-//! | TCC, XA | called branches, added one by one; submit and abort decide |
+//! | TCC, XA | called branches, added one by one; submit and abort decide, and they are finished in turn |
 //! | message | called branches that commit in turn |
 //! | check-back | a plan of one step, the question. A submit answers it in place of the service |
 //! | workflow | the question resumes it and keeps its result; its progress is branches without URLs |

@@ -1,10 +1,8 @@
 //! Prepare, register, submit and abort. Each may be repeated.
 
-use std::time::Duration;
-
 use accede_core::{
-    AddBranch, Attempt, Command, Commit, Decision, Epoch, FinishBranch, Outcome, ProcessId,
-    RequestId, RollBack, Step, Xid,
+    AddBranch, AmendKeyed, Attempt, Command, Commit, Decision, Epoch, FinishBranch, Outcome,
+    ProcessId, RequestId, RollBack, Step, Xid,
     limits::{MAX_STEP_RESULT_BYTES, MAX_TEXT_BYTES},
 };
 use accede_dtm::{
@@ -24,6 +22,7 @@ fn invalid<T>(text: &str) -> Result<T> {
 
 impl Door {
     pub(super) async fn prepare(&self, global: Global) -> Result {
+        self.amend(&global, None).await?;
         let xid = match (global.kind, &global.question) {
             (Kind::Saga | Kind::Workflow, _) => {
                 return invalid("prepare is for tcc, xa and msg; use submit or prepareWorkflow");
@@ -98,6 +97,7 @@ impl Door {
 
     pub(super) async fn submit(&self, global: Global) -> Result {
         let (gid, asked) = (&global.gid, clock::now());
+        self.amend(&global, Some(Decision::Commit)).await?;
         let xid = match (global.kind, &global.ending) {
             (Kind::Saga, _) => self.begin(&global, None).await?,
             (Kind::Tcc | Kind::Xa, _) => {
@@ -132,6 +132,7 @@ impl Door {
         if matches!(global.kind, Kind::Saga | Kind::Workflow) {
             return invalid("abort is for tcc, xa and msg; use forceStop");
         }
+        self.amend(&global, Some(Decision::RollBack)).await?;
         let xid = self
             .roll_back(&global.gid, global.kind, &global.rollback_reason)
             .await?;
@@ -150,6 +151,41 @@ impl Door {
             _ if kind == Kind::Workflow => Err(Error::Unknown(known.stands())),
             _ => Err(Error::Failure(known.stands())),
         })
+    }
+
+    /// Options that a later request brings count for all further calls, unless the request will be refused.
+    /// SDKs send them so when they are set inside the transaction's function.
+    async fn amend(&self, global: &Global, wanted: Option<Decision>) -> Result {
+        let amend = self.look(&global.gid, |known| {
+            let content = (!global.steps.is_empty()).then(|| global.content());
+            let (xid, decision) = (
+                known.is_same(global.kind, content)?,
+                known.transaction.decision(),
+            );
+            let was_in_turn = known.transaction.keyed().is_some_and(|keyed| keyed.in_turn);
+            let counts =
+                global.kind != Kind::Workflow && (decision.is_none() || decision == wanted);
+            Ok(known
+                .options()
+                .filter(|_| counts)
+                .map(|kept| (xid, kept, was_in_turn)))
+        });
+        // The gid is new, or the caller finds what is wrong with the request.
+        let Ok(Some((xid, kept, was_in_turn))) = amend else {
+            return Ok(());
+        };
+        let options = kept.clone().amended_by(&global.options)?;
+        let in_turn = was_in_turn && !global.concurrent;
+        if (&options, in_turn) == (&kept, was_in_turn) {
+            return Ok(());
+        }
+        let options = options.encode_to_vec()[..].into();
+        self.log(Command::AmendKeyed(AmendKeyed {
+            xid,
+            options,
+            in_turn,
+        }))
+        .await
     }
 
     fn xid(&self, gid: &str, kind: Kind) -> Result<Xid> {
@@ -188,9 +224,10 @@ impl Door {
     async fn report(&self, global: &Global, xid: Xid, wanted: Decision) -> Result {
         let found = (xid, &*global.gid);
         if global.wait_result {
-            let branches = self.look_at(found, |known| Ok(known.transaction.branches().len()))?;
-            let calls = Duration::from_millis(global.options.request_timeout_ms)
-                * branches.max(global.steps.len()) as u32;
+            let calls = self.look_at(found, |known| {
+                let branches = known.transaction.branches().len().max(global.steps.len());
+                Ok(known.options().unwrap_or_default().request_timeout() * branches as u32)
+            })?;
             // It goes on if this gives up.
             let _ = timeout(
                 calls + DTM_END_WAIT,

@@ -7,14 +7,14 @@ use std::{
 
 use accede_core::{
     AmendBranch, Branch, BranchDone, CheckLocks, Command, LockKey, Mode, Payload, RegisterBranch,
-    Reply, RequestId, RollBack, State, Xid,
+    RegisterOwned, Reply, RequestId, RollBack, State, Xid,
     limits::{MAX_LOCK_KEY_BYTES, MAX_LOCKS_PER_BRANCH, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES},
 };
 use accede_proto::v1::refusal::Code;
 use accede_seata::{self as seata, BranchStatus, BranchType, Failure, FailureCode, names};
 use bytes::Bytes;
 
-use super::{Peer, no_state_machines, xid};
+use super::{Peer, no_state_machines, resources::Owner, xid};
 use crate::{
     convert::{self, Checked},
     limits::SEATA_LOCK_WAIT,
@@ -46,8 +46,12 @@ impl Peer {
             BranchType::Saga => (Mode::Saga, &*wire.data),
             BranchType::StateMachine => return Err(no_state_machines()),
         };
-        let (xid, resource) = (xid(&wire.xid)?, self.serve(&wire.resource).await?);
-        let command = Command::RegisterBranch(RegisterBranch {
+        let xid = xid(&wire.xid)?;
+        let Owner {
+            resource,
+            application,
+        } = self.owner_of(&wire.resource).await?;
+        let register = RegisterBranch {
             xid,
             request: self.next_request(),
             agent: self.session.agent,
@@ -58,7 +62,11 @@ impl Peer {
             wait_limit_ms: SEATA_LOCK_WAIT.as_millis() as u32,
             holds_local_locks: true,
             can_keep_open: false,
-        });
+        };
+        let command = Command::RegisterOwned(Box::new(RegisterOwned {
+            register,
+            application,
+        }));
         let take = |reply| match reply {
             Reply::Registered { branch, .. } => Ok(branch),
             other => Err(other),
@@ -113,12 +121,14 @@ impl Peer {
             find(&self.hub.state.read(), xid, id).map(|branch| (branch.id(), branch.mode()));
         let (branch, mode) = found
             .ok_or_else(|| refusal::invalid(format!("transaction {xid} has no branch {id}")))?;
+        // Newer clients have further statuses for failures.
+        let has_failed = !matches!(status, BranchStatus::PhaseOneOk | BranchStatus::ReadOnly);
         let data = match (mode, status) {
             // Its local commit may have happened all the same. Either order finds out.
-            (Mode::At, _) => return Ok(()),
-            (Mode::Xa, BranchStatus::PhaseOneFailed) => XA_FAILED,
+            (Mode::At, BranchStatus::PhaseOneFailed) => return Ok(()),
+            (Mode::Xa, _) if has_failed => XA_FAILED,
             (Mode::Xa, BranchStatus::ReadOnly) => XA_READ_ONLY,
-            (Mode::Xa, _) => "",
+            (Mode::At | Mode::Xa, _) => "",
             _ => data,
         };
         let amend = async {
@@ -134,7 +144,7 @@ impl Peer {
         };
         let amended = amend.await;
         // The libraries may swallow the error, and the application would commit the rest.
-        if status == BranchStatus::PhaseOneFailed || amended.is_err() {
+        if has_failed || amended.is_err() {
             let why = amended
                 .as_ref()
                 .err()

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use accede_core::{ProcessId, limits::MAX_NAME_BYTES};
 use accede_proto::v1::branch_event::Body;
-use accede_seata::{Frames, Hello, Incoming, Outgoing, Reply, Request};
+use accede_seata::{Frames, Hello, Incoming, Outgoing, Reply, Request, Unreadable};
 use futures_util::{
     FutureExt as _, SinkExt as _, StreamExt as _,
     future::{BoxFuture, join_all},
@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::codec::Framed;
 use tower::BoxError;
 
-use super::{OwnWorker, Peer, orders::InHand};
+use super::{OwnWorker, Peer, orders::InHand, resources::application_name};
 use crate::{
     clock, convert,
     hub::Hub,
@@ -67,6 +67,7 @@ impl Peer {
             worker,
             client: hello.client,
             application: hello.application.clone(),
+            owner: application_name(&hello.application),
             name: convert::cut(
                 format!("{}@{}", hello.application, from.ip()),
                 MAX_NAME_BYTES,
@@ -79,6 +80,7 @@ impl Peer {
                 metrics: Arc::clone(&hub.metrics),
             }),
             resources: Default::default(),
+            announced: Default::default(),
             requests: Default::default(),
         }
     }
@@ -110,6 +112,9 @@ impl Peer {
                 // Only now, so that all that was ready shares one write.
                 () = async {}, if has_unsent => timeout(SEATA_SILENCE, wire.flush()).await?.map(|()| None)?,
                 frame = wire.next(), if answers.len() < SEATA_REQUESTS => {
+                    if let Some(Err(Unreadable::Damaged | Unreadable::Size(..))) = frame {
+                        in_hand.give_up_all();
+                    }
                     let Some((id, incoming)) = frame.transpose()? else { return Ok(()) };
                     heard = clock::now();
                     answers.extend(self.take(id, incoming, &mut in_hand));
@@ -149,16 +154,19 @@ impl Peer {
     }
 
     fn greet(&self, id: u32, hello: Hello) -> Answer<'_> {
+        let Some(resources) = hello.resources else {
+            return Box::pin(async move { Ok(Some((id, Outgoing::Reply(Reply::RegisterTm)))) });
+        };
+        each(&resources).for_each(|given| self.announce(given));
         Box::pin(async move {
-            let Some(resources) = hello.resources else {
-                return Ok(Some((id, Outgoing::Reply(Reply::RegisterTm))));
-            };
-            for given in resources.split(',') {
-                if !given.is_empty() {
-                    self.serve(given).await.map_err(|refusal| refusal.message)?;
-                }
+            for given in each(&resources) {
+                self.serve(given).await.map_err(|refusal| refusal.message)?;
             }
             Ok(Some((id, Outgoing::Reply(Reply::RegisterRm))))
         })
     }
+}
+
+fn each(resources: &str) -> impl Iterator<Item = &str> + Send {
+    resources.split(',').filter(|given| !given.is_empty())
 }

@@ -4,23 +4,24 @@
 mod branches;
 mod connection;
 mod orders;
+mod resources;
 mod transactions;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, atomic::AtomicU64},
 };
 
-use accede_core::{Resource, Xid, limits::MAX_NAME_BYTES};
-use accede_seata::{Client, Failure, FailureCode, Reply, Request, names};
+use accede_core::{Resource, Xid};
+use accede_seata::{Client, Failure, FailureCode, Reply, Request};
 use parking_lot::Mutex;
 
 pub(super) use self::connection::serve;
+pub(crate) use self::resources::bound_application;
 use super::own_worker::OwnWorker;
 use crate::{
     convert::{self, Checked},
     hub::Hub,
-    limits::SEATA_RESOURCES,
     refusal,
     sessions::BranchSession,
 };
@@ -31,11 +32,15 @@ struct Peer {
     worker: Arc<OwnWorker>,
     client: Client,
     application: String,
+    /// The same as branches keep it.
+    owner: Arc<str>,
     /// For operators.
     name: String,
     session: Arc<BranchSession>,
     /// What the client calls each resource. That may hold a password, and is kept nowhere else.
     resources: Mutex<HashMap<Resource, String>>,
+    /// The resources that it has announced, by their names here, whether they are served yet or not.
+    announced: Mutex<HashSet<String>>,
     requests: AtomicU64,
 }
 
@@ -88,35 +93,6 @@ impl Peer {
             },
             Some,
         )
-    }
-
-    /// From now on, the orders of this resource may come here.
-    async fn serve(&self, given: &str) -> Checked<Resource> {
-        let names::Resource { name, database } =
-            names::Resource::of(&self.application, given, MAX_NAME_BYTES);
-        let (hub, name) = (&self.hub, Resource::from(name));
-        match self.resources.lock() {
-            known if known.contains_key(&name) => return Ok(name),
-            known if known.len() >= SEATA_RESOURCES => {
-                return Err(refusal::too_large(
-                    "the list of resources",
-                    known.len() + 1,
-                    SEATA_RESOURCES,
-                )
-                .into());
-            }
-            _ => {}
-        }
-        let _names = hub.names.lock().await;
-        crate::names::know(hub, (self.session.agent, &self.name), &name, database).await?;
-        let mut known = self.resources.lock();
-        if known.is_empty() {
-            hub.orders.attach(&self.session, self.name.clone(), &[]);
-        }
-        if known.insert(Arc::clone(&name), given.to_owned()).is_none() {
-            hub.orders.serve(self.session.agent, &name);
-        }
-        Ok(name)
     }
 }
 

@@ -102,6 +102,17 @@ impl<'a> InHand<'a> {
             self.peer.tell(&order, Outcome::Failed(problem(reason)));
         }
     }
+
+    /// When phase two throws an unchecked exception, Java's 1.x clients send half a frame.
+    pub(super) fn give_up_all(&mut self) {
+        for (_, (order, _)) in self.sent.drain() {
+            let reason = format!(
+                "{} sent a damaged frame, as it does when phase two throws an exception; see its log",
+                self.peer.name
+            );
+            self.peer.tell(&order, Outcome::Failed(problem(reason)));
+        }
+    }
 }
 
 /// The outcome instead, if no message of Seata's stands for the order.

@@ -1,0 +1,36 @@
+//! A later request of a transaction with a key brings other options.
+
+use super::begin_keyed::options_fit;
+use crate::{
+    handle::Context,
+    keyed::AmendKeyed,
+    reply::{Rejection, Reply},
+};
+
+impl Context<'_> {
+    pub(crate) fn amend_keyed(&mut self, command: AmendKeyed) -> Reply {
+        self.try_amend_keyed(command)
+            .map_or_else(Reply::Refused, |()| Reply::Ok)
+    }
+
+    fn try_amend_keyed(&mut self, command: AmendKeyed) -> Result<(), Rejection> {
+        let bytes = command.options.len() as u64;
+        options_fit(&command.options)?;
+        self.state.has_room_for(bytes)?;
+        let transaction = self.known(command.xid)?;
+        if transaction.status.has_ended() {
+            return Ok(());
+        }
+        let is_undecided = transaction.decision().is_none();
+        let keyed = transaction.keyed.as_mut().ok_or(Rejection::Malformed(
+            "only a transaction with a key has options",
+        ))?;
+        // The decision has ordered the branches, or left them to wait for their turn.
+        if is_undecided {
+            keyed.in_turn = command.in_turn;
+        }
+        let former = core::mem::replace(&mut keyed.options, command.options).len() as u64;
+        self.state.payload_bytes = self.state.payload_bytes - former + bytes;
+        Ok(())
+    }
+}

@@ -1,0 +1,53 @@
+//! A rollback is never blocked by a request that waits for it.
+//!
+//! The undo needs the database's locks on the rows that its branch changed, and on those that it holds
+//! shared: to put a child back, it must find its parent. A request that keeps such a local lock while it
+//! waits for the rollback's row lock is refused.
+
+use crate::{
+    handle::Context, id::Xid, reply::Rejection, row_lock::Wanted, status::Status,
+    transaction::Branch,
+};
+
+impl Context<'_> {
+    /// The refusal of a new request that would have to wait.
+    pub(super) fn holder_in_the_way(&self, wanted: &Wanted) -> Option<Rejection> {
+        if !wanted.holds_local_locks() {
+            return None;
+        }
+        let undoing = |xid: &Xid| {
+            let transaction = self.state.transactions.get(*xid);
+            // One that is delegated has all the local locks that it needs.
+            transaction.is_some_and(|t| !matches!(t.status, Status::Active | Status::Delegated))
+        };
+        let locks = &self.state.locks;
+        let mut holder = locks.writers(wanted).find(undoing);
+        if holder.is_none() && self.state.undo_needs_shared_rows() {
+            holder = locks.readers_in_the_way(wanted, None).find(undoing);
+        }
+        holder.map(|holder| Rejection::HolderRollingBack { holder })
+    }
+
+    /// Refuses the waiting requests whose local locks the undo of this branch needs.
+    pub(super) fn make_way_for_undo(&mut self, holder: Xid, branch: &Branch) {
+        let (resource, rows) = (&branch.resource, &branch.locks);
+        let behind_changed = self.state.locks.queued_behind(resource, rows);
+        let mut queued = behind_changed.clone();
+        if self.state.undo_needs_shared_rows() {
+            let keys = rows.iter().map(|lock| &lock.key);
+            queued.extend(self.state.locks.queued_for(resource, keys));
+        }
+        for id in queued {
+            let locks = &self.state.locks;
+            let blocks_undo = |wanted: &Wanted| {
+                let mut readers = locks.readers_in_the_way(wanted, Some(id));
+                wanted.holds_local_locks()
+                    && wanted.xid() != holder
+                    && (behind_changed.contains(&id) || readers.any(|reader| reader == holder))
+            };
+            if locks.ticket(id).is_some_and(|t| blocks_undo(&t.wanted)) {
+                self.refuse_ticket(id, Rejection::HolderRollingBack { holder });
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The order of phase two that clients of Seata and DTM rely on. It holds across resources and modes,
+//! and a branch that fails holds back those behind it.
+//!
+//! | branches | commit | rollback |
+//! |---|---|---|
+//! | of an application (Seata) | oldest first; AT waits for none | newest first |
+//! | called, TCC (DTM) | newest first | newest first |
+//! | called, XA (DTM) | oldest first | oldest first |
+//! | called, of a transaction that is [`in_turn`](crate::Keyed::in_turn) | oldest first | as their mode says |
+
+use crate::{
+    id::{BranchId, ProcessId},
+    mode::Mode,
+    reply::Decision,
+    transaction::{Branch, Transaction},
+};
+
+/// Which of the branches that take turns goes first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    OldestFirst,
+    NewestFirst,
+}
+
+impl Transaction {
+    /// How a branch of this decided transaction takes turns; `None` if it does not.
+    pub(crate) fn turn_of(&self, branch: &Branch, calls_in_turn: bool) -> Option<Turn> {
+        let commits = self.decision() == Some(Decision::Commit);
+        if branch.application.is_some() {
+            return match commits {
+                true => (branch.mode != Mode::At).then_some(Turn::OldestFirst),
+                false => Some(Turn::NewestFirst),
+            };
+        }
+        let keyed = self.keyed()?;
+        if branch.agent != ProcessId(0) || self.is_step(branch.id) {
+            None
+        } else if commits && keyed.in_turn || calls_in_turn && branch.mode == Mode::Xa {
+            Some(Turn::OldestFirst)
+        } else {
+            (calls_in_turn && branch.mode == Mode::Tcc).then_some(Turn::NewestFirst)
+        }
+    }
+
+    /// The unfinished branches whose turn it is: one of each direction at most.
+    pub(crate) fn next_in_turn(&self, calls_in_turn: bool) -> [Option<BranchId>; 2] {
+        let of = |turn| {
+            let unfinished = self.branches.iter().filter(|b| !b.status.is_over());
+            unfinished.filter(move |b| self.turn_of(b, calls_in_turn) == Some(turn))
+        };
+        let (oldest, newest) = (
+            of(Turn::OldestFirst).next(),
+            of(Turn::NewestFirst).next_back(),
+        );
+        [oldest, newest].map(|branch| branch.map(Branch::id))
+    }
+}

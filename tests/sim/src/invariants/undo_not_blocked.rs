@@ -1,0 +1,26 @@
+//! No request keeps its local locks while it waits for a row that a rollback holds, in whatever mode:
+//! the undo may need one of them.
+
+use super::Invariant;
+use crate::oracle::{Facts, News};
+
+pub(super) struct UndoNotBlocked;
+
+impl Invariant for UndoNotBlocked {
+    fn name(&self) -> &'static str {
+        "undo_not_blocked"
+    }
+
+    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
+        if !matches!(news, News::Applied(_)) {
+            return Ok(());
+        }
+        let blocked = facts.locks.blocked_undo(&facts.witness);
+        blocked.map_or(Ok(()), |(holder, wish)| {
+            Err(format!(
+                "{holder} rolls back, and {} waits for it on {} with local locks",
+                wish.xid, wish.resource
+            ))
+        })
+    }
+}
