@@ -1,5 +1,8 @@
 //! Kafka: a topic is a topic, a key chooses the partition, a subscription is a consumer group.
 
+mod group;
+mod position;
+
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
@@ -7,20 +10,20 @@ use std::{
 
 use accede_proto::{cloud_event::Binding, v1::MessageDelivery};
 use async_trait::async_trait;
-use futures_util::{StreamExt as _, future::try_join_all};
+use futures_util::future::try_join_all;
 use rdkafka::{
-    ClientConfig, Message as _, Offset, TopicPartitionList,
+    ClientConfig,
     admin::{AdminClient, AdminOptions, ResourceSpecifier},
     client::DefaultClientContext,
     config::FromClientConfig,
-    consumer::{Consumer as _, StreamConsumer},
     error::{KafkaError, RDKafkaErrorCode as Code},
-    message::{BorrowedMessage, Header, Headers as _, OwnedHeaders},
+    message::{Header, OwnedHeaders},
     producer::{FutureProducer, FutureRecord},
 };
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::task::spawn_blocking;
 use url::Url;
 
+use self::group::Group;
 use crate::{Error, Kind, Receiver, Refused, Sender, host_and_port, limits, unavailable};
 
 type Admin = Arc<Client<AdminClient<DefaultClientContext>>>;
@@ -51,18 +54,7 @@ impl Kind for Kafka {
         name: &str,
     ) -> Result<Box<dyn Receiver>, Error> {
         check(&Arc::new(client(url, &[])?), topic).await?;
-        let settings = [
-            ("group.id", name),
-            ("enable.auto.commit", "true"),
-            ("enable.auto.offset.store", "false"),
-            ("auto.offset.reset", "earliest"),
-            ("session.timeout.ms", "10000"),
-        ];
-        Ok(Box::new(Group {
-            consumer: client(url, &settings)?,
-            received: HashMap::new(),
-            to_join: Some(topic.to_owned()),
-        }))
+        Ok(Box::new(Group::new(url, topic, name)?))
     }
 }
 
@@ -147,6 +139,11 @@ async fn check(admin: &Admin, topic: &str) -> Result<(), Error> {
         unfit("does not show its settings; allow this user DescribeConfigs")
     } else if setting("cleanup.policy").contains("compact") {
         unfit("would lose messages: it keeps only the last one of a key; set cleanup.policy=delete")
+    } else if setting("unclean.leader.election.enable") == "true" {
+        unfit(
+            "would lose messages: a replica that lacks confirmed ones may become its leader; set \
+             unclean.leader.election.enable=false",
+        )
     } else if copies < 2 && setting("flush.messages") != "1" {
         unfit(
             "would lose messages: it confirms what is in the memory of one machine; give it replicas and \
@@ -222,63 +219,5 @@ impl Sender for Producer {
             }
         }
         Ok(outcomes)
-    }
-}
-
-struct Group {
-    consumer: Client<StreamConsumer>,
-    /// The topic, until messages are wanted: to join the group takes partitions from its other members.
-    to_join: Option<String>,
-    /// Of each partition: the offset behind what was received since the last acknowledgement.
-    received: HashMap<(String, i32), Offset>,
-}
-
-fn read(record: &BorrowedMessage<'_>) -> MessageDelivery {
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    let headers = record
-        .headers()
-        .into_iter()
-        .flat_map(|headers| headers.iter());
-    let headers = headers.map(|header| {
-        (
-            header.key.to_owned(),
-            text(header.value.unwrap_or_default()),
-        )
-    });
-    let time = record.timestamp().to_millis().unwrap_or_default();
-    let place = format!("{}/{}/{time}", record.partition(), record.offset());
-    let body = record.payload().unwrap_or_default().to_vec();
-    let mut message = Binding::KAFKA.read(record.topic(), headers, body, Some(&place));
-    message.key = message.key.or_else(|| record.key().map(text));
-    message
-}
-
-#[async_trait]
-impl Receiver for Group {
-    async fn next(&mut self) -> Result<Vec<MessageDelivery>, Error> {
-        if let Some(topic) = self.to_join.take() {
-            self.consumer.subscribe(&[&topic]).map_err(unavailable)?;
-        }
-        let mut records = self.consumer.stream().ready_chunks(limits::RECEIVE_BATCH);
-        let ready = timeout(limits::RECEIVE_WAIT, records.next())
-            .await
-            .unwrap_or_default();
-        let messages = ready.into_iter().flatten().map(|record| {
-            let record = record.map_err(unavailable)?;
-            let partition = (record.topic().to_owned(), record.partition());
-            self.received
-                .insert(partition, Offset::Offset(record.offset() + 1));
-            Ok(read(&record))
-        });
-        messages.collect()
-    }
-
-    /// The client commits what is stored, soon and until it works. A commit that is waited for can block
-    /// for ever when the broker dies.
-    async fn acknowledge(&mut self) -> Result<(), Error> {
-        let offsets = TopicPartitionList::from_topic_map(&std::mem::take(&mut self.received));
-        offsets
-            .and_then(|offsets| self.consumer.store_offsets(&offsets))
-            .map_err(unavailable)
     }
 }

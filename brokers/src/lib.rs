@@ -76,6 +76,23 @@ pub trait Receiver: Send {
 
     /// All that were received so far need not come again.
     async fn acknowledge(&mut self) -> Result<(), Error>;
+
+    /// Whether the broker can forget how far a subscription has come. The caller should then store each
+    /// [`position`](Self::position) before it acknowledges, and [`resume`](Self::resume) from it.
+    fn forgets_position(&self) -> bool {
+        false
+    }
+
+    /// Before the first message: skips what was handled up to a stored position, and logs what the
+    /// broker has deleted since.
+    async fn resume(&mut self, _position: Option<&str>) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// How far the messages reach that were received so far, once it has resumed.
+    fn position(&self) -> Option<String> {
+        None
+    }
 }
 
 /// One kind of broker.

@@ -12,6 +12,6 @@ pub const RECEIVE_WAIT: Duration = Duration::from_millis(500);
 pub const RECEIVE_BATCH: usize = 256;
 /// How long after its confirmation NATS may lose a message: it forces its writes every two minutes.
 pub const NATS_SETTLES: Duration = Duration::from_secs(130);
-/// How long after its confirmation Redis may lose a message, unless it says `appendfsync always`: Linux
-/// writes files back within about half a minute.
+/// How long after its confirmation Redis may lose a message: Linux writes files back within about half a
+/// minute, and a primary drops a replica that is silent for a minute.
 pub const REDIS_SETTLES: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! Redis: a topic is a stream of that name, a subscription a group that marks how far it has come.
 
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 use accede_proto::{cloud_event::Binding, v1::MessageDelivery};
 use async_trait::async_trait;
@@ -24,17 +24,10 @@ pub(crate) struct Redis;
 impl Kind for Redis {
     async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
         let mut connection = connect(url).await?;
-        // Hosted servers do not tell.
-        let setting: RedisResult<HashMap<String, String>> = cmd("CONFIG")
-            .arg("GET")
-            .arg("appendfsync")
-            .query_async(&mut connection)
-            .await;
-        let forces_writes =
-            setting.is_ok_and(|setting| setting.values().any(|value| value == "always"));
+        let history = history(&mut connection).await?;
         Ok(Box::new(Writer {
             connection,
-            forces_writes,
+            history,
         }))
     }
 
@@ -89,6 +82,13 @@ async fn connect(url: &Url) -> Result<MultiplexedConnection, Error> {
     Err(Error::Unfit(format!("Redis would lose messages: {why}")))
 }
 
+/// Changes when the server becomes a replica, which takes another's data, or when a proxy leads elsewhere.
+async fn history(connection: &mut MultiplexedConnection) -> Result<[Option<String>; 2], Error> {
+    let info: RedisResult<InfoDict> = cmd("INFO").arg("replication").query_async(connection).await;
+    let info = info.map_err(|error| sort(&error))?;
+    Ok(["role", "master_replid"].map(|name| info.get(name)))
+}
+
 fn sort(error: &RedisError) -> Error {
     match (error.kind(), error.code()) {
         (ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig, _)
@@ -105,7 +105,7 @@ fn sort(error: &RedisError) -> Error {
 
 struct Writer {
     connection: MultiplexedConnection,
-    forces_writes: bool,
+    history: [Option<String>; 2],
 }
 
 #[async_trait]
@@ -139,15 +139,18 @@ impl Sender for Writer {
             .collect()
     }
 
+    /// Also with `appendfsync always`: replicas are asynchronous, and one that lags may not even be connected.
     fn settles_after(&self) -> Duration {
-        match self.forces_writes {
-            true => Duration::ZERO,
-            false => limits::REDIS_SETTLES,
-        }
+        limits::REDIS_SETTLES
     }
 
     async fn is_unbroken(&mut self) -> Result<(), Error> {
-        self.connection.ping().await.map_err(unavailable)
+        match history(&mut self.connection).await? == self.history {
+            true => Ok(()),
+            false => Err(unavailable(
+                "Redis has changed its role or its replication id",
+            )),
+        }
     }
 }
 

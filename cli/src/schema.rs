@@ -6,7 +6,7 @@ use accede_link::session::ClusterId;
 use accede_proto::v1::GetStatusRequest;
 use accede_rm_agent::{
     Error,
-    schema::{self, Adoption},
+    schema::{self, Adoption, OtherRole},
 };
 use serde::Serialize;
 
@@ -24,6 +24,11 @@ struct Answer {
     done: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     sql: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    other_roles: Vec<OtherRole>,
+    /// Why they are not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    other_roles_unknown: Option<String>,
 }
 
 /// `accede schema …`.
@@ -54,7 +59,19 @@ pub(crate) async fn run(
             ("print", Some(sql), sql)
         }
     };
-    output.write(&Answer { done, sql }, text)
+    let others = match what {
+        Schema::Create { url } | Schema::Check { url } => schema::other_roles(url).await,
+        _ => Ok(Vec::new()),
+    };
+    let others = others.map_err(|error| sentence(&error));
+    let text = format!("{text}{}", view::other_roles(&others));
+    let answer = Answer {
+        done,
+        sql,
+        other_roles_unknown: others.as_ref().err().cloned(),
+        other_roles: others.unwrap_or_default(),
+    };
+    output.write(&answer, &text)
 }
 
 /// What `accede schema adopt --json` prints.

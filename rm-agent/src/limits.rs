@@ -196,8 +196,11 @@ pub const XA_BAR_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// prepared transaction that another session may still hold.
 pub const XA_LOOK_AGAIN: Duration = Duration::from_millis(50);
 
+/// How long an agent waits for others that probe how MariaDB prepares XA transactions.
+pub const XA_PROBE_WAIT: Duration = Duration::from_secs(10);
+
 /// How long the connection on which an XA branch was prepared on MariaDB is kept for the branch's
-/// order. Then it is closed, and any agent can end the branch.
+/// order, if the probe has failed. Then it is closed, and any agent can end the branch.
 pub const XA_PARKED: Duration = Duration::from_secs(2);
 /// How long after closing such a connection the agent waits before another one ends its branch.
 pub const XA_HAND_OVER: Duration = Duration::from_millis(25);

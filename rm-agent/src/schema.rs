@@ -31,6 +31,35 @@ pub(crate) fn kind(url: &str) -> Result<Kind, Error> {
     }
 }
 
+/// A role that can read or write Accede's tables.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct OtherRole {
+    /// Its name; `PUBLIC` is every role.
+    pub role: String,
+    /// Whether it can read some of them, which hold images of the application's rows.
+    pub reads: bool,
+    /// Whether it can write some of them, and so send messages or change what a rollback restores.
+    pub writes: bool,
+    /// Further roles that have its privileges.
+    pub members: Vec<String>,
+    /// What takes the privileges away, to be run by the tables' owner or an administrator.
+    pub statements: Vec<String>,
+}
+
+/// The roles that can read or write the tables, except the URL's own, the tables' owner and
+/// administrators. Changes nothing. A file of SQLite has no roles.
+///
+/// # Errors
+/// When the scheme is unknown, the database cannot be reached, or does not show the privileges of others.
+pub async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
+    match kind(url)? {
+        Kind::Postgres => postgres::other_roles(url).await,
+        Kind::MariaDb => mariadb::other_roles(url).await,
+        Kind::Sqlite => Ok(Vec::new()),
+    }
+}
+
 /// Creates the tables where they are missing. Safe to repeat.
 ///
 /// # Errors

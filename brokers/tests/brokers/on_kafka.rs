@@ -1,20 +1,21 @@
 use rdkafka::{
-    ClientConfig,
+    ClientConfig, Offset, TopicPartitionList,
     admin::{
         AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication,
     },
+    client::DefaultClientContext,
 };
 
 use super::*;
+
+type Admin = AdminClient<DefaultClientContext>;
 
 #[tokio::test]
 async fn promises_are_kept_and_topics_that_lose_are_refused() -> Result<()> {
     let mut server = Server::new("kafka").await?;
     let shop = Shop::new(&format!("kafka://{}", server.address())).await?;
     shop.is_refused("does not exist").await?;
-    let admin: AdminClient<_> = ClientConfig::new()
-        .set("bootstrap.servers", server.address())
-        .create()?;
+    let admin = admin(&server)?;
     let topic = |name| NewTopic::new(name, 3, TopicReplication::Fixed(1));
     let forced = |name| topic(name).set("flush.messages", "1");
     let topics = [
@@ -22,6 +23,7 @@ async fn promises_are_kept_and_topics_that_lose_are_refused() -> Result<()> {
         forced("order.noted"),
         forced("small").set("max.message.bytes", "2000"),
         forced("last").set("cleanup.policy", "compact"),
+        forced("unclean").set("unclean.leader.election.enable", "true"),
     ];
     admin.create_topics(&topics, &AdminOptions::new()).await?;
     shop.is_refused("memory of one machine").await?;
@@ -33,12 +35,66 @@ async fn promises_are_kept_and_topics_that_lose_are_refused() -> Result<()> {
         ("small", 3_000),
         ("small", 1),
         ("last", 1),
+        ("unclean", 1),
         ("missing", 1),
         ("no name", 1),
     ];
     assert_eq!(
         shop.answers(&odd).await?,
-        ["never", "ok", "later", "later", "later"]
+        ["never", "ok", "later", "later", "later", "later"]
     );
-    shop.keeps_its_promises(&mut server).await
+    shop.keeps_its_promises(&mut server).await?;
+    let admin = self::admin(&server)?;
+    expired_offsets_replay_nothing(&shop, &admin).await?;
+    records_that_were_deleted_unread_are_logged(&shop, &admin).await
+}
+
+fn admin(server: &Server) -> Result<Admin> {
+    Ok(ClientConfig::new()
+        .set("bootstrap.servers", server.address())
+        .create()?)
+}
+
+/// After a week without a consumer, both Kafka and the inbox have forgotten.
+async fn expired_offsets_replay_nothing(shop: &Shop, admin: &Admin) -> Result<()> {
+    until(async || {
+        let deleted = admin
+            .delete_groups(&["stock.reserve"], &AdminOptions::new())
+            .await?;
+        ensure!(deleted[0].is_ok(), "{deleted:?}");
+        Ok(())
+    })
+    .await?;
+    sqlx::query("DELETE FROM accede_inbox")
+        .execute(&shop.pool)
+        .await?;
+    let _agent = shop.agent().await?;
+    shop.place(231..=231).await?;
+    shop.until("SELECT min(version) = 231 FROM heard").await
+}
+
+async fn records_that_were_deleted_unread_are_logged(shop: &Shop, admin: &Admin) -> Result<()> {
+    let receiver = async || shop.broker.receiver("small", "late").await;
+    let mut first = receiver().await?;
+    first.resume(None).await?;
+    let mut all = TopicPartitionList::new();
+    for partition in 0..3 {
+        all.add_partition_offset("small", partition, Offset::End)?;
+    }
+    admin.delete_records(&all, &AdminOptions::new()).await?;
+    let log = tempfile::NamedTempFile::new()?;
+    let logger = tracing_subscriber::fmt()
+        .with_writer(log.reopen()?)
+        .finish();
+    let _logging = tracing::subscriber::set_default(logger);
+    receiver()
+        .await?
+        .resume(first.position().as_deref())
+        .await?;
+    let log = std::fs::read_to_string(log)?;
+    ensure!(
+        log.contains("deleted records before this subscription read them"),
+        "{log}"
+    );
+    Ok(())
 }

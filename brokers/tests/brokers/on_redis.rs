@@ -45,18 +45,34 @@ async fn a_server_that_loses_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
-async fn messages_are_kept_until_the_server_has_forced_them() -> Result<()> {
-    let (mut server, shop, url) = start().await?;
-    say(&url, "CONFIG SET appendfsync everysec").await?;
+async fn messages_are_sent_again_when_a_replica_without_them_takes_over() -> Result<()> {
+    let ((_server, shop, url), (replica, _, of_replica)) = (start().await?, start().await?);
+    let has_entries = async |count: u32| {
+        let mut connection = redis::Client::open(&*url)?
+            .get_multiplexed_async_connection()
+            .await?;
+        let found: u32 = redis::cmd("XLEN")
+            .arg(TOPIC)
+            .query_async(&mut connection)
+            .await?;
+        ensure!(found == count, "{found} entries");
+        Ok(())
+    };
     let _agent = shop.agent().await?;
     shop.place(1..=1).await?;
     shop.until("SELECT count(*) = 1 FROM accede_unsettled")
         .await?;
-    // It comes back with forced writes.
-    server.kill();
-    server.start().await?;
-    shop.until("SELECT count(*) = 0 FROM accede_unsettled")
-        .await?;
+    until(async || has_entries(4).await).await?;
+    // As after a failover: the server drops its data for the other's, and later leads again.
+    say(&of_replica, "CONFIG SET repl-diskless-sync-delay 0").await?;
+    say(
+        &url,
+        &format!("REPLICAOF {}", replica.address().replace(':', " ")),
+    )
+    .await?;
+    until(async || has_entries(0).await).await?;
+    say(&url, "REPLICAOF NO ONE").await?;
+    until(async || has_entries(4).await).await?;
     shop.until("SELECT min(version) = 1 FROM heard").await
 }
 

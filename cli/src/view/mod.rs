@@ -4,6 +4,7 @@
 mod members;
 mod message;
 mod resources;
+mod roles;
 mod row_locks;
 mod status;
 mod subscriptions;
@@ -12,6 +13,7 @@ mod waiting;
 
 pub(crate) use members::MembersView;
 pub(crate) use resources::ResourcesView;
+pub(crate) use roles::other_roles;
 pub(crate) use row_locks::RowLocksView;
 pub(crate) use status::StatusView;
 pub(crate) use subscriptions::SubscriptionsView;

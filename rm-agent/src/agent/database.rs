@@ -36,11 +36,11 @@ pub(super) trait Database: Send + Sync + 'static {
     /// not hold any more.
     fn is_another(&self) {}
 
-    /// Durably deletes the undo records of committed branches.
+    /// Durably deletes the undo records of committed branches; returns those that had none.
     fn delete_undo<'a>(
         &'a self,
         branches: &'a [BranchKey],
-    ) -> BoxFuture<'a, Result<(), PhaseTwoError>>;
+    ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>>;
 
     /// Durably undoes one branch.
     fn roll_back(
@@ -205,7 +205,7 @@ impl<DB: Finishes> Database for AtPool<DB> {
     fn delete_undo<'a>(
         &'a self,
         branches: &'a [BranchKey],
-    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
+    ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
         Box::pin(ledger::delete_undo(self, branches))
     }
 

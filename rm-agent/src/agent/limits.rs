@@ -107,6 +107,8 @@ pub(super) const ASK_ENDED: Duration = Duration::from_secs(30);
 
 /// How long the agent waits for the coordinator to say whether a name that it refused is free now.
 pub(super) const ASK_NAME: Duration = Duration::from_secs(10);
+/// How long commits that found no undo record wait for the coordinator to say whether they were repeats.
+pub(super) const REPORT_MISSING_UNDO: Duration = Duration::from_secs(2);
 /// How often an attached database is asked for its identity, as a multiple of
 /// [`AgentLimits::database_backoff_longest`]. The database may have been created anew, or handed
 /// over to another cluster.

@@ -7,14 +7,15 @@
 use std::{collections::HashMap, sync::Arc};
 
 use accede_link::{
-    session::{BranchFrames, Session},
+    session::{BranchFrames, Call, Session},
     trace,
 };
 use accede_proto::{
     Xid,
     v1::{
         Action, BranchFinished, Empty, Mode, Order, PhaseTwoFailure, StepOrder, StepRan,
-        branch_finished::Result as End, branch_request::Body as Ask,
+        UndoMissing, branch_event::Body as Answer, branch_finished::Result as End,
+        branch_request::Body as Ask, undo_missing,
     },
 };
 use bytes::Bytes;
@@ -24,7 +25,7 @@ use tracing::Span;
 
 use super::{
     database::{BranchKey, PhaseTwoError, UndoPolicy},
-    limits::MAX_PAYLOAD_BYTES_IN_HAND,
+    limits::{MAX_PAYLOAD_BYTES_IN_HAND, REPORT_MISSING_UNDO},
     participant::Participant,
     resource::{Resource, add},
 };
@@ -266,6 +267,36 @@ impl Orders {
             orders: Arc::clone(self),
             work,
             ended: false,
+        }
+    }
+
+    /// These commits found no undo record. Only the coordinator knows whether their orders were repeats.
+    pub(super) async fn report_missing_undo(&self, branches: &[BranchKey]) {
+        let session = self.session.borrow().clone();
+        let Some(session) = session.filter(|_| !branches.is_empty()) else {
+            return;
+        };
+        let on_wire = |key: &BranchKey| undo_missing::Branch {
+            xid: key.xid.as_u64(),
+            branch: key.branch,
+        };
+        let branches = branches.iter().map(on_wire).collect();
+        let ask = session.call(
+            Ask::UndoMissing(UndoMissing { branches }),
+            Call::once(REPORT_MISSING_UNDO),
+        );
+        let Ok(Answer::UndoMissing(lost)) = ask.await else {
+            return;
+        };
+        for undo_missing::Branch { xid, branch } in lost.branches {
+            tracing::warn!(
+                xid = %format_args!("{xid:016x}"),
+                branch,
+                resource = %self.resource.name,
+                "the first commit order of a branch found no undo record: the database has probably lost \
+                 the branch in a failover or a restore, although its transaction has committed; check its \
+                 rows, and use synchronous replicas"
+            );
         }
     }
 

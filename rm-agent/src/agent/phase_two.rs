@@ -254,8 +254,12 @@ async fn commit_in_batches(
         let delete = database.delete_undo(&branches);
         let result = within(limits.phase_two, delete).await;
         deleted_at = Some(clock::now());
+        if let Ok(missing) = &result {
+            orders.report_missing_undo(missing).await;
+        }
+        let result = result.map(|_| Ended::Finished);
         for task in tasks.drain(..) {
-            task.end(result.clone().map(|()| Ended::Finished)).await;
+            task.end(result.clone()).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What was left behind in undo log and fences, and whose database this is.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use sqlx::Pool;
 use uuid::Uuid;
@@ -16,19 +16,25 @@ use super::{
 };
 use crate::{error::Error, limits};
 
-/// Drops the undo records of committed branches. Durable when it returns.
+/// Drops the undo records of committed branches, and returns the branches that had none. Durable when it
+/// returns.
 pub(crate) async fn delete_undo<DB: OwnTables>(
     pool: &AtPool<DB>,
     branches: &[BranchKey],
-) -> Result<(), PhaseTwoError> {
+) -> Result<Vec<BranchKey>, PhaseTwoError> {
+    let mut missing = BTreeSet::from_iter(branches.iter().copied());
     for branches in branches.chunks(limits::PHASE_TWO_BATCH) {
-        let delete = format!(
-            "DELETE FROM undo_log WHERE log_status = {UNDOABLE} AND {}",
-            DB::is_of_branches("undo_log", branches)
-        );
-        DB::finish(pool, delete).await?;
+        let of_branches = DB::is_of_branches("undo_log", branches);
+        let condition = format!("log_status = {UNDOABLE} AND {of_branches}");
+        let delete = DB::delete_returning("undo_log", &condition, "xid, branch_id");
+        for row in DB::finish_returning(pool, delete).await? {
+            let number = |column| DB::read_int(&row, column).map_err(|error| DB::failure(&error));
+            if let Some(deleted) = BranchKey::read(number(0)?, number(1)?) {
+                missing.remove(&deleted);
+            }
+        }
     }
-    Ok(())
+    Ok(Vec::from_iter(missing))
 }
 
 /// Rows at least `older_than` old, in key order from the key after `after`, at most

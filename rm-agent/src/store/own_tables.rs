@@ -13,7 +13,10 @@ use super::{
     connection::Held,
     dialect::Dialect,
     finish::{BranchKey, PhaseTwoError},
-    messages::outbox::{self, NewRow},
+    messages::{
+        RowKey,
+        outbox::{self, NewRow},
+    },
     outcome::NotCommitted,
     pool::AtPool,
 };
@@ -21,7 +24,7 @@ use crate::{at::analysis::HOW_TO_PUBLISH, error::Error, message::Message};
 
 /// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
 /// and `accede_answer`: what a branch notes there is taken back when it is undone.
-const NAMES: [&str; 11] = [
+const NAMES: [&str; 12] = [
     "undo_log",
     "accede_meta",
     "accede_fence",
@@ -29,11 +32,18 @@ const NAMES: [&str; 11] = [
     "accede_relay",
     "accede_unsettled",
     "accede_reader",
+    "accede_position",
     "accede_parked",
     "accede_dropped",
     "accede_lease",
     "accede_sequence",
 ];
+
+/// All of this library's tables, as the list of an `IN`.
+#[cfg(feature = "schema")]
+pub(super) fn all_names() -> String {
+    format!("'{}', 'accede_inbox', 'accede_answer'", NAMES.join("', '"))
+}
 
 /// What keeps a branch from writing a table of this name, and what to do, if it is one of this library's.
 pub(super) fn obstacle(table: &str) -> Option<(&'static str, &'static str)> {
@@ -114,10 +124,29 @@ pub(super) trait OwnTables: Dialect {
         )
     }
 
-    /// Deletes rows by their numbers, without a wait for others that insert. They may be back after a crash.
-    fn delete_ids(table: &str, ids: &[i64]) -> String {
-        let ids: Vec<String> = ids.iter().map(i64::to_string).collect();
-        format!("DELETE FROM {table} WHERE id IN ({})", ids.join(", "))
+    /// The `message_id` of a row in a statement, as it was read.
+    fn message_id(text: &str) -> String {
+        match text
+            .bytes()
+            .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+        {
+            true => format!("'{text}'"),
+            false => Self::text(text),
+        }
+    }
+
+    /// Whether a row of the table is one of these, which are at least one.
+    fn is_one_of(rows: &[RowKey]) -> String {
+        let pair = |row: &RowKey| format!("({}, {})", row.id, Self::message_id(&row.message_id));
+        let pairs: Vec<String> = rows.iter().map(pair).collect();
+        format!("(id, message_id) IN ({})", pairs.join(", "))
+    }
+
+    /// Deletes messages, without a wait for others that insert. They may be back after a crash.
+    fn delete_messages(table: &str, rows: &[RowKey]) -> String {
+        let ids: Vec<String> = rows.iter().map(|row| row.id.to_string()).collect();
+        let (ids, same) = (ids.join(", "), Self::is_one_of(rows));
+        format!("DELETE FROM {table} WHERE id IN ({ids}) AND {same}")
     }
 
     /// The time now, or NULL, which the tables refuse, if more than this has passed since the local
@@ -137,7 +166,20 @@ pub(super) trait OwnTables: Dialect {
     fn look(pool: &Pool<Self>, text: String) -> BoxFuture<'_, Result<Vec<Self::Row>, sqlx::Error>>;
 
     /// Runs a statement that finishes branches. Durable when it returns.
-    fn finish(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>>;
+    fn finish(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
+        Box::pin(async { Self::finish_returning(pool, text).await.map(drop) })
+    }
+
+    /// The same, with the rows that it returns.
+    fn finish_returning(
+        pool: &AtPool<Self>,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<Self::Row>, PhaseTwoError>>;
+
+    /// Deletes the rows that meet a condition, and returns these columns of them.
+    fn delete_returning(table: &str, condition: &str, columns: &str) -> String {
+        format!("DELETE FROM {table} WHERE {condition} RETURNING {columns}")
+    }
 
     /// Writes a message in an open local transaction of this pool.
     fn write_message<'c>(

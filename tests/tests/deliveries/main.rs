@@ -1,6 +1,7 @@
 //! Messages and requests as users and operators meet them: with a real daemon and its command line.
 
 mod double_submits;
+mod failover;
 mod half;
 mod operators;
 mod urls;

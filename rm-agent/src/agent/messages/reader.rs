@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
-use accede_brokers::{Broker, in_time};
+use accede_brokers::{Broker, Receiver, in_time};
 use accede_core::limits::{BACKOFF_CAP_MS, BACKOFF_FIRST_MS, RETRY_BUDGET};
 use accede_proto::v1::MessageDelivery;
 use futures_util::future::join_all;
@@ -101,6 +101,9 @@ impl Reader {
             .broker
             .receiver(self.receive.topic(), &self.subscription)
             .await?;
+        if receiver.forgets_position() {
+            self.resume(&mut *receiver).await?;
+        }
         loop {
             let mut of_keys: HashMap<String, Vec<MessageDelivery>> = HashMap::new();
             for message in in_time(receiver.next()).await? {
@@ -118,7 +121,34 @@ impl Reader {
                 .await
                 .into_iter()
                 .collect::<Result<(), _>>()?;
+            self.store_position(receiver.position()).await?;
             in_time(receiver.acknowledge()).await?;
+        }
+    }
+
+    async fn resume(&self, receiver: &mut dyn Receiver) -> Result<(), Trouble> {
+        // Databases of older versions do not have the table, and go on as they did.
+        if !self.tables.has("accede_position").await? {
+            tracing::warn!(
+                subscription = self.subscription,
+                "the table accede_position does not exist, so old messages take effect again if the broker \
+                 forgets this subscription's offsets; run `accede schema create URL`, and restart this service"
+            );
+            return Ok(());
+        }
+        let stored = self.tables.position(&self.subscription).await?;
+        in_time(receiver.resume(stored.as_deref())).await?;
+        Ok(self.store_position(receiver.position()).await?)
+    }
+
+    async fn store_position(&self, position: Option<String>) -> Result<(), PhaseTwoError> {
+        match position {
+            Some(position) => {
+                self.tables
+                    .store_position(&self.subscription, &position)
+                    .await
+            }
+            None => Ok(()),
         }
     }
 
@@ -166,9 +196,9 @@ impl Reader {
         let mut next = Some(first);
         while let Some(due) = next.filter(|_| clock::now() < until) {
             if let Err(setback) = self.attempt(&due.message, due.failures).await {
-                return self.tables.park_again(due.id, &setback).await;
+                return self.tables.park_again(&due.row, &setback).await;
             }
-            self.tables.unpark(due.id).await?;
+            self.tables.unpark(due.row).await?;
             next = self.tables.due(&self.subscription, Some(&key)).await?.pop();
         }
         Ok(())

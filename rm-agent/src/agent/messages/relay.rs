@@ -24,7 +24,7 @@ use crate::{
     },
     clock, message,
     store::messages::{
-        MessageTables,
+        MessageTables, RowKey,
         lease::Applicant,
         outbox::{Fate, Waiting},
     },
@@ -60,7 +60,7 @@ pub(super) struct Relay {
     /// Until when a glance is not tried, because the last one was not enough.
     thorough_until: Instant,
     /// Rows of earlier passes that are not deleted yet. One DELETE for many passes costs far less.
-    leaving: Vec<i64>,
+    leaving: Vec<RowKey>,
     deleted_at: Instant,
 }
 
@@ -81,7 +81,7 @@ struct Pass {
     held: HashSet<Line>,
     closed: Vec<String>,
     /// Rows that were sent or dropped, and are not deleted yet.
-    gone: Vec<i64>,
+    gone: Vec<RowKey>,
 }
 
 impl Relay {
@@ -146,8 +146,6 @@ impl Relay {
                 }
                 Err(reason) => {
                     tracing::warn!(resource = %self.database, %reason, "could not send messages; will try again");
-                    // The database may come back as a replica, whose rows have other ids.
-                    self.leaving.clear();
                     // The trouble may be this agent's alone.
                     self.lease.hand_over().await;
                     sleep(RELAY_PAUSE).await;
@@ -173,19 +171,21 @@ impl Relay {
         };
         let tables = Arc::clone(&self.tables);
         let mut page = self.first_page(&pass.closed).await?;
-        let end = page.first().map_or(0, |first| first.newest);
+        let end = page.first().and_then(|first| first.newest.clone());
         let mut passed = Passed::Nothing;
-        while let Some(last) = page.last().map(|last| last.id) {
+        while let Some(last) = page.last().map(|last| last.row.id) {
             if !self.lease.is_mine().await? {
                 passed = Passed::NotMine;
                 break;
             }
             let (gone, closed) = (std::mem::take(&mut pass.gone), pass.closed.clone());
-            let has_next = page.len() == RELAY_BATCH && last < end;
+            let more = end
+                .as_ref()
+                .filter(|end| page.len() == RELAY_BATCH && last < end.id);
             let next = async {
-                match has_next {
-                    true => tables.read(last, RELAY_BATCH, &closed).await,
-                    false => Ok(Vec::new()),
+                match more {
+                    Some(end) => tables.read_on(last, end, RELAY_BATCH, &closed).await,
+                    None => Ok(Vec::new()),
                 }
             };
             let (sent, next, deleted) =
@@ -193,7 +193,6 @@ impl Relay {
             deleted?;
             sent?;
             page = next?;
-            page.retain(|waiting| waiting.id <= end);
             if !pass.gone.is_empty() {
                 passed = Passed::Moved;
             }
@@ -219,7 +218,7 @@ impl Relay {
             self.thorough_until = clock::now() + RELAY_THOROUGH;
         }
         self.delete_leaving().await?;
-        Ok(self.tables.read(i64::MIN, RELAY_BATCH, closed).await?)
+        Ok(self.tables.read(RELAY_BATCH, closed).await?)
     }
 
     async fn delete_leaving(&mut self) -> Result<(), Trouble> {
@@ -237,14 +236,14 @@ impl Relay {
             let line = line(&waiting.message);
             let is_held = line.as_ref().is_some_and(|line| pass.held.contains(line));
             if waiting.fate == Fate::Drop {
-                pass.gone.push(waiting.id);
+                pass.gone.push(waiting.row);
             } else if waiting.fate == Fate::Wait
                 || is_held
                 || pass.closed.contains(&waiting.message.topic)
             {
                 pass.held.extend(line);
             } else if let Err(problem) = check(&waiting.message) {
-                self.set_aside(waiting.id, &problem).await?;
+                self.set_aside(&waiting.row, &problem).await?;
                 pass.held.extend(line);
             } else {
                 bytes += waiting.message.encoded_len();
@@ -264,15 +263,15 @@ impl Relay {
         }
         let messages = request.iter().map(|waiting| waiting.message.clone());
         let outcomes = self.transport.send(messages.collect()).await?;
-        for (Waiting { id, message, .. }, outcome) in request.into_iter().zip(outcomes) {
+        for (Waiting { row, message, .. }, outcome) in request.into_iter().zip(outcomes) {
             let Err(refused) = outcome else {
                 self.closed.remove(&message.topic);
-                pass.gone.push(id);
+                pass.gone.push(row);
                 continue;
             };
             pass.held.extend(line(&message));
             match refused.code() {
-                Code::NeverPossible => self.set_aside(id, &refused.reason).await?,
+                Code::NeverPossible => self.set_aside(&row, &refused.reason).await?,
                 Code::BehindAnother => {}
                 _ if pass.closed.contains(&message.topic) => {}
                 Code::NobodyListens | Code::TooMuchWaiting | Code::Unspecified => {
@@ -284,10 +283,10 @@ impl Relay {
         Ok(())
     }
 
-    async fn set_aside(&mut self, row: i64, reason: &str) -> Result<(), Trouble> {
+    async fn set_aside(&mut self, row: &RowKey, reason: &str) -> Result<(), Trouble> {
         tracing::error!(
             resource = %self.database,
-            row,
+            row = row.id,
             reason,
             "a message can never be sent as it is, and later ones of its key wait; see \
              `accede message list URL --stuck`"

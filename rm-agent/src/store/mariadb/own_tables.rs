@@ -20,6 +20,7 @@ use crate::{
     error::Error,
     store::{
         finish::{BranchKey, PhaseTwoError},
+        messages::RowKey,
         outcome::NotCommitted,
         own_tables::{Begun, Opened, OwnTables, hex},
     },
@@ -93,11 +94,27 @@ impl OwnTables for MySql {
     }
 
     /// By way of a join: `IN` locks the gaps between the rows, and waits for whoever inserts there.
-    fn delete_ids(table: &str, ids: &[i64]) -> String {
-        let ids: Vec<String> = ids.iter().map(i64::to_string).collect();
+    /// So does a scan, which the optimizer prefers for a small table.
+    fn delete_messages(table: &str, rows: &[RowKey]) -> String {
+        let select = |row: &RowKey| {
+            let message_id = Self::message_id(&row.message_id);
+            format!(
+                "SELECT {} AS id, CONVERT({message_id} USING ascii) AS message_id",
+                row.id
+            )
+        };
+        let rows: Vec<String> = rows.iter().map(select).collect();
         format!(
-            "DELETE gone FROM (SELECT {} AS id) done STRAIGHT_JOIN {table} gone ON gone.id = done.id",
-            ids.join(" AS id UNION ALL SELECT ")
+            "DELETE gone FROM ({}) done STRAIGHT_JOIN {table} gone FORCE INDEX (PRIMARY) \
+             ON gone.id = done.id AND gone.message_id = done.message_id",
+            rows.join(" UNION ALL ")
+        )
+    }
+
+    /// MySQL has no RETURNING.
+    fn delete_returning(table: &str, condition: &str, columns: &str) -> String {
+        format!(
+            "SELECT {columns} FROM {table} WHERE {condition}; DELETE FROM {table} WHERE {condition}"
         )
     }
 
@@ -135,10 +152,13 @@ impl OwnTables for MySql {
         Box::pin(sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(pool))
     }
 
-    fn finish(pool: &AtPool, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
+    fn finish_returning(
+        pool: &AtPool,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<MySqlRow>, PhaseTwoError>> {
         Box::pin(async move {
-            let done = sqlx::raw_sql(AssertSqlSafe(text)).execute(pool.phase_two());
-            done.await.map(drop).map_err(|error| waited_in_vain(&error))
+            let done = Self::look(pool.phase_two(), text);
+            done.await.map_err(|error| waited_in_vain(&error))
         })
     }
 

@@ -1,9 +1,11 @@
 //! `accede schema create | check | print`.
 
+mod roles;
+
 use sqlx::{MySqlPool, mysql::MySqlConnectOptions};
 
 use super::start_check;
-use crate::{error::Error, store::url};
+use crate::{error::Error, schema::OtherRole, store::url};
 
 /// The migrations that this library ships; [`create`] runs the same text.
 const SQL: &str = concat!(
@@ -16,6 +18,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/mariadb/0004_accede_delivery.sql"),
     "\n",
     include_str!("../../../migrations/mariadb/0005_accede_lease.sql"),
+    "\n",
+    include_str!("../../../migrations/mariadb/0006_accede_position.sql"),
 );
 
 async fn connect(url: &str) -> Result<MySqlPool, Error> {
@@ -42,6 +46,14 @@ pub(crate) async fn check(url: &str) -> Result<(), Error> {
     };
     pool.close().await;
     checked
+}
+
+/// Who else can read or write this library's tables.
+pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
+    let pool = connect(url).await?;
+    let found = roles::others(&pool).await;
+    pool.close().await;
+    found.map_err(Error::database("reading the privileges of other roles"))
 }
 
 /// The SQL that [`create`] runs.

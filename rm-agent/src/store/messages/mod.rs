@@ -6,6 +6,7 @@ pub(crate) mod lease;
 pub(crate) mod operator;
 pub(crate) mod outbox;
 pub(crate) mod parked;
+pub(crate) mod position;
 mod publish;
 pub(crate) mod unsettled;
 
@@ -18,6 +19,7 @@ use self::{
     lease::Leases,
     outbox::Outbox,
     parked::Parked,
+    position::Positions,
     unsettled::Unsettled,
 };
 use super::{finish::PhaseTwoError, own_tables::OwnTables, pool::AtPool};
@@ -25,9 +27,39 @@ use crate::error::Error;
 
 type Done<T = ()> = Result<T, PhaseTwoError>;
 
+/// Names a row of `accede_outbox` or `accede_parked` on any connection. Its id alone does not: a promoted
+/// replica or a restored database gives the same ids to other messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RowKey {
+    pub(crate) id: i64,
+    /// As the table has it, which need not be a UUID.
+    pub(in crate::store) message_id: String,
+}
+
+impl RowKey {
+    /// From the columns `id, message_id` that begin at this one.
+    fn read<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<Self, sqlx::Error> {
+        Ok(Self {
+            id: DB::read_int(row, column)?,
+            message_id: text::<DB>(row, column + 1)?,
+        })
+    }
+
+    /// The condition for this row.
+    fn matches<DB: OwnTables>(&self) -> String {
+        format!(
+            "id = {} AND message_id = {}",
+            self.id,
+            DB::message_id(&self.message_id)
+        )
+    }
+}
+
 /// All of them, in a database of whatever kind.
 #[async_trait]
-pub(crate) trait MessageTables: Outbox + Inbox + Leases + Parked + Unsettled {
+pub(crate) trait MessageTables:
+    Outbox + Inbox + Leases + Parked + Positions + Unsettled
+{
     /// Whether there is this table. Databases of older versions do not have all.
     async fn has(&self, table: &'static str) -> Done<bool>;
 

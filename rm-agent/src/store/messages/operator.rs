@@ -8,7 +8,7 @@ use sqlx::{MySql, Postgres, Sqlite};
 use uuid::Uuid;
 
 use super::{
-    Done, MessageTables as _, count, decoded,
+    Done, MessageTables as _, RowKey, count, decoded,
     inbox::Notes,
     missing, no_table,
     outbox::{self, COLUMNS, Fate, fate},
@@ -226,24 +226,19 @@ async fn mend<DB: Notes>(
     found: &WaitingMessage,
     repair: &Repair,
 ) -> sqlx::Result<()> {
-    let WaitingMessage {
-        row, subscription, ..
-    } = found;
+    let subscription = &found.subscription;
     let (table, afresh) = match subscription.is_empty() {
         true => ("accede_outbox", "problem = NULL".to_owned()),
         false => ("accede_parked", format!("failures = 0, due = {}", DB::NOW)),
     };
+    let row = still_there(pool, table, found).await?.matches::<DB>();
     let Repair::Drop {
         by,
         reason,
         compensate,
     } = repair
     else {
-        let retried = DB::finish(
-            pool,
-            format!("UPDATE {table} SET {afresh} WHERE id = {row}"),
-        )
-        .await;
+        let retried = DB::finish(pool, format!("UPDATE {table} SET {afresh} WHERE {row}")).await;
         return Ok(
             retried.map_err(|error| failed_while("retrying the message", error.to_string()))?
         );
@@ -251,11 +246,7 @@ async fn mend<DB: Notes>(
     let message = found.message.clone().unwrap_or_default();
     let mut tx = pool.begin_plain().await?;
     tx.begin_plainly().await?;
-    DB::send(
-        tx.connection(),
-        format!("DELETE FROM {table} WHERE id = {row}"),
-    )
-    .await?;
+    DB::send(tx.connection(), format!("DELETE FROM {table} WHERE {row}")).await?;
     // The note keeps a repeat from taking effect. If it is there, the message has taken effect after all.
     let id = Uuid::from_slice(&message.message_id).unwrap_or_default();
     if subscription.is_empty() || DB::note(&mut tx, id, subscription).await? {
@@ -272,6 +263,31 @@ async fn mend<DB: Notes>(
         }
     }
     tx.commit().await
+}
+
+/// The row of a message that was listed, perhaps before a failover.
+async fn still_there<DB: Notes>(
+    pool: &AtPool<DB>,
+    table: &str,
+    found: &WaitingMessage,
+) -> Result<RowKey, Error> {
+    let failed = |reason| failed_while("repairing the message", reason);
+    let ask = format!(
+        "SELECT id, message_id FROM {table} WHERE id = {}",
+        found.row
+    );
+    let rows = select(pool, ask, |row| RowKey::read::<DB>(row, 0)).await;
+    let listed = found
+        .message
+        .as_ref()
+        .and_then(|message| Uuid::from_slice(&message.message_id).ok());
+    let row = rows.map_err(|error| failed(error.to_string()))?.pop();
+    row.filter(|row| Uuid::parse_str(&row.message_id).ok() == listed)
+        .ok_or_else(|| {
+            failed(format!(
+                "it is no longer in {table}, so nothing was changed; list the messages again"
+            ))
+        })
 }
 
 fn notice(dropped: MessageDelivery, subscription: &str, reason: &str) -> Message {

@@ -4,7 +4,7 @@ use accede_proto::{Xid, v1::OutgoingMessage};
 use async_trait::async_trait;
 use uuid::Uuid;
 
-use super::{Done, count, finds, missing, select, text, words};
+use super::{Done, RowKey, count, finds, missing, select, text, words};
 use crate::{
     clock,
     error::Error,
@@ -41,13 +41,13 @@ impl Fate {
 /// A message in the table.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
-    /// Its place in the order.
-    pub(crate) id: i64,
+    /// Its id is its place in the order.
+    pub(crate) row: RowKey,
     /// Without an id if what somebody wrote there is not a UUID.
     pub(crate) message: OutgoingMessage,
     pub(crate) fate: Fate,
-    /// The last place in the table when this one was read.
-    pub(crate) newest: i64,
+    /// The last row of the table when this one was read. Only on a first page.
+    pub(crate) newest: Option<RowKey>,
 }
 
 /// An outbox, as the agent empties it.
@@ -59,18 +59,33 @@ pub(crate) trait Outbox: Send + Sync + 'static {
     /// Whether there is no message at all. Costs less than to read.
     async fn is_empty(&self) -> Done<bool>;
 
-    /// Messages behind this place, at most `limit`, in their order. Those of closed topics are left out.
-    async fn read(&self, after: i64, limit: usize, closed: &[String]) -> Done<Vec<Waiting>>;
+    /// The first messages, at most `limit`, in their order. Those of closed topics are left out.
+    async fn read(&self, limit: usize, closed: &[String]) -> Done<Vec<Waiting>>;
 
-    /// The same from the beginning, without these rows. It costs a third, because it looks at no undo
-    /// records and fences: all messages of global transactions wait. `newest` is not known.
-    async fn glance(&self, limit: usize, closed: &[String], without: &[i64]) -> Done<Vec<Waiting>>;
+    /// The same behind the id `after`, up to `end`. None if that row is gone: the database may be a
+    /// promoted replica, whose earlier rows this would skip.
+    async fn read_on(
+        &self,
+        after: i64,
+        end: &RowKey,
+        limit: usize,
+        closed: &[String],
+    ) -> Done<Vec<Waiting>>;
+
+    /// The first messages without these rows. It costs a third, because it looks at no undo records and
+    /// fences: all messages of global transactions wait. `newest` is not known.
+    async fn glance(
+        &self,
+        limit: usize,
+        closed: &[String],
+        without: &[RowKey],
+    ) -> Done<Vec<Waiting>>;
 
     /// Deletes messages that were sent or dropped.
-    async fn delete(&self, ids: &[i64]) -> Done;
+    async fn delete(&self, rows: &[RowKey]) -> Done;
 
     /// Notes why a message can never be sent as it is.
-    async fn set_aside(&self, id: i64, problem: &str) -> Done;
+    async fn set_aside(&self, row: &RowKey, problem: &str) -> Done;
 }
 
 /// A message that may be written.
@@ -172,70 +187,62 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
         Ok(!finds(self, "SELECT id FROM accede_outbox LIMIT 1".to_owned()).await?)
     }
 
-    async fn read(&self, after: i64, limit: usize, closed: &[String]) -> Done<Vec<Waiting>> {
-        let newest = "(SELECT MAX(id) FROM accede_outbox)";
-        page(
-            self,
-            (&fate(), newest),
-            &format!("id > {after}"),
-            limit,
-            closed,
-        )
-        .await
+    async fn read(&self, limit: usize, closed: &[String]) -> Done<Vec<Waiting>> {
+        let newest = "(SELECT MAX(id) FROM accede_outbox), \
+                      (SELECT message_id FROM accede_outbox ORDER BY id DESC LIMIT 1)";
+        page(self, (&fate(), Some(newest)), "TRUE", limit, closed).await
     }
 
-    async fn glance(&self, limit: usize, closed: &[String], without: &[i64]) -> Done<Vec<Waiting>> {
+    async fn read_on(
+        &self,
+        after: i64,
+        end: &RowKey,
+        limit: usize,
+        closed: &[String],
+    ) -> Done<Vec<Waiting>> {
+        let rows = format!(
+            "id > {after} AND id <= {} AND EXISTS (SELECT 1 FROM accede_outbox WHERE {})",
+            end.id,
+            end.matches::<DB>()
+        );
+        page(self, (&fate(), None), &rows, limit, closed).await
+    }
+
+    async fn glance(
+        &self,
+        limit: usize,
+        closed: &[String],
+        without: &[RowKey],
+    ) -> Done<Vec<Waiting>> {
         let fate = "CASE WHEN xid IS NULL THEN 0 ELSE 1 END";
-        page(
-            self,
-            (fate, &i64::MAX.to_string()),
-            &other_than(without),
-            limit,
-            closed,
-        )
-        .await
+        let rows = match without {
+            [] => "TRUE".to_owned(),
+            _ => format!("NOT ({})", DB::is_one_of(without)),
+        };
+        page(self, (fate, None), &rows, limit, closed).await
     }
 
-    async fn delete(&self, ids: &[i64]) -> Done {
-        if ids.is_empty() {
+    async fn delete(&self, rows: &[RowKey]) -> Done {
+        if rows.is_empty() {
             return Ok(());
         }
-        DB::finish(self, DB::delete_ids("accede_outbox", ids)).await
+        DB::finish(self, DB::delete_messages("accede_outbox", rows)).await
     }
 
-    async fn set_aside(&self, id: i64, problem: &str) -> Done {
-        let problem = words::<DB>(problem);
+    async fn set_aside(&self, row: &RowKey, problem: &str) -> Done {
+        let (problem, row) = (words::<DB>(problem), row.matches::<DB>());
         DB::finish(
             self,
-            format!("UPDATE accede_outbox SET problem = {problem} WHERE id = {id}"),
+            format!("UPDATE accede_outbox SET problem = {problem} WHERE {row}"),
         )
         .await
-    }
-}
-
-/// A condition for all other rows. Ids mostly follow each other, so it is short.
-fn other_than(ids: &[i64]) -> String {
-    let mut ids = ids.to_vec();
-    ids.sort_unstable();
-    let runs = ids.chunk_by(|one, next| next.abs_diff(*one) == 1);
-    // One expression, so that the database does not plan a search of its index for each run.
-    let runs = runs.map(|run| {
-        format!(
-            "WHEN id BETWEEN {} AND {} THEN 0 ",
-            run[0],
-            run[run.len() - 1]
-        )
-    });
-    match ids.is_empty() {
-        true => "TRUE".to_owned(),
-        false => format!("CASE {}ELSE 1 END = 1", String::from_iter(runs)),
     }
 }
 
 /// `fate` and `newest` are the SQL for those fields, `rows` is a condition.
 async fn page<DB: OwnTables>(
     pool: &AtPool<DB>,
-    (fate, newest): (&str, &str),
+    (fate, newest): (&str, Option<&str>),
     rows: &str,
     limit: usize,
     closed: &[String],
@@ -247,16 +254,22 @@ async fn page<DB: OwnTables>(
         format!("AND topic NOT IN ({}) ", closed.join(", "))
     };
     let ask = format!(
-        "SELECT {}, id, CASE WHEN problem IS NULL THEN {fate} ELSE 1 END, {newest} \
+        "SELECT {}, id, CASE WHEN problem IS NULL THEN {fate} ELSE 1 END, {} \
          FROM accede_outbox WHERE {rows} {open}ORDER BY id LIMIT {limit}",
         columns::<DB>("problem IS NULL"),
+        newest.unwrap_or("NULL"),
     );
     let read = |row: &DB::Row| {
         Ok(Waiting {
             message: message::<DB>(row)?,
-            id: DB::read_int(row, COLUMNS)?,
+            row: RowKey {
+                id: DB::read_int(row, COLUMNS)?,
+                message_id: text::<DB>(row, 0)?,
+            },
             fate: Fate::read(DB::read_int(row, COLUMNS + 1)?),
-            newest: DB::read_int(row, COLUMNS + 2)?,
+            newest: newest
+                .map(|_| RowKey::read::<DB>(row, COLUMNS + 2))
+                .transpose()?,
         })
     };
     select(pool, ask, read).await

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{Done, count, decoded, select, text, words};
+use super::{Done, RowKey, count, decoded, select, text, words};
 use crate::{
     limits::PARKED_BATCH,
     store::{own_tables::OwnTables, pool::AtPool},
@@ -49,7 +49,7 @@ impl Setback {
 /// A parked message whose turn has come.
 #[derive(Debug)]
 pub(crate) struct Due {
-    pub(crate) id: i64,
+    pub(crate) row: RowKey,
     pub(crate) failures: u32,
     pub(crate) message: MessageDelivery,
 }
@@ -66,10 +66,10 @@ pub(crate) trait Parked {
     async fn due(&self, subscription: &str, key: Option<&str>) -> Done<Vec<Due>>;
 
     /// Another attempt has failed.
-    async fn park_again(&self, id: i64, setback: &Setback) -> Done;
+    async fn park_again(&self, row: &RowKey, setback: &Setback) -> Done;
 
     /// It has taken effect.
-    async fn unpark(&self, id: i64) -> Done;
+    async fn unpark(&self, row: RowKey) -> Done;
 }
 
 #[async_trait]
@@ -109,7 +109,7 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
             |key| format!("AND key_id = '{key}'"),
         );
         let ask = format!(
-            "SELECT id, failures, delivery \
+            "SELECT id, message_id, failures, delivery \
              FROM (SELECT MIN(id) AS head FROM accede_parked WHERE subscription = {} {of_keys}) heads \
              JOIN accede_parked ON id = head WHERE due <= {} ORDER BY due LIMIT {PARKED_BATCH}",
             DB::text(subscription),
@@ -117,25 +117,26 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
         );
         let read = |row: &DB::Row| {
             Ok(Due {
-                id: DB::read_int(row, 0)?,
-                failures: count::<DB>(row, 1)? as u32,
-                message: decoded::<DB, _>(row, 2)?,
+                row: RowKey::read::<DB>(row, 0)?,
+                failures: count::<DB>(row, 2)? as u32,
+                message: decoded::<DB, _>(row, 3)?,
             })
         };
         select(self, ask, read).await
     }
 
-    async fn park_again(&self, id: i64, setback: &Setback) -> Done {
+    async fn park_again(&self, row: &RowKey, setback: &Setback) -> Done {
         let note = format!(
-            "UPDATE accede_parked SET failures = {}, problem = {}, due = {} WHERE id = {id}",
+            "UPDATE accede_parked SET failures = {}, problem = {}, due = {} WHERE {}",
             setback.failures,
             words::<DB>(&setback.problem),
             setback.due::<DB>(),
+            row.matches::<DB>(),
         );
         DB::finish(self, note).await
     }
 
-    async fn unpark(&self, id: i64) -> Done {
-        DB::finish(self, DB::delete_ids("accede_parked", &[id])).await
+    async fn unpark(&self, row: RowKey) -> Done {
+        DB::finish(self, DB::delete_messages("accede_parked", &[row])).await
     }
 }

@@ -22,11 +22,16 @@ use crate::{
     message::Message,
     store::{
         finish::{BranchKey, PhaseTwoError},
-        messages::outbox::NewRow,
+        messages::{RowKey, outbox::NewRow},
         outcome::NotCommitted,
         own_tables::{Begun, Opened, OwnTables, hex},
     },
 };
+
+fn ids(rows: &[RowKey]) -> String {
+    let ids: Vec<String> = rows.iter().map(|row| row.id.to_string()).collect();
+    format!("'{{{}}}'::bigint[]", ids.join(","))
+}
 
 impl OwnTables for Postgres {
     type Begun = ();
@@ -67,11 +72,22 @@ impl OwnTables for Postgres {
         format!("now() - {} * interval '1 millisecond'", time.as_millis())
     }
 
-    fn delete_ids(table: &str, ids: &[i64]) -> String {
-        let ids: Vec<String> = ids.iter().map(i64::to_string).collect();
+    /// A list of pairs would be planned as so many alternatives; a subquery is hashed.
+    fn is_one_of(rows: &[RowKey]) -> String {
+        let uuids: Vec<&str> = rows.iter().map(|row| &*row.message_id).collect();
         format!(
-            "SET LOCAL synchronous_commit = off; DELETE FROM {table} WHERE id = ANY ('{{{}}}')",
-            ids.join(",")
+            "(id, message_id) IN (SELECT * FROM unnest({}, '{{{}}}'::uuid[]))",
+            ids(rows),
+            uuids.join(",")
+        )
+    }
+
+    fn delete_messages(table: &str, rows: &[RowKey]) -> String {
+        // IS TRUE keeps the planner from making a join of it, which could be quadratic.
+        format!(
+            "SET LOCAL synchronous_commit = off; DELETE FROM {table} WHERE id = ANY ({}) AND ({}) IS TRUE",
+            ids(rows),
+            Self::is_one_of(rows)
         )
     }
 
@@ -102,18 +118,21 @@ impl OwnTables for Postgres {
         Box::pin(sqlx::raw_sql(text).fetch_all(pool))
     }
 
-    fn finish(pool: &AtPool, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
+    fn finish_returning(
+        pool: &AtPool,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<PgRow>, PhaseTwoError>> {
         let text = AssertSqlSafe(format!("{}; {text}", *TO_FINISH));
         Box::pin(async move {
             let mut held = Held::new(pool.phase_two().acquire().await?);
             held.soil();
-            if let Err(error) = sqlx::raw_sql(text).execute(held.get()).await {
-                let error = phase_two::failure(&error);
-                give_back(&mut held, &error).await;
-                return Err(error);
+            let rows = sqlx::raw_sql(text).fetch_all(held.get()).await;
+            let rows = rows.map_err(|error| phase_two::failure(&error));
+            match &rows {
+                Ok(_) => held.clean(),
+                Err(error) => give_back(&mut held, error).await,
             }
-            held.clean();
-            Ok(())
+            rows
         })
     }
 

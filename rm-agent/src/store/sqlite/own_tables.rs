@@ -95,12 +95,15 @@ impl OwnTables for Sqlite {
         Box::pin(sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(pool))
     }
 
-    fn finish(pool: &AtPool, text: String) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
+    fn finish_returning(
+        pool: &AtPool,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<SqliteRow>, PhaseTwoError>> {
         Box::pin(async move {
             let mut held = phase_two::begin(pool).await?;
-            let done = sqlx::raw_sql(AssertSqlSafe(text)).execute(held.get());
-            done.await.map_err(|error| failure(&error))?;
-            phase_two::commit(held).await
+            let rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(held.get());
+            let rows = rows.await.map_err(|error| failure(&error))?;
+            phase_two::commit(held).await.map(|()| rows)
         })
     }
 

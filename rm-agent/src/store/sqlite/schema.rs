@@ -21,6 +21,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/sqlite/0004_accede_delivery.sql"),
     "\n",
     include_str!("../../../migrations/sqlite/0005_accede_lease.sql"),
+    "\n",
+    include_str!("../../../migrations/sqlite/0006_accede_position.sql"),
 );
 
 /// Whether an older version made the table of fences, without a column that is needed now. SQLite

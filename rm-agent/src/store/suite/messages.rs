@@ -44,7 +44,7 @@ pub(super) fn give_up() -> Repair {
 impl<DB: Tested> Fixture<DB> {
     /// The bodies of the messages in the table, and what becomes of each.
     pub(super) async fn outbox(&self) -> Vec<(String, Fate)> {
-        let found = self.pool.read(0, 100, &[]).await.expect("readable");
+        let found = self.pool.read(100, &[]).await.expect("readable");
         let shown = found.into_iter().map(|message| {
             let body = String::from_utf8(message.message.body.into()).expect("a text");
             (body, message.fate)
@@ -98,10 +98,13 @@ pub(super) async fn a_glance_misses_no_row_between_sent_ones_and_sends_no_branch
     }
     f.roll_back(xid(1), 1).await.expect("undone");
     let all = f.pool.glance(10, &[], &[]).await.expect("readable");
-    let sent = [4, 0, 1, 3].map(|at| all[at].id);
+    let sent = [4, 0, 1, 3].map(|at| all[at].row.clone());
     let left = f.pool.glance(10, &[], &sent).await.expect("readable");
-    let left: Vec<_> = left.iter().map(|row| (row.id, row.fate)).collect();
-    assert_eq!(left, [(all[2].id, Fate::Send), (all[5].id, Fate::Wait)]);
+    let left: Vec<_> = left.iter().map(|row| (row.row.id, row.fate)).collect();
+    assert_eq!(
+        left,
+        [(all[2].row.id, Fate::Send), (all[5].row.id, Fate::Wait)]
+    );
 }
 
 /// Its undo record tells what becomes of the message, so it has one although it changed no row.
@@ -116,7 +119,7 @@ pub(super) async fn a_branch_that_only_publishes_is_one<DB: Tested>() {
     assert!(told.is_some(), "the relay looks at once");
     let told = [Event::Registered(xid(1), 1, 0), Event::Done(xid(1), 1)];
     assert_eq!(f.registrar.take_events(), told);
-    let found = f.pool.read(0, 10, &[]).await.expect("readable");
+    let found = f.pool.read(10, &[]).await.expect("readable");
     let told = (&found[0].message.message_id[..], found[0].fate);
     assert_eq!(told, (&id.0.as_bytes()[..], Fate::Wait));
     let headers = r#"{"from":"Köln's \"shop\""}"#;
@@ -285,18 +288,24 @@ pub(super) async fn a_message_can_be_written_by_plain_sql<DB: Tested>() {
     let insert = format!("{insert} VALUES ('order.placed', '17', {body})");
     f.execute(&insert).await;
     f.execute(&insert).await;
-    let found = f.pool.read(0, 10, &[]).await.expect("readable");
+    let found = f.pool.read(10, &[]).await.expect("readable");
     assert_eq!(found.len(), 2);
     assert_ne!(found[0].message.message_id, found[1].message.message_id);
     assert!(
-        found[0].id < found[1].id && crate::clock::wall_ms() - found[1].message.created_ms < 60_000
+        found[0].row.id < found[1].row.id
+            && crate::clock::wall_ms() - found[1].message.created_ms < 60_000
     );
     // It must not keep the others from being sent.
     if DB::ON != On::Postgres {
         f.execute("UPDATE accede_outbox SET message_id = 'mine'")
             .await;
-        let found = f.pool.read(0, 10, &[]).await.expect("readable");
+        let found = f.pool.read(10, &[]).await.expect("readable");
         assert!(found[0].message.message_id.is_empty());
+        f.pool
+            .delete(&[found[0].row.clone()])
+            .await
+            .expect("deleted");
+        assert_eq!(f.outbox().await.len(), 1);
     }
     // In a branch it would be sent before the decision.
     let error = f.branch(xid(1), &[&insert]).await.expect_err("refused");
@@ -385,8 +394,8 @@ pub(super) async fn senders_and_writers_do_not_wait_for_each_other<DB: Server>()
         write(number).await.commit().await.expect("commits");
     }
     let open = write(4).await;
-    let found = f.pool.read(0, 10, &[]).await.expect("readable");
-    let ids: Vec<i64> = found.iter().map(|message| message.id).collect();
+    let found = f.pool.read(10, &[]).await.expect("readable");
+    let ids: Vec<_> = found.into_iter().map(|message| message.row).collect();
     assert_eq!(ids.len(), 3);
     let deleted = tokio::time::timeout(Duration::from_secs(5), f.pool.delete(&ids)).await;
     deleted.expect("it does not wait").expect("deleted");

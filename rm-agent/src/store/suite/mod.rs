@@ -12,6 +12,7 @@ pub(super) mod concurrent;
 mod constraints;
 mod crashes;
 mod escrow;
+mod failover;
 mod fixture;
 mod global_lock;
 pub(super) mod large;
@@ -115,6 +116,7 @@ macro_rules! everywhere {
                 a_message_that_was_taken_back_goes_with_its_marker,
             }
             receiving {
+                a_position_is_stored_for_each_subscription,
                 a_message_takes_effect_once,
                 a_nested_transaction_of_a_handler_commits_nothing,
                 a_message_comes_again_if_its_global_transaction_rolls_back,
@@ -122,6 +124,10 @@ macro_rules! everywhere {
                 an_ignored_error_loses_no_message,
                 only_what_is_old_is_forgotten,
                 parked_messages_wait_for_the_first_of_their_key,
+            }
+            failover {
+                no_statement_of_the_relay_hits_a_reused_id,
+                no_statement_of_a_reader_hits_a_reused_id,
             }
             relay { an_agent_sends_what_was_written }
             rollback {

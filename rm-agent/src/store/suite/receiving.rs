@@ -321,7 +321,7 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: Tested>(
         pause: None,
     };
     f.pool
-        .park_again(due(Some(keys[0])).await[0].id, &stuck)
+        .park_again(&due(Some(keys[0])).await[0].row, &stuck)
         .await
         .expect("noted");
     assert!(due(Some(keys[0])).await.is_empty());
@@ -354,4 +354,24 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: Tested>(
         (calls.load(Ordering::SeqCst), f.outbox().await.len()),
         (0, 1)
     );
+}
+
+pub(super) async fn a_position_is_stored_for_each_subscription<DB: Tested>() {
+    use crate::store::messages::position::Positions as _;
+    let f = Fixture::<DB>::new("").await;
+    for (subscription, position) in [
+        ("mail", "c/t 0:1:2"),
+        ("it's", "c/u"),
+        ("mail", "c/t 0:3:4"),
+    ] {
+        f.pool
+            .store_position(subscription, position)
+            .await
+            .expect("stored");
+    }
+    assert_eq!(
+        f.pool.position("mail").await,
+        Ok(Some("c/t 0:3:4".to_owned()))
+    );
+    assert_eq!(f.pool.position("Mail").await, Ok(None));
 }

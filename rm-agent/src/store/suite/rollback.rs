@@ -47,10 +47,13 @@ pub(super) async fn commits_delete_the_records<DB: Tested>() {
             .expect("commit");
     }
     let keys: Vec<BranchKey> = (1..=3).map(key).collect();
-    ledger::delete_undo(&f.pool, &keys).await.expect("deleted");
-    assert_eq!(f.undo_rows().await, 0);
+    assert_eq!(
+        ledger::delete_undo(&f.pool, &keys[..2]).await,
+        Ok(Vec::new())
+    );
     let again = ledger::delete_undo(&f.pool, &keys).await;
-    again.expect("a repeat does nothing");
+    assert_eq!(again.as_deref(), Ok(&keys[..2]), "a repeat finds no record");
+    assert_eq!(f.undo_rows().await, 0);
 }
 
 pub(super) async fn rows_that_others_changed_are_reported_with_their_repair<DB: Tested>() {

@@ -25,8 +25,9 @@ pub(in crate::store) fn commit_without(
             "branch {branch} of transaction {xid} must commit, but there is neither a prepared \
              transaction {name} nor the row in accede_fence that it would have left: somebody \
              rolled it back by hand, or the database went back in time; redo its changes by hand, \
-             then repair with skip. On MariaDB, first restart the server and retry: it can hide a \
-             prepared transaction until then"
+             then repair with skip. MariaDB can hide a prepared transaction until it restarts, so \
+             there, restart it first. If XA RECOVER then lists this one, run `SET SESSION sql_log_bin = 0; \
+             XA COMMIT {name}`, which keeps replicas running, and repair with retry"
         ))),
     }
 }

@@ -40,6 +40,8 @@ impl MariaDb {
         own(command("mariadb-install-db")
             .args(["--no-defaults", "--skip-test-db"])
             .arg("--auth-root-authentication-method=normal")
+            // A server that starts removes the temporary files of others from a shared folder.
+            .arg(option("tmpdir", home.path()))
             .arg(option("datadir", &home.path().join("data"))));
         let port = free_port();
         let server = spawn(&home, port);

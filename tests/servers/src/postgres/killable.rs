@@ -93,6 +93,34 @@ impl Postgres {
             .arg(self.data()));
     }
 
+    /// Makes a replica that gets nothing of what commits from now on.
+    ///
+    /// # Panics
+    /// If the server does not run.
+    pub fn add_lagging_replica(&self) {
+        run(self
+            .program("pg_basebackup")
+            .args([
+                "--no-sync",
+                "--checkpoint=fast",
+                "-d",
+                &self.url("postgres"),
+                "-D",
+            ])
+            .arg(self.replica()));
+    }
+
+    /// Kills the server. The replica takes over at its address.
+    ///
+    /// # Panics
+    /// If there is no replica.
+    pub fn fail_over(&self) {
+        self.down();
+        std::fs::remove_dir_all(self.data()).expect("the server's files can be removed");
+        std::fs::rename(self.replica(), self.data()).expect("there is a replica");
+        self.up();
+    }
+
     /// The URL of one of its databases.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
@@ -101,6 +129,10 @@ impl Postgres {
 
     fn data(&self) -> PathBuf {
         self.home.path().join("data")
+    }
+
+    fn replica(&self) -> PathBuf {
+        self.home.path().join("replica")
     }
 
     fn program(&self, name: &str) -> Command {

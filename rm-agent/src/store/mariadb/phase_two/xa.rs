@@ -115,7 +115,7 @@ pub(crate) async fn commit_prepared(
         if attempt > 0 {
             sleep(limits::XA_LOOK_AGAIN).await;
         }
-        if end(pool, key, "COMMIT", &name).await? {
+        if commit(pool, key, &name).await? {
             return Ok(());
         }
         let mut held = lend(pool).await?;
@@ -165,6 +165,7 @@ impl Finds for AtPool {
             name: name(self, key, payload).await?,
             pool: self.clone(),
             key,
+            is_rollback_in_doubt: false,
         })
     }
 }
@@ -174,6 +175,8 @@ pub(in crate::store) struct InDatabase {
     pool: AtPool,
     key: BranchKey,
     name: XaName,
+    /// The database has reported its rollback, but its row in `accede_fence` was still locked.
+    is_rollback_in_doubt: bool,
 }
 
 impl Search for InDatabase {
@@ -184,11 +187,14 @@ impl Search for InDatabase {
     }
 
     async fn commit(&mut self) -> Result<bool, PhaseTwoError> {
-        end(&self.pool, self.key, "COMMIT", &self.name).await
+        commit(&self.pool, self.key, &self.name).await
     }
 
     async fn roll_back(&mut self) -> Result<bool, PhaseTwoError> {
-        end(&self.pool, self.key, "ROLLBACK", &self.name).await
+        let ended = end(&self.pool, self.key, "ROLLBACK", &self.name).await?;
+        // The lock may also be that of another agent which bars the branch. Barring it here tells.
+        self.is_rollback_in_doubt |= ended == End::Unconfirmed;
+        Ok(ended == End::Done)
     }
 
     async fn bar(&mut self) -> Result<Option<i16>, PhaseTwoError> {
@@ -200,7 +206,10 @@ impl Search for InDatabase {
     }
 
     fn in_the_way(&self) -> PhaseTwoError {
-        held_elsewhere(&self.name)
+        match self.is_rollback_in_doubt {
+            true => hidden("ROLLBACK", &self.name),
+            false => held_elsewhere(&self.name),
+        }
     }
 }
 
@@ -208,7 +217,8 @@ fn held_elsewhere(name: &XaName) -> PhaseTwoError {
     PhaseTwoError::Failed {
         reason: format!(
             "the session that prepares or has prepared {name} still holds it; it will be tried \
-             again, and that session ends after {:?} of silence",
+             again, and that session ends after {:?} of silence. If XA RECOVER does not list it and this \
+             goes on, MariaDB has hidden it: see the repair in docs/xa.md before you restart the server",
             limits::XA_SESSION_SILENCE
         ),
     }
@@ -242,13 +252,31 @@ async fn name(pool: &AtPool, key: BranchKey, payload: &[u8]) -> Result<XaName, P
     }
 }
 
-/// Ends a prepared transaction by `verb`; false if no session but perhaps another one can.
+/// What came of a commit or rollback.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Done,
+    /// No session can end it, or only another one.
+    NotFound,
+    /// The database has reported a success that its row in `accede_fence` does not show.
+    Unconfirmed,
+}
+
+/// False if it is not found.
+async fn commit(pool: &AtPool, key: BranchKey, name: &XaName) -> Result<bool, PhaseTwoError> {
+    match end(pool, key, "COMMIT", name).await? {
+        End::Unconfirmed => Err(hidden("COMMIT", name)),
+        ended => Ok(ended == End::Done),
+    }
+}
+
+/// Ends a prepared transaction by `verb`.
 async fn end(
     pool: &AtPool,
     key: BranchKey,
     verb: &str,
     name: &XaName,
-) -> Result<bool, PhaseTwoError> {
+) -> Result<End, PhaseTwoError> {
     if let Some(mut held) = pool.parked().take(key) {
         let message = format!("XA {verb} {name}; {XA_SETTINGS}");
         let ended = sqlx::raw_sql(AssertSqlSafe(message)).execute(held.get());
@@ -256,7 +284,7 @@ async fn end(
             Ok(_) => {
                 held.session().xa = None;
                 held.clean();
-                return Ok(true);
+                return Ok(End::Done);
             }
             // It is closed, and the others are asked.
             Err(error) => tracing::debug!(%name, %error, "a parked session did not end it"),
@@ -265,32 +293,26 @@ async fn end(
     }
     pool.parked().handed_over(key).await;
     let mut held = lend(pool).await?;
-    // 1. The session that has prepared it ends, and MariaDB offers its name to the others.
-    // 2. One of them commits it, and hears of a success.
-    // 3. Only now does InnoDB let go of it. It stays prepared, and is in no list until a restart.
+    // Whoever has prepared it may not have detached it, and then MariaDB's answer can be wrong. After a
+    // commit the branch's row is visible; after a rollback it is not locked.
     let commits = verb == "COMMIT";
-    let message = match commits {
-        true => format!("XA COMMIT {name}; {}", read_status(key)),
-        false => format!("XA {verb} {name}"),
-    };
+    let lock = if commits { "" } else { " FOR UPDATE NOWAIT" };
+    let message = format!("XA {verb} {name}; {}{lock}", read_status(key));
     // A connection that was at hand may be gone: sent twice, it finds what it did.
     let send = held.first(pool.phase_two(), |connection, _| {
         Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).fetch_all(connection))
     });
-    match send.await {
-        Ok(rows) => {
-            held.clean();
-            match commits && rows.is_empty() {
-                true => Err(not_committed_after_all(name)),
-                false => Ok(true),
-            }
-        }
-        Err(error) if error_number(&error) == Some(codes::XAER_NOTA) => {
-            held.clean();
-            Ok(false)
-        }
-        Err(error) => Err(failure(&error)),
-    }
+    let ended = match send.await {
+        Ok(rows) if commits && rows.is_empty() => End::Unconfirmed,
+        Ok(_) => End::Done,
+        Err(error) => match error_number(&error) {
+            Some(codes::XAER_NOTA) => End::NotFound,
+            Some(codes::LOCK_WAIT_TIMEOUT | codes::LOCK_NOWAIT) if !commits => End::Unconfirmed,
+            _ => return Err(failure(&error)),
+        },
+    };
+    held.clean();
+    Ok(ended)
 }
 
 /// Looks for a branch in the list of what is prepared, then for its row.
@@ -321,10 +343,12 @@ fn read_status(key: BranchKey) -> String {
     )
 }
 
-fn not_committed_after_all(name: &XaName) -> PhaseTwoError {
+fn hidden(verb: &str, name: &XaName) -> PhaseTwoError {
     PhaseTwoError::stuck(format!(
-        "the database has reported the commit of {name}, but does not show its changes; restart \
-         the database server, which brings the prepared transaction back, then repair with retry"
+        "the database has reported XA {verb} of {name}, but has not done it; restart the database \
+         server, which brings the prepared transaction back, and run `SET SESSION sql_log_bin = 0; \
+         XA {verb} {name}` there, then repair with retry. The binary log has that statement already: \
+         a second one would stop the replicas"
     ))
 }
 

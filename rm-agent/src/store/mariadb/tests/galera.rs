@@ -244,8 +244,8 @@ async fn a_commit_order_leaves_no_undo_record_behind() {
         };
         ledger::delete_undo(&pool, &[key]).await
     });
-    held_up.until_waits(&deleted, "DELETE").await;
-    deleted.await.expect("ran").expect("deleted");
+    held_up.until_waits(&deleted, "SELECT xid").await;
+    assert_eq!(deleted.await.expect("ran"), Ok(Vec::new()));
     // On a connection that waits, too.
     let left: i64 = sqlx::query_scalar("SELECT COUNT(*) FROM undo_log")
         .fetch_one(two.second.phase_two())

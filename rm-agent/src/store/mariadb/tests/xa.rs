@@ -29,9 +29,61 @@ async fn an_order_of_another_agents_kind_is_stuck() {
     assert!(reason.contains("3 bytes"), "{reason}");
 }
 
+/// As on a MariaDB whose probe fails.
+async fn without_detach() -> Ground {
+    let g = Ground::new().await;
+    // MySQL always detaches.
+    if !is_mysql() {
+        g.f.pool.xa_known().never_detach();
+    }
+    g
+}
+
+/// No session has to end first, so no order can cross with that.
+#[tokio::test]
+async fn another_agent_ends_a_branch_as_soon_as_it_is_prepared() {
+    let g = Ground::new().await;
+    let other = g.f.another(&g.f.url, |builder| builder);
+    g.prepare(1, TAKE).await.expect("prepared");
+    assert_eq!(g.commit_by(&other, 1).await, Ok(()));
+    g.prepare(2, TAKE).await.expect("prepared");
+    assert_eq!(g.roll_back_by(&other, 2, UndoPolicy::Check).await, Ok(()));
+    assert_eq!(g.stock().await, TAKEN);
+    assert_eq!(g.fences().await, [1], "the probe leaves no row");
+}
+
+#[tokio::test]
+async fn probes_take_turns_and_remove_what_a_killed_one_has_left() {
+    if is_mysql() {
+        return; // It needs no probe.
+    }
+    let g = Ground::new().await;
+    let id =
+        g.f.rows("SELECT REPLACE(database_id, '-', '') FROM accede_meta")
+            .await;
+    let (name, row) = (
+        format!("'accede-probe:{}'", id[0]),
+        "INSERT INTO accede_fence (xid, branch_id, status, resource, created) VALUES (0, 0, 2, 'probe', NOW())",
+    );
+    let mut killed = MySqlConnection::connect(&g.f.url).await.expect("connects");
+    let left = format!(
+        "XA START {name}; {row}; XA END {name}; SET STATEMENT pseudo_slave_mode = 1 FOR XA PREPARE {name}"
+    );
+    sqlx::raw_sql(AssertSqlSafe(left))
+        .execute(&mut killed)
+        .await
+        .expect("prepared");
+    let pools = [(); 4].map(|()| g.f.another(&g.f.url, |builder| builder));
+    let probes = pools.iter().map(async |pool| pool.xa().check().await);
+    futures_util::future::try_join_all(probes)
+        .await
+        .expect("usable");
+    assert!(pools.iter().all(|pool| pool.xa_known().detaches(pool)));
+}
+
 #[tokio::test]
 async fn any_agent_and_any_user_ends_it_once_its_session_lets_go() {
-    let g = Ground::new().await;
+    let g = without_detach().await;
     let (_, database) = g.f.url.rsplit_once('/').expect("a name");
     g.f.execute(&format!(
         "CREATE USER '{database}'@'127.0.0.1';
@@ -72,7 +124,7 @@ async fn any_agent_and_any_user_ends_it_once_its_session_lets_go() {
 
 #[tokio::test]
 async fn the_server_ends_a_silent_session_that_holds_one() {
-    let g = Ground::new().await;
+    let g = without_detach().await;
     g.prepare(1, TAKE).await.expect("prepared");
     // As if the agent hung: nothing closes the connection.
     let silent = g.f.pool.parked().take(key(1));
@@ -188,6 +240,37 @@ async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
     <MySql as xa::Server>::prepare_foreign(&g.f.url, &g.name(1).await, TAKE).await;
     let (reason, ..) = stuck(g.commit(1).await);
     assert!(reason.contains("restart the database server"), "{reason}");
+    assert!(
+        reason.contains("sql_log_bin = 0; XA COMMIT 'accede:"),
+        "{reason}"
+    );
+}
+
+/// A transaction that the server has hidden keeps its row locked, as this other session does.
+#[tokio::test]
+async fn a_rollback_that_leaves_the_row_in_the_fence_locked_is_stuck() {
+    let g = Ground::new().await;
+    <MySql as xa::Server>::prepare_foreign(&g.f.url, &g.name(1).await, TAKE).await;
+    let mut hidden = MySqlConnection::connect(&g.f.url).await.expect("connects");
+    let row = format!(
+        "START TRANSACTION; INSERT INTO accede_fence (xid, branch_id, status, resource, created) \
+         VALUES ({}, 1, 1, 'x', SYSDATE(6))",
+        xid(1).as_u64()
+    );
+    sqlx::raw_sql(AssertSqlSafe(row))
+        .execute(&mut hidden)
+        .await
+        .expect("written");
+    let (reason, ..) = stuck(g.roll_back(1).await);
+    assert!(
+        reason.contains("sql_log_bin = 0; XA ROLLBACK 'accede:"),
+        "{reason}"
+    );
+    sqlx::raw_sql("ROLLBACK")
+        .execute(&mut hidden)
+        .await
+        .expect("the repair");
+    assert_eq!(g.roll_back(1).await, Ok(()));
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 //! name ends in a token, which comes back with the branch's orders as its payload.
 
 mod begin;
+mod detach;
 mod dialect;
 mod open;
 mod parked;
@@ -89,7 +90,8 @@ impl Names {
 /// What a pool has found out about XA in its database.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Known {
-    usable: OnceCell<()>,
+    /// Set once XA is found usable: whether a session lets go of what it prepares.
+    detaches: OnceCell<bool>,
     names: OnceCell<Names>,
     /// Tables that no transaction holds back, in small letters, and when that was read.
     unfit: Mutex<Option<(Instant, Arc<[String]>)>>,
@@ -116,10 +118,22 @@ impl Known {
             .map_err(Error::database("asking whether XA can be used"))?;
             check_replication(at.resource(), cluster.as_deref())?;
             check_list(at).await?;
-            start_check::check_fences(pool).await
+            start_check::check_fences(pool).await?;
+            detach::probe(at).await
         };
-        self.usable.get_or_try_init(|| look).await?;
+        self.detaches.get_or_try_init(|| look).await?;
         Ok(())
+    }
+
+    /// Whether any session can end a branch as soon as it is prepared.
+    pub(super) fn detaches(&self, at: &AtPool) -> bool {
+        at.planner().is_on(Server::MySql) || self.detaches.get() == Some(&true)
+    }
+
+    /// As on a MariaDB whose probe fails.
+    #[cfg(test)]
+    pub(super) fn never_detach(&self) {
+        self.detaches.set(false).expect("XA was not used yet");
     }
 
     /// What makes names of prepared transactions.

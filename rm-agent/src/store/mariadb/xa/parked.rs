@@ -1,4 +1,4 @@
-//! Connections on which a branch is prepared.
+//! Connections on which a branch is prepared, on a MariaDB that does not [detach](super::detach) it.
 //!
 //! While the session that prepared a transaction lives, no other one can end it. So the connection
 //! is kept for the order, which mostly comes soon and to this agent. After a while, or when others

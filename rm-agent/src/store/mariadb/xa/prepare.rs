@@ -4,7 +4,7 @@ use accede_proto::Xid;
 use bytes::Bytes;
 use sqlx::MySql;
 
-use super::{XaName, open::Local};
+use super::{XaName, detach::PREPARE_DETACHED, open::Local};
 use crate::{
     at::mysql::quote_qualified,
     error::Error,
@@ -16,7 +16,6 @@ use crate::{
             AtPool, Branch,
             branch::{in_time, not_committed, send_commit},
             connection::Held,
-            server::Server,
             session::XA_SETTINGS,
         },
         own_tables::OwnTables as _,
@@ -103,12 +102,11 @@ impl Last<'_> {
         end: End,
     ) -> Result<(), (sqlx::Error, bool)> {
         let name = self.name;
-        let lets_go = pool.planner().is_on(Server::MySql);
+        let lets_go = pool.xa_known().detaches(pool);
         // How many statements come before the one that counts.
         let (before, ends) = match end {
-            // Any session can end it there.
             End::Prepare if lets_go => {
-                let prepare = format!("XA END {name}; XA PREPARE {name}; {XA_SETTINGS}");
+                let prepare = format!("XA END {name}; {PREPARE_DETACHED} {name}; {XA_SETTINGS}");
                 (2, prepare)
             }
             // A session that nobody hears of any more must not keep what it prepared.

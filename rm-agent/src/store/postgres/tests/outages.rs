@@ -155,7 +155,7 @@ async fn a_server_that_only_reads_is_waited_for() {
         let alone = f.roll_back(xid(1), 1).await;
         let together = phase_two::roll_back_together(&f.pool, &[key(1)]).await;
         let commit = ledger::delete_undo(&f.pool, &[key(2)]).await;
-        for answer in [alone, together.map(drop), commit] {
+        for answer in [alone, together.map(drop), commit.map(drop)] {
             assert!(
                 matches!(answer, Err(PhaseTwoError::Unavailable { .. })),
                 "{answer:?}"

@@ -1,0 +1,151 @@
+//! How far a subscription has read a topic, kept beside the subscriber's data.
+//!
+//! Kafka drops the offsets of a group that has had no member for a week. It then replays the topic, after the
+//! inbox has forgotten those messages. It also skips deleted records without an error.
+
+use std::{collections::BTreeMap, fmt, ops::Range};
+
+#[derive(Debug)]
+pub(super) struct Position {
+    /// The id of the cluster, and the topic. Offsets mean nothing elsewhere.
+    source: String,
+    subscription: String,
+    partitions: BTreeMap<i32, Read>,
+    has_skipped: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Read {
+    /// The offset of the next record.
+    next: i64,
+    /// The newest timestamp before it. A newer record at a lower offset is of a topic that was created again.
+    newest_ms: i64,
+}
+
+impl Position {
+    /// Takes from `stored` what is of this source.
+    pub(super) fn new(source: String, subscription: &str, stored: Option<&str>) -> Self {
+        let read = |word: &str| {
+            let mut numbers = word.split(':');
+            let partition = numbers.next()?.parse().ok()?;
+            let (next, newest_ms) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
+            Some((partition, Read { next, newest_ms }))
+        };
+        let words = stored.and_then(|stored| stored.strip_prefix(&source)?.strip_prefix(' '));
+        Self {
+            partitions: words
+                .unwrap_or_default()
+                .split(' ')
+                .filter_map(read)
+                .collect(),
+            subscription: subscription.to_owned(),
+            has_skipped: false,
+            source,
+        }
+    }
+
+    /// The offset that is expected next.
+    pub(super) fn next(&self, partition: i32) -> Option<i64> {
+        self.partitions.get(&partition).map(|read| read.next)
+    }
+
+    /// Compares with the offsets that Kafka has. `otherwise`: where an unknown partition is read from.
+    pub(super) fn compare(&mut self, partition: i32, kept: Range<i64>, otherwise: i64) {
+        let fresh = Read {
+            next: otherwise,
+            newest_ms: i64::MIN,
+        };
+        let read = self.partitions.entry(partition).or_insert(fresh);
+        let (subscription, source) = (&self.subscription, &self.source);
+        if read.next < kept.start {
+            let (first, last) = (read.next, kept.start - 1);
+            tracing::error!(
+                subscription,
+                source,
+                partition,
+                first,
+                last,
+                "Kafka has deleted records before this subscription read them, so their messages are \
+                 lost; raise the topic's retention"
+            );
+            read.next = kept.start;
+        } else if read.next > kept.end {
+            tracing::warn!(
+                subscription,
+                source,
+                partition,
+                read = read.next,
+                end = kept.end,
+                "a partition has fewer records than this subscription has read: the topic was created \
+                 again, or Kafka has lost records"
+            );
+            *read = Read {
+                next: kept.start,
+                ..fresh
+            };
+        }
+    }
+
+    /// Notes a record. False: it was handled before.
+    pub(super) fn advance(&mut self, partition: i32, offset: i64, time_ms: i64) -> bool {
+        let known = self.partitions.get(&partition);
+        if known.is_some_and(|read| offset < read.next && time_ms <= read.newest_ms) {
+            if !std::mem::replace(&mut self.has_skipped, true) {
+                tracing::warn!(
+                    subscription = self.subscription,
+                    source = self.source,
+                    partition,
+                    offset,
+                    "Kafka delivers records again that this database has handled, so they are skipped; \
+                     to replay them, delete the subscription's row of accede_position while no agent runs"
+                );
+            }
+            return false;
+        }
+        let newest_ms = known.map_or(time_ms, |read| read.newest_ms.max(time_ms));
+        self.partitions.insert(
+            partition,
+            Read {
+                next: offset + 1,
+                newest_ms,
+            },
+        );
+        true
+    }
+}
+
+/// As it is stored: `CLUSTER/TOPIC PARTITION:OFFSET:TIMESTAMP …`.
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.source)?;
+        let mut partitions = self.partitions.iter();
+        partitions
+            .try_for_each(|(number, read)| write!(f, " {number}:{}:{}", read.next, read.newest_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORED: &str = "c/t 0:5:1000 2:7:900";
+
+    fn of(source: &str) -> Position {
+        Position::new(source.to_owned(), "s", Some(STORED))
+    }
+
+    #[test]
+    fn a_stored_position_counts_only_for_the_records_that_it_was_made_from() {
+        assert_eq!(of("c/t").to_string(), STORED);
+        assert!(!of("c/t").advance(0, 4, 1000));
+        assert!(of("c/t").advance(0, 5, 10), "behind it");
+        assert!(of("c/t").advance(0, 0, 1001), "the topic was created again");
+        assert!(of("c/t").advance(1, 0, 10), "another partition");
+        for other in ["d/t", "c/tt", "c/"] {
+            assert!(of(other).advance(0, 4, 1000), "{other}");
+        }
+        let mut shorter = of("c/t");
+        shorter.compare(0, 0..3, 0);
+        assert!(shorter.advance(0, 0, 10));
+    }
+}

@@ -1,0 +1,54 @@
+//! The roles that can read or write Accede's tables.
+
+use accede_rm_agent::schema::OtherRole;
+
+/// What follows the result of `schema create` and `schema check`; empty if there is nothing to say.
+pub(crate) fn other_roles(found: &Result<Vec<OtherRole>, String>) -> String {
+    let roles = match found {
+        Ok(roles) if roles.is_empty() => return String::new(),
+        Ok(roles) => roles,
+        Err(reason) => {
+            return format!(
+                "\nWhether other roles can read or write the tables is not known ({}); run `accede schema \
+                 check` as an administrator to see.",
+                visible(reason)
+            );
+        }
+    };
+    let mut lines = vec![
+        "\n\nWarning: other roles have privileges on Accede's tables. These hold images of your rows, and what is\n\
+         written to them is sent as messages or restored by rollbacks.\n"
+            .to_owned(),
+    ];
+    lines.extend(roles.iter().map(describe));
+    lines.push(
+        "\nNothing was revoked. These statements close the tables; leave out the roles of your own services,\n\
+         and mind that a role, or a grant on a whole database, also covers other tables:\n"
+            .to_owned(),
+    );
+    let statements = roles.iter().flat_map(|role| &role.statements);
+    lines.extend(statements.map(|statement| format!("  {}", visible(statement))));
+    lines.join("\n")
+}
+
+fn describe(role: &OtherRole) -> String {
+    let access = match (role.reads, role.writes) {
+        (true, true) => "read and write",
+        (true, false) => "read",
+        (false, _) => "write",
+    };
+    let members = match role.members.is_empty() {
+        true => String::new(),
+        false => format!(", and so can its members: {}", role.members.join(", ")),
+    };
+    visible(&format!("  {} can {access}{members}", role.role))
+}
+
+/// A name must not be able to forge a line among statements that are pasted.
+fn visible(text: &str) -> String {
+    let shown = |one: char| match one.is_control() {
+        true => one.escape_debug().to_string(),
+        false => one.to_string(),
+    };
+    text.chars().map(shown).collect()
+}

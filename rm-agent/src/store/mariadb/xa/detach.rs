@@ -1,0 +1,91 @@
+//! Whether a session can let go of a transaction as it prepares it.
+//!
+//! MySQL always does. MariaDB keeps the transaction until the session ends, and then has a race:
+//!
+//! 1. The session ends, and the server offers the transaction's name to the others.
+//! 2. One of them commits it or rolls it back, and gets a success.
+//! 3. Only now does InnoDB let go of it. It stays prepared, and is in no list until a restart.
+//!
+//! With `pseudo_slave_mode`, InnoDB lets go before `XA PREPARE` returns. That variable is meant for
+//! replaying binary logs, so it is used only where a probe shows that it works.
+
+use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection};
+
+use crate::{
+    error::Error,
+    limits,
+    store::{
+        ledger::read_meta,
+        mariadb::{AtPool, server::Server},
+        xa::BARRED,
+    },
+};
+
+/// MySQL skips the first part.
+pub(super) const PREPARE_DETACHED: &str =
+    "/*M!SET STATEMENT pseudo_slave_mode = 1 FOR*/ XA PREPARE";
+
+/// Prepares a transaction in one session, and rolls it back in another while the first still lives.
+///
+/// # Errors
+/// [`Error::Database`] when the probe cannot be made.
+pub(super) async fn probe(at: &AtPool) -> Result<bool, Error> {
+    let failed = || Error::database("probing how XA transactions are prepared");
+    let database = read_meta(at.phase_two()).await?.database_id.simple();
+    // Out of the pool, so that no state of the probe goes back there.
+    let mut one = at.phase_two().acquire().await.map_err(failed())?.detach();
+    if at.planner().server(&mut one).await? == Server::MySql {
+        return Ok(true);
+    }
+    let mut other = at.phase_two().acquire().await.map_err(failed())?.detach();
+    let found = hand_over(&mut one, &mut other, &format!("'accede-probe:{database}'")).await;
+    let _ = tokio::join!(one.close(), other.close());
+    let found = found.map_err(failed())?;
+    if let Err(reason) = &found {
+        tracing::warn!(
+            resource = at.resource(),
+            %reason,
+            "this MariaDB keeps a prepared transaction in its session, and can lose a commit or rollback \
+             that comes while the session ends; such a branch becomes stuck"
+        );
+    }
+    Ok(found.is_ok())
+}
+
+/// The inner error says why the server does not let go.
+async fn hand_over(
+    one: &mut MySqlConnection,
+    other: &mut MySqlConnection,
+    name: &str,
+) -> sqlx::Result<sqlx::Result<()>> {
+    // Agents take turns with one name, so that each can remove what a killed one has left prepared.
+    let wait = limits::XA_PROBE_WAIT.as_secs();
+    let turn = format!("SELECT 1 FROM DUAL WHERE GET_LOCK({name}, {wait})");
+    sqlx::raw_sql(AssertSqlSafe(turn))
+        .fetch_one(&mut *one)
+        .await?;
+    let roll_back = format!("XA ROLLBACK {name}");
+    let _ = run(other, &roll_back).await;
+    // No transaction has the XID 0.
+    let write = format!(
+        "XA START {name}; INSERT INTO accede_fence (xid, branch_id, status, resource, created) \
+         VALUES (0, CONNECTION_ID() % 1000000000, {BARRED}, 'probe', SYSDATE(6)); XA END {name}"
+    );
+    run(one, &write).await?;
+    let mut found = run(one, &format!("{PREPARE_DETACHED} {name}")).await;
+    if found.is_ok() {
+        let is_free = "SELECT 1 FROM accede_fence WHERE xid = 0 FOR UPDATE NOWAIT";
+        found = run(other, &format!("{roll_back}; {is_free}")).await;
+    }
+    if found.is_err() {
+        let _ = run(one, &roll_back).await;
+    }
+    Ok(found)
+}
+
+async fn run(connection: &mut MySqlConnection, text: &str) -> sqlx::Result<()> {
+    sqlx::raw_sql(AssertSqlSafe(text.to_owned()))
+        .execute(connection)
+        .await
+        .map(drop)
+}
