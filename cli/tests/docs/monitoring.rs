@@ -49,6 +49,8 @@ fn alert_rules_are_those_of_the_console() {
         "# Prometheus alert rules for the Accede coordinator, written by ./dev bless.\n\
                      groups:\n  - name: accede\n    rules:\n"
             .to_owned();
+    // A JSON string is a YAML string. Unquoted, one colon makes Prometheus refuse the whole file.
+    let quoted = |text: &str| serde_json::Value::from(text);
     for alert in ALERTS {
         let lines = [
             format!("- alert: {}", alert.name),
@@ -63,8 +65,8 @@ fn alert_rules_are_those_of_the_console() {
                 }
             ),
             "  annotations:".to_owned(),
-            format!("    summary: {}", alert.summary),
-            format!("    action: {}", alert.action),
+            format!("    summary: {}", quoted(alert.summary)),
+            format!("    action: {}", quoted(alert.action)),
             format!("    console: {}", alert.page),
         ];
         rules.extend(
