@@ -161,7 +161,11 @@ impl Receiver for Group {
         let partitions = self.ask(committed).await?;
         let cluster =
             self.ask(|consumer, _| Ok(consumer.client().fetch_cluster_id(limits::REQUEST)));
-        let source = format!("{}/{}", cluster.await?.unwrap_or_default(), self.topic);
+        // Without the id, the stored position would look like another cluster's, and be overwritten.
+        let cluster = cluster
+            .await?
+            .ok_or_else(|| unavailable("Kafka did not send its cluster id in time"))?;
+        let source = format!("{cluster}/{}", self.topic);
         let mut position = Position::new(source, &self.name, stored);
         for (partition, committed) in partitions {
             let kept = self.kept(partition).await?;
