@@ -1,4 +1,4 @@
-//! The protocols as stories with recorded output: `tests/scenarios/*.txt`.
+//! The protocols as stories with recorded output: `coordinator/core/tests/scenarios/*.txt`.
 //!
 //! `BLESS=1 cargo test -p accede-core --test scenarios` records anew.
 
@@ -31,7 +31,11 @@ fn every_scenario_goes_as_recorded() {
         {
             let bless_cannot_help = failure.is_error;
             if !bless || bless_cannot_help {
-                let _ = writeln!(failures, "tests/scenarios/{name}:{}", failure.text);
+                let _ = writeln!(
+                    failures,
+                    "coordinator/core/tests/scenarios/{name}:{}",
+                    failure.text
+                );
             }
         }
         if bless && told.iter().all(|now| now.error.is_none()) {
@@ -48,7 +52,7 @@ fn every_scenario_goes_as_recorded() {
 }
 
 fn scenarios() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/scenarios");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let files = fs::read_dir(folder).expect("there is a folder of scenarios");
     let paths = files.map(|file| file.expect("the folder can be read").path());
     paths

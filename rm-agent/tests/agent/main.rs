@@ -1,6 +1,6 @@
 //! The agent with a real PostgreSQL or MariaDB and a coordinator whose answers the test gives.
 
-#[path = "../../../link/tests/support/coordinator.rs"]
+#[path = "../../../proto/link/tests/support/coordinator.rs"]
 #[allow(dead_code, reason = "other tests use the rest of it")]
 mod coordinator;
 mod retryable;

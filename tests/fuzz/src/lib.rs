@@ -1,5 +1,5 @@
 //! What is fuzzed, and the properties that must hold for every input. The libFuzzer targets in
-//! `fuzz/` and the replay in `tests/replay.rs` call the same functions.
+//! `tests/fuzz/libfuzzer/` and the replay in `tests/replay.rs` call the same functions.
 
 pub mod directory;
 mod dtm;

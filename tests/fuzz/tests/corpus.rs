@@ -15,7 +15,7 @@ use prost::Message as _;
 
 fn folder(target: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../fuzz/corpus")
+        .join("libfuzzer/corpus")
         .join(target);
     fs::create_dir_all(&folder).expect("the corpus can be written");
     for file in fs::read_dir(&folder).expect("the folder is there") {

@@ -17,7 +17,7 @@ const CORPUS_BYTES: usize = 300_000;
 
 fn corpus(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../fuzz/corpus")
+        .join("libfuzzer/corpus")
         .join(target)
 }
 

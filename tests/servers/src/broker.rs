@@ -1,4 +1,4 @@
-//! A real broker, or another server of `packaging/broker-server`, in a temporary folder.
+//! A real broker, or another server of `tests/servers/scripts/broker-server`, in a temporary folder.
 
 use std::{
     fs::File,
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::free_port;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/broker-server");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/broker-server");
 
 /// Killed when it is dropped.
 pub struct Server {

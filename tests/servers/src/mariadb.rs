@@ -46,7 +46,7 @@ kill -TERM "$server"
 wait "$server" || true
 "#;
 
-/// MySQL, if `ACCEDE_TEST_SERVER` says so: `packaging/mysql-server` knows how it runs. With the settings
+/// MySQL, if `ACCEDE_TEST_SERVER` says so: `tests/servers/scripts/mysql-server` knows how it runs. With the settings
 /// that MariaDB has by itself.
 const MYSQL: &str = r#"
 set -eu
@@ -136,7 +136,7 @@ fn run_in_shell(script: &str, ports: &[u16]) -> Child {
         .args(["-c", script, "sh"])
         .env(
             "MYSQL_SCRIPT",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/mysql-server"),
+            concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/mysql-server"),
         )
         .args(ports.iter().map(u16::to_string))
         .stdin(Stdio::piped())

@@ -1,7 +1,7 @@
 //! The agent against a scripted coordinator over loopback, with databases that
 //! do as the test says.
 
-#[path = "../../../../link/tests/support/coordinator.rs"]
+#[path = "../../../../proto/link/tests/support/coordinator.rs"]
 pub(crate) mod coordinator;
 mod fake;
 

@@ -1,0 +1,194 @@
+//! Tables in docs/ are made from the code; this test compares them, and writes them anew when the
+//! variable `BLESS` is set.
+
+#[path = "../../../../tests/generated.rs"]
+mod generated;
+mod limits;
+mod monitoring;
+
+use std::{fmt::Write as _, fs, path::PathBuf};
+
+use accede_server::{HISTOGRAMS, METRICS, MetricKind, config};
+use generated::assert_generated;
+
+/// What `cargo test` needs to run these tests.
+const THIS: &str = "-p accede-cli --test docs";
+
+fn root() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("inside the workspace")
+        .to_path_buf()
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+#[test]
+fn settings_are_documented() {
+    let defaults = config::load(&config::Inputs::default()).expect("defaults are sound");
+    let mut table = String::from("| key | default | allowed | meaning |\n|---|---|---|---|\n");
+    for (setting, (_, default, _)) in config::SETTINGS.iter().zip(&defaults.effective) {
+        let default = match default.as_str() {
+            "" => "–".to_owned(),
+            value => format!("`{value}`"),
+        };
+        writeln!(
+            table,
+            "| `{}` | {default} | {} | {} |",
+            setting.key, setting.allowed, setting.about
+        )
+        .expect("a string takes all");
+    }
+    assert_generated("docs/operations.md", "settings", &table, THIS);
+}
+
+#[test]
+fn metrics_are_documented() {
+    let mut table =
+        String::from("| metric | kind | label | unit | meaning |\n|---|---|---|---|---|\n");
+    let plain = METRICS.iter().map(|one| {
+        let kind = match one.kind {
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+        };
+        [one.name, kind, one.label, one.unit, one.meaning]
+    });
+    let times = HISTOGRAMS
+        .iter()
+        .map(|one| [one.name, "histogram", one.label, "seconds", one.meaning]);
+    for [name, kind, label, unit, meaning] in times.chain(plain) {
+        let label = if label.is_empty() { "–" } else { label };
+        table += &format!("| `{name}` | {kind} | {label} | {unit} | {meaning} |\n");
+    }
+    assert_generated("docs/operations.md", "metrics", &table, THIS);
+}
+
+#[test]
+fn limits_are_documented() {
+    assert_generated("docs/limits.md", "limits", &limits::table(&root()), THIS);
+}
+
+/// Files that pages point to are there.
+#[test]
+fn links_lead_somewhere() {
+    for page in [
+        "README.md",
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "docs/getting-started.md",
+        "docs/operations.md",
+        "docs/console.md",
+        "docs/traces.md",
+        "docs/from-seata.md",
+        "docs/at.md",
+        "docs/at-postgresql.md",
+        "docs/at-mariadb.md",
+        "docs/at-mysql.md",
+        "docs/at-sqlite.md",
+        "docs/inside.md",
+        "docs/protocol.md",
+        "docs/three-phase.md",
+        "docs/xa.md",
+    ] {
+        let folder = root().join(page).parent().expect("a folder").to_path_buf();
+        for link in read(page).split("](").skip(1) {
+            let target = link.split([')', '#']).next().unwrap_or_default();
+            if !target.is_empty() && !target.contains("://") {
+                assert!(
+                    folder.join(target).exists(),
+                    "{page}: {target} does not exist"
+                );
+            }
+        }
+    }
+}
+
+/// What the table "To change …, open …" names is there.
+#[test]
+fn rooms_exist() {
+    let text = read("ARCHITECTURE.md");
+    let table = text
+        .split("## To change")
+        .nth(1)
+        .expect("the section is there");
+    let mut rooms = 0;
+    for word in table.split('`').skip(1).step_by(2) {
+        let is_path = word.contains('/') && !word.contains(['<', ' ', '*', '{']);
+        if is_path {
+            rooms += 1;
+            assert!(root().join(word).exists(), "{word} does not exist");
+        }
+    }
+    assert!(rooms > 10);
+}
+
+/// Code in the README is code of the services that `accede example` writes.
+#[test]
+fn the_readme_shows_code_that_exists() {
+    let services = [
+        "coordinator/cli/examples/booking.rs",
+        "coordinator/cli/examples/wallet.rs",
+    ]
+    .map(read);
+    let known: Vec<&str> = services
+        .iter()
+        .flat_map(|s| s.lines())
+        .map(str::trim)
+        .collect();
+    let readme = read("README.md");
+    let mut lines = 0;
+    for block in readme.split("```rust\n").skip(1) {
+        let code = block.split("```").next().unwrap_or_default();
+        for line in code.lines().map(str::trim).filter(|line| *line != "// …") {
+            lines += 1;
+            assert!(known.contains(&line), "no service has the line {line:?}");
+        }
+    }
+    assert!(lines > 5);
+}
+
+/// The parts of a file that begin and end with these lines.
+fn parts(file: &str, bounds: &[(&str, &str)]) -> String {
+    let text = read(file);
+    let cut = |(first, last): &(&str, &str)| {
+        let begin = text
+            .find(&format!("\n{first}"))
+            .unwrap_or_else(|| panic!("{file}: {first}"))
+            + 1;
+        let end = text[begin..].find(&format!("\n{last}\n"));
+        let end = begin + end.unwrap_or_else(|| panic!("{file}: {last}")) + last.len() + 1;
+        let indent = first.len() - first.trim_start().len();
+        let lines = text[begin..end].lines();
+        lines
+            .map(|line| format!("{}\n", line.get(indent..).unwrap_or_default()))
+            .collect::<String>()
+    };
+    format!(
+        "```rust\n{}```\n",
+        bounds.iter().map(cut).collect::<Vec<_>>().join("\n")
+    )
+}
+
+#[test]
+fn the_guide_shows_the_services() {
+    let (booking, wallet) = (
+        "coordinator/cli/examples/booking.rs",
+        "coordinator/cli/examples/wallet.rs",
+    );
+    let agent = ("    let agent = RmAgent", "        .await?;");
+    let layer = ("    let app = Router::new()", "        .with_state(pool);");
+    for (name, code) in [
+        ("book", parts(booking, &[("/// A global transaction", "}")])),
+        (
+            "pay",
+            parts(wallet, &[("/// Part of the transaction", "}")]),
+        ),
+        ("agent", parts(wallet, &[agent, layer])),
+    ] {
+        assert_generated("docs/getting-started.md", name, &code, THIS);
+    }
+}
