@@ -80,6 +80,13 @@ impl Agent {
     pub(super) fn sweep(&mut self, out: &mut Outside) {
         let ms = out.random.between(7_000, 12_000);
         out.agent_later(ms, self.me(), AgentEvent::Sweep);
+        // Half messages wait while their topic has no subscription. After the operator has removed the
+        // last one, only a new subscription ends that.
+        let witness = &out.oracle.facts.witness;
+        let is_unheard = witness.subscriptions().all(|(topic, ..)| **topic != *TOPIC);
+        if out.calm && self.connected && is_unheard {
+            self.subscribe(out);
+        }
         // One after the other.
         self.sweeps += 1;
         let Some(database) = self
