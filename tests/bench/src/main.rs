@@ -5,7 +5,6 @@ mod branches;
 mod child;
 mod clock;
 mod coordinator;
-mod core;
 mod doors;
 mod messages;
 mod modes;
@@ -43,8 +42,6 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// The state machine alone.
-    Core(core::Options),
     /// The coordinator: durable two-branch transactions through the wire.
     Tc(tc::Options),
     /// Three coordinators beside one: speed, overload, and the time without a leader.
@@ -77,8 +74,7 @@ fn main() -> ExitCode {
     let mut runtime = match arguments.what {
         // The load and the echo server have one thread, as the daemon has: they shall not take
         // more of the machine than they need.
-        What::Core(_)
-        | What::Tc(_)
+        What::Tc(_)
         | What::Cluster(_)
         | What::Console(_)
         | What::Doors(_)
@@ -110,7 +106,6 @@ fn main() -> ExitCode {
 
 async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     match &arguments.what {
-        What::Core(options) => core::run(options, arguments.json),
         What::Tc(options) => tc::run(options, &accede(arguments)?, arguments.json).await,
         What::Cluster(options) => {
             tc::cluster::run(options, &accede(arguments)?, arguments.json).await

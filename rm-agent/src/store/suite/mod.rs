@@ -20,7 +20,6 @@ mod leases;
 mod lending;
 mod messages;
 mod narrow;
-mod pace;
 mod pairs;
 pub(super) mod proof;
 pub(super) mod proxy;
@@ -151,7 +150,6 @@ macro_rules! everywhere {
             altered { an_undo_does_without_columns_that_it_does_not_need }
             constraints { transactions_whose_rows_are_tied_together_wait_for_each_other }
             large { a_file_comes_gets_a_name_and_goes }
-            pace { #[ignore = "it measures"] how_long_an_undo_takes }
             pairs { two_transactions_end_as_in_one_database }
             saga {
                 steps_take_effect_once_and_are_taken_back,
