@@ -11,25 +11,24 @@ const UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-/// Reads a duration such as `500ms`, `30s`, `5min` (or `5m`), `2h`, `1d`.
+/// Reads a duration such as `500ms`, `30s`, `5min` (or `5m`), `2 h`, `1d` or `1h 30min`.
 ///
 /// # Errors
 /// A sentence that says what is allowed.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("{text:?} is not a duration: write 500ms, 30s, 5min, 2h or 1d");
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let unit = if unit == "m" { "min" } else { unit };
-    let ms = UNITS
-        .iter()
-        .find(|(suffix, _)| *suffix == unit)
-        .map(|(_, ms)| ms)
-        .ok_or_else(wrong)?;
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    number
-        .checked_mul(*ms)
-        .map(Duration::from_millis)
-        .ok_or_else(|| format!("{text:?} is too long a duration"))
+    // To some, `5M` is five months, and to others five minutes.
+    let mut units = text.split(|c: char| !c.is_alphabetic());
+    if units.any(|unit| unit == "M") {
+        return Err(wrong());
+    }
+    let too_long = || format!("{text:?} is too long a duration");
+    match humantime::parse_duration(&text.to_ascii_lowercase()) {
+        Ok(duration) if u64::try_from(duration.as_millis()).is_err() => Err(too_long()),
+        Ok(duration) if duration.subsec_nanos().is_multiple_of(1_000_000) => Ok(duration),
+        Err(humantime::DurationError::NumberOverflow) => Err(too_long()),
+        _ => Err(wrong()),
+    }
 }
 
 /// Writes milliseconds with at most two units: `870 ms`, `4.2 s`, `3 min 5 s`.
@@ -132,10 +131,17 @@ mod tests {
             ("5min", 300_000),
             ("2h", 7_200_000),
             ("1d", 86_400_000),
+            ("30 s", 30_000),
+            ("10 MIN", 600_000),
+            ("500MS", 500),
+            ("24H", 86_400_000),
+            ("1.5s", 1_500),
+            ("1h 30min", 5_400_000),
+            ("2 weeks", 1_209_600_000),
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)));
         }
-        for bad in ["", "s", "30", "-1s", "1.5s", "30 s", "30x", "ms30"] {
+        for bad in ["", "s", "30", "-1s", "5M", "5us", "30x", "ms30"] {
             let error = parse_duration(bad).expect_err(bad);
             assert!(error.contains("write 500ms"), "{error}");
         }

@@ -393,7 +393,7 @@ impl Settings {
             "snapshot_entries" => server.snapshot_entries = number()?,
             "snapshot_bytes" => server.snapshot_bytes = number()?,
             "retention" => {
-                server.retention = table::parse_duration(value).ok_or("is not a duration")?;
+                server.retention = accede_explain::parse_duration(value)?;
             }
             "retention_transactions" => server.retention_transactions = number()?,
             "archive" => server.archive = given.map(Into::into),

@@ -6,6 +6,8 @@ use accede_core::limits as core_limits;
 use accede_log::MAX_SEGMENT_BYTES;
 
 use super::{Raw, VARIABLE_PREFIX};
+use accede_explain::parse_duration;
+
 use crate::limits;
 
 /// One thing that can be set.
@@ -103,7 +105,7 @@ impl Setting {
                 in_range(bytes, *min, *max)
             }
             Kind::Duration { min, max } => {
-                let duration = parse_duration(text).ok_or("is not a duration")?;
+                let duration = parse_duration(text).map_err(|_| "is not a duration")?;
                 if duration < *min || duration > *max {
                     let side = if duration < *min { "below" } else { "above" };
                     let bound = if duration < *min { min } else { max };
@@ -394,18 +396,6 @@ const DURATION_UNITS: [(&str, u64); 5] = [
     ("s", 1_000),
     ("ms", 1),
 ];
-
-/// Reads `90s`, `10 min`, `24h`. A number alone would leave the unit to guesswork.
-pub(super) fn parse_duration(text: &str) -> Option<Duration> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let unit = unit.trim_start();
-    let (_, factor) = DURATION_UNITS
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    let ms = number.parse::<u64>().ok()?.checked_mul(*factor)?;
-    Some(Duration::from_millis(ms))
-}
 
 /// The shortest form that [`parse_duration`] reads back.
 pub(super) fn show_duration(duration: Duration) -> String {
