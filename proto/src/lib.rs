@@ -2,7 +2,7 @@
 //! operators and the coordinator say to each other.
 //!
 //! The messages are generated from `proto/accede/v1/*.proto`; those files hold
-//! their documentation. This is the only crate where they are generated.
+//! their documentation. After a change, `./dev bless` generates the code again.
 
 pub mod callback;
 pub mod cloud_event;
@@ -22,8 +22,8 @@ pub use xid::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid, XidParts};
     reason = "generated; the .proto files hold the documentation"
 )]
 pub mod v1 {
-    tonic::include_proto!("accede.v1");
+    include!("generated/accede.v1.rs");
 
     /// The compiled descriptors of all services, for server reflection.
-    pub const FILE_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/accede.bin"));
+    pub const FILE_DESCRIPTORS: &[u8] = include_bytes!("generated/accede.bin");
 }

@@ -28,11 +28,11 @@ pub use target::{TOPIC, Target};
     reason = "generated"
 )]
 pub mod wire {
-    tonic::include_proto!("dtmgimp");
+    include!("generated/dtmgimp.rs");
 }
 
 /// What stands in the coordinator's log.
 #[allow(missing_docs, clippy::pedantic, reason = "generated")]
 pub mod kept {
-    tonic::include_proto!("kept");
+    include!("generated/kept.rs");
 }

@@ -20,5 +20,5 @@ pub mod steps;
     reason = "generated; the .proto file holds the documentation"
 )]
 pub mod v1 {
-    tonic::include_proto!("shop.v1");
+    include!("generated/shop.v1.rs");
 }
