@@ -7,9 +7,6 @@
 
 #[macro_use]
 mod owned;
-#[cfg(test)]
-#[path = "../../../tests/generated.rs"]
-mod generated;
 
 mod allowed;
 mod branch;

@@ -1,8 +1,5 @@
 //! The agent with a real PostgreSQL or MariaDB and a coordinator whose answers the test gives.
 
-#[path = "../../../proto/link/tests/support/coordinator.rs"]
-#[allow(dead_code, reason = "other tests use the rest of it")]
-mod coordinator;
 mod retryable;
 mod servers;
 mod xa;
@@ -18,7 +15,7 @@ use accede_proto::{
 };
 use accede_rm_agent::{AgentLimits, AtPool, ResourceState, RmAgent, schema};
 use accede_test_servers::postgres::Postgres;
-use coordinator::{Connection, Coordinator, soon};
+use accede_test_servers::scripted::{Connection, Coordinator, soon};
 
 const RESOURCE: &str = "stock-db";
 

@@ -8,17 +8,12 @@ use accede_proto::v1::{
     branch_finished::Result as End, branch_request::Body as Ask, ended::State,
 };
 use accede_rm_agent::{AgentLimits, Error, ResourceState, RmAgent};
+use accede_test_servers::scripted::{Connection, Coordinator, soon};
 use accede_test_servers::{mariadb::MariaDb, postgres::Postgres};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
-use super::{
-    RESOURCE,
-    coordinator::{Connection, Coordinator, soon},
-    finished, limits,
-    servers::Server,
-    until,
-};
+use super::{RESOURCE, finished, limits, servers::Server, until};
 
 async fn attached<S: Server>(url: &str, limits: AgentLimits) -> (Coordinator, RmAgent, Connection) {
     let mut coordinator = Coordinator::start().await;

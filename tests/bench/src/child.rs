@@ -2,26 +2,12 @@
 
 use std::{ffi::OsStr, fs::File, path::PathBuf, process::Stdio, time::Duration};
 
+use accede_test_servers::launch::script;
 use anyhow::{Context as _, bail};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use crate::report;
-
-/// Runs the program and waits at its own standard input: when the pipe closes, because this
-/// process closes it or is no more, the program is asked to end and its folder is removed.
-const WATCH: &str = r#"
-signal=$1 folder=$2
-shift 2
-"$@" </dev/null &
-program=$!
-read -r _ || true
-kill -s "$signal" "$program" 2>/dev/null || true
-code=0
-wait "$program" || code=$?
-rm -rf -- "$folder"
-exit $code
-"#;
 
 /// How long a program may take to end.
 const STOP: Duration = Duration::from_secs(20);
@@ -50,7 +36,7 @@ impl Running {
         let output = folder.path().join("output");
         let file = File::create(&output)
             .with_context(|| format!("cannot write {name}'s output to {}", output.display()))?;
-        let mut shell = Command::new("sh");
+        let mut shell = Command::new(script("supervise"));
         // What is measured has its defaults, whatever the user set for a daemon of their own.
         for (variable, _) in std::env::vars_os() {
             if variable.as_encoded_bytes().starts_with(b"ACCEDE_") {
@@ -58,7 +44,7 @@ impl Running {
             }
         }
         let watcher = shell
-            .args(["-c", WATCH, "sh", signal])
+            .arg(signal)
             .arg(folder.path())
             .args(words)
             .stdin(Stdio::piped())
@@ -67,7 +53,7 @@ impl Running {
             // Ctrl-C in a terminal reaches this process only; it closes the pipe.
             .process_group(0)
             .spawn()
-            .context("cannot start sh")?;
+            .context("cannot start a shell")?;
         // From here on the watcher removes it.
         let _ = folder.keep();
         Ok(Self {

@@ -11,9 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use crate::free_port;
-
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/broker-server");
+use crate::{free_port, launch::script};
 
 /// Killed when it is dropped.
 pub struct Server {
@@ -30,7 +28,7 @@ impl Server {
     /// If it cannot be had, or does not come up.
     pub async fn new(kind: &'static str) -> Result<Self> {
         ensure!(
-            Command::new(SCRIPT)
+            Command::new(script("broker-server"))
                 .args(["install", kind])
                 .status()?
                 .success(),
@@ -62,7 +60,7 @@ impl Server {
     /// If it does not listen within two minutes.
     pub async fn start(&mut self) -> Result<()> {
         let path = self.folder.path().join("log");
-        let (mut command, log) = (Command::new(SCRIPT), File::create(&path)?);
+        let (mut command, log) = (Command::new(script("broker-server")), File::create(&path)?);
         command
             .args(["run", self.kind])
             .arg(self.data())

@@ -1,23 +1,26 @@
-//! Throw-away database servers for tests.
+//! What the tests of several crates share: throwaway servers, a scripted coordinator, and waiting.
 //!
-//! `database()` of each module makes an empty database on a server that all tests of one program
-//! share. A test that stops its server starts one of its own.
+//! `database()` of each module creates an empty database on a server that all tests share. A test
+//! that stops or reconfigures its server starts one of its own.
 
 pub mod broker;
+mod generated;
+pub mod launch;
 pub mod mariadb;
+mod ports;
 pub mod postgres;
+pub mod scripted;
 
 use std::{
-    collections::BTreeSet,
-    net::{Ipv4Addr, TcpListener},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU32, Ordering},
-    },
+    process::Child,
+    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
 use sqlx::{AssertSqlSafe, Connection, Executor};
+
+pub use generated::assert_generated;
+pub use ports::free_port;
 
 /// Whether this process is root's. Database servers refuse to run so.
 #[must_use]
@@ -28,23 +31,53 @@ pub fn is_root() -> bool {
     })
 }
 
-/// A loopback port that was free a moment ago; a server keeps it across restarts. The system may offer
-/// one again that nobody has bound yet, so those that were given out are passed over.
+/// Says that a test cannot run on this machine.
 ///
 /// # Panics
-/// If no port is free.
-#[must_use]
-pub fn free_port() -> u16 {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    loop {
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-            .and_then(|listener| listener.local_addr())
-            .expect("a free port on loopback")
-            .port();
-        if given.insert(port) {
-            return port;
+/// With `ACCEDE_TEST_NO_SKIPS`, which `./dev test --all` sets.
+#[expect(clippy::print_stdout, reason = "it is the output of a test")]
+pub fn skip(reason: &str) {
+    let may_skip = std::env::var_os("ACCEDE_TEST_NO_SKIPS").is_none();
+    assert!(may_skip, "this test cannot run here: {reason}");
+    println!("skipped: {reason}");
+}
+
+/// Retries until there is no error.
+///
+/// # Errors
+/// The last one, after two minutes.
+pub async fn until<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut last = anyhow::anyhow!("no answer");
+    let retrying = async {
+        loop {
+            match attempt().await {
+                Ok(found) => return found,
+                Err(error) => last = error,
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    };
+    let found = tokio::time::timeout(Duration::from_secs(120), retrying).await;
+    found.map_err(|_| last)
+}
+
+/// A server that ends when it is dropped, or when this process does.
+#[derive(Debug)]
+pub struct Server {
+    /// Without the name of a database.
+    pub base_url: String,
+    /// Keeps the pipe open.
+    _supervisor: Option<Child>,
+}
+
+impl Server {
+    /// The one that this variable names, or else a new one.
+    fn named_or(variable: &str, start: fn() -> Self) -> Self {
+        let named = |url: String| Self {
+            base_url: url.trim_end_matches('/').to_owned(),
+            _supervisor: None,
+        };
+        std::env::var(variable).map_or_else(|_| start(), named)
     }
 }
 
@@ -65,7 +98,7 @@ where
     };
     let mut connection = tokio::time::timeout(Duration::from_secs(60), connect)
         .await
-        .expect("the server answers within a minute; is it installed?");
+        .expect("the server answers within a minute");
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let name = format!("t{}_{number}", std::process::id());
     let create = AssertSqlSafe(format!("CREATE DATABASE {name} {options}"));

@@ -1,15 +1,10 @@
-//! MariaDB or MySQL: one server for all tests of a program, servers that a test can kill, and what
-//! others are started with.
-//!
-//! A shell script runs it and waits at its standard input: when this process ends,
-//! however it does, the pipe closes and the script stops the server by its number and
-//! removes its folder.
+//! MariaDB or MySQL: one server for all tests, and servers that a test can kill or reconfigure.
 
 mod killable;
 
 use std::{
-    io::Write as _,
-    process::{Child, Command, Stdio},
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
     sync::OnceLock,
 };
 
@@ -17,54 +12,18 @@ use sqlx::MySqlConnection;
 
 pub use killable::MariaDb;
 
-use crate::{free_port, is_root, new_database};
+use crate::{Server, free_port, launch::Kind, new_database};
 
-// The server never runs as root. In memory where that is possible: durability cannot be
-// switched off, since branches insist on it. A server that starts removes the temporary
-// files of others from a folder that they share.
-const FOLDER: &str = r#"
-set -eu
-PATH="$PATH:/usr/sbin:/usr/local/sbin"
-base=/dev/shm
-[ -w "$base" ] || base=/tmp
-dir=$(mktemp -d "$base/accede-rm-test-XXXXXX")
-trap 'rm -rf "$dir"' EXIT
-cd "$dir"
-mariadb-install-db --no-defaults --datadir="$dir/data" --tmpdir="$dir" --skip-test-db \
-  --auth-root-authentication-method=normal >/dev/null
-"#;
+/// Newer versions have snapshot isolation as their default, and older ones may not know it.
+const MARIADB: &str = "--max-connections=500 --max-prepared-stmt-count=1000000 \
+                       --innodb-buffer-pool-size=64M --loose-innodb-snapshot-isolation=ON";
 
-// Newer versions have snapshot isolation as their default, older ones may not know it.
-const SCRIPT: &str = r#"
-mariadbd --no-defaults --datadir="$dir/data" --socket="$dir/socket" --port="$1" \
-  --bind-address=127.0.0.1 --tmpdir="$dir" --max-connections=300 \
-  --max-prepared-stmt-count=1000000 --innodb-buffer-pool-size=64M \
-  --loose-innodb-snapshot-isolation=ON --pid-file="$dir/pid" </dev/null &
-server=$!
-read -r _ || true
-kill -TERM "$server"
-wait "$server" || true
-"#;
-
-/// MySQL, if `ACCEDE_TEST_SERVER` says so: `tests/servers/scripts/mysql-server` knows how it runs. With the settings
-/// that MariaDB has by itself.
-const MYSQL: &str = r#"
-set -eu
-base=/dev/shm
-[ -w "$base" ] || base=/tmp
-dir=$(mktemp -d "$base/accede-rm-test-XXXXXX")
-trap 'rm -rf "$dir"' EXIT
-"$MYSQL_SCRIPT" run "$ACCEDE_MYSQL" "$dir/data" "$1" --max-connections=300 \
-  --max-prepared-stmt-count=1000000 --max-allowed-packet=16M --sort-buffer-size=16M \
-  --log-bin-trust-function-creators=1 \
-  --cte-max-recursion-depth=10000000 --explain-format=TRADITIONAL \
-  --loose-restrict-fk-on-non-standard-key=0 \
-  --sql-mode=STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION </dev/null &
-server=$!
-read -r _ || true
-kill -TERM "$server"
-wait "$server" || true
-"#;
+/// With the settings that MariaDB has by default.
+const MYSQL: &str = "--max-connections=500 --max-prepared-stmt-count=1000000 \
+    --max-allowed-packet=16M --sort-buffer-size=16M --log-bin-trust-function-creators=1 \
+    --cte-max-recursion-depth=10000000 --explain-format=TRADITIONAL \
+    --loose-restrict-fk-on-non-standard-key=0 \
+    --sql-mode=STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION";
 
 /// Whether the tests run on MySQL.
 #[must_use]
@@ -72,72 +31,48 @@ pub fn is_mysql() -> bool {
     std::env::var("ACCEDE_TEST_SERVER").is_ok_and(|server| server == "mysql")
 }
 
-/// A server that ends when it is dropped, or when this process does.
-#[derive(Debug)]
-pub struct Server {
-    /// Without the name of a database.
-    pub base_url: String,
-    /// Keeps the pipe open.
-    _script: Option<Child>,
-}
-
-static SERVER: OnceLock<Server> = OnceLock::new();
-
-fn server() -> &'static Server {
-    SERVER.get_or_init(|| {
-        if let Ok(url) = std::env::var("ACCEDE_TEST_MARIADB_URL") {
-            let base_url = url.trim_end_matches('/').to_owned();
-            return Server {
-                base_url,
-                _script: None,
-            };
-        }
-        start()
-    })
-}
-
-/// A server of its own.
-///
-/// # Panics
-/// If no shell can be started.
-#[must_use]
-pub fn start() -> Server {
-    let port = free_port();
-    let script = match is_mysql() {
-        true => run_in_shell(MYSQL, &[port]),
-        false => run(SCRIPT, &[port]),
-    };
-    let _ = writeln!(std::io::stderr(), "throw-away server on port {port}");
-    Server {
-        base_url: format!("mysql://root@127.0.0.1:{port}"),
-        _script: Some(script),
+/// Where the files go. Branches insist on durability, so fsync is made cheap instead of turned off.
+fn memory() -> PathBuf {
+    let shared = Path::new("/dev/shm");
+    match shared.is_dir() {
+        true => shared.to_owned(),
+        false => std::env::temp_dir(),
     }
 }
 
-/// Runs a script with these parameters in a folder of its own, in which an empty `data` of a server
-/// lies.
+/// Starts a server, without waiting until it answers.
 ///
 /// # Panics
-/// If no shell can be started.
+/// If it is not installed.
 #[must_use]
-pub fn run(script: &str, ports: &[u16]) -> Child {
-    run_in_shell(&format!("{FOLDER}{script}"), ports)
+pub fn start() -> Server {
+    let port = free_port();
+    let supervisor = match is_mysql() {
+        true => Kind::MySql.supervised(&memory(), port, MYSQL),
+        false => Kind::MariaDb.supervised(&memory(), port, MARIADB),
+    };
+    Server {
+        base_url: format!("mysql://root@127.0.0.1:{port}"),
+        _supervisor: Some(supervisor),
+    }
 }
 
-fn run_in_shell(script: &str, ports: &[u16]) -> Child {
-    let mut command = if is_root() {
-        let mut command = Command::new("runuser");
-        command.args(["-u", "nobody", "--", "sh"]);
-        command
-    } else {
-        Command::new("sh")
-    };
-    command
-        .args(["-c", script, "sh"])
-        .env(
-            "MYSQL_SCRIPT",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/mysql-server"),
-        )
+fn server() -> &'static Server {
+    static SHARED: OnceLock<Server> = OnceLock::new();
+    SHARED.get_or_init(|| Server::named_or("ACCEDE_TEST_MARIADB_URL", start))
+}
+
+/// Runs a shell script as the server's user, in a folder with an empty MariaDB in `data`. The script
+/// removes the folder.
+///
+/// # Panics
+/// If MariaDB is not installed.
+#[must_use]
+pub fn run(script: &str, ports: &[u16]) -> Child {
+    let folder = Kind::MariaDb.init(&memory()).expect("a new server").keep();
+    Kind::MariaDb
+        .command("exec", &folder)
+        .args(["sh", "-euc", script, "sh"])
         .args(ports.iter().map(u16::to_string))
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

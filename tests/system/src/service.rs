@@ -80,13 +80,19 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Service {
-    /// Starts it with these words, none of which has a space.
+    /// Starts it with these words, none of which has a space. `module` is the `module_path!()` of
+    /// its `service_process`.
     ///
     /// # Errors
     /// If the process cannot be made.
-    pub fn start(words: &[&str]) -> anyhow::Result<Self> {
+    pub fn start(module: &str, words: &[&str]) -> anyhow::Result<Self> {
+        let (_crate, module) = module.split_once("::").context("a module of the tests")?;
         let mut child = Command::new(std::env::current_exe()?)
-            .args(["--exact", "service_process", "--nocapture"])
+            .args([
+                "--exact",
+                &format!("{module}::service_process"),
+                "--nocapture",
+            ])
             .env(ASKED, words.join(" "))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

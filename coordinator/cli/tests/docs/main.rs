@@ -1,15 +1,13 @@
 //! Tables in docs/ are made from the code; this test compares them, and writes them anew when the
 //! variable `BLESS` is set.
 
-#[path = "../../../../tests/generated.rs"]
-mod generated;
 mod limits;
 mod monitoring;
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
 use accede_server::{HISTOGRAMS, METRICS, MetricKind, config};
-use generated::assert_generated;
+use accede_test_servers::assert_generated;
 
 /// What `cargo test` needs to run these tests.
 const THIS: &str = "-p accede-cli --test docs";

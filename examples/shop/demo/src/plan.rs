@@ -153,7 +153,6 @@ impl Plan {
         Process::start(Start {
             name: part.name(),
             command,
-            user: None,
             log: log_of(&self.home, part.name()),
             stop: Signal::TERM,
             end: Signal::KILL,
@@ -167,7 +166,7 @@ fn log_of(home: &Path, name: &str) -> PathBuf {
 }
 
 /// The folder of this program; the others were built into the same one.
-pub(crate) fn programs(clients: Option<Clients>) -> Result<PathBuf> {
+pub(crate) fn programs(clients: Option<Clients>, gateway: bool) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let folder = own.parent().context("this program is in no folder")?;
     for program in [
@@ -176,9 +175,9 @@ pub(crate) fn programs(clients: Option<Clients>) -> Result<PathBuf> {
         "shop-account",
         "shop-order",
         "shop-front",
-        "shop-gateway",
     ]
     .into_iter()
+    .chain(gateway.then_some("shop-gateway"))
     .chain(clients.map(Clients::folder))
     {
         ensure!(

@@ -24,8 +24,6 @@ const TAIL_BYTES: i64 = 16 * 1024;
 pub(crate) struct Start {
     pub(crate) name: &'static str,
     pub(crate) command: Command,
-    /// User and group to run as, if not the demo's own.
-    pub(crate) user: Option<(u32, u32)>,
     pub(crate) log: PathBuf,
     /// Asks it to stop in order.
     pub(crate) stop: Signal,
@@ -51,7 +49,6 @@ impl Process {
         let Start {
             name,
             command,
-            user,
             log,
             stop,
             end,
@@ -67,9 +64,6 @@ impl Process {
         } else {
             dies_with_us(command, end)
         };
-        if let Some((uid, gid)) = user {
-            command.uid(uid).gid(gid);
-        }
         let child = command
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
@@ -234,7 +228,6 @@ mod tests {
         Process::start(Start {
             name: "script",
             command,
-            user: None,
             log: folder.join("script.log"),
             stop: Signal::TERM,
             end: Signal::KILL,

@@ -118,7 +118,7 @@ impl Shop {
         choices: Choices,
         progress: &Progress,
     ) -> Result<Self> {
-        let programs = programs(chosen.clients)?;
+        let programs = programs(chosen.clients, chosen.gateway)?;
         let home = tempfile::Builder::new().prefix("accede-demo-").tempdir()?;
         // The server runs as another user and must reach its folder in here.
         fs::set_permissions(home.path(), fs::Permissions::from_mode(0o711))?;

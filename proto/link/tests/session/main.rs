@@ -5,7 +5,6 @@ mod bounds;
 mod ending;
 mod opening;
 mod sending;
-#[path = "../support/mod.rs"]
 mod support;
 
 use std::{sync::Arc, time::Duration};

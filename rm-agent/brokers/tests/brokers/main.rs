@@ -23,29 +23,13 @@ use accede_rm_agent::{
 };
 use accede_test_servers::broker::Server;
 use accede_test_servers::postgres;
+use accede_test_servers::until;
 use anyhow::{Context as _, Result, ensure};
 use sqlx::PgPool;
 use tokio::net::TcpListener;
 
 const TOPIC: &str = "order.placed";
 const KEYS: [&str; 4] = ["ann", "Zoë \"100%\"\r\n", "", "flaky"];
-
-/// Looks until there is no error; after two minutes the last one counts.
-async fn until<T>(mut look: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let mut last = anyhow::anyhow!("no answer");
-    let looking = async {
-        loop {
-            match look().await {
-                Ok(found) => return found,
-                Err(error) => last = error,
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(120), looking)
-        .await
-        .map_err(|_| last)
-}
 
 #[derive(Default)]
 struct Stock {

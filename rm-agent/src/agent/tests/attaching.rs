@@ -154,7 +154,10 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
             break;
         }
         connection
-            .answer(request.tag, coordinator::attached(&CLUSTER))
+            .answer(
+                request.tag,
+                accede_test_servers::scripted::attached(&CLUSTER),
+            )
             .await;
     }
     let mut connection = agent.coordinator.session().await;

@@ -1,8 +1,6 @@
 //! The agent against a scripted coordinator over loopback, with databases that
 //! do as the test says.
 
-#[path = "../../../../proto/link/tests/support/coordinator.rs"]
-pub(crate) mod coordinator;
 mod fake;
 
 mod actions;
@@ -32,7 +30,7 @@ use super::{
     running::{Prepared, Rooms, Running, Served},
 };
 use crate::Error;
-use coordinator::{CLUSTER, Connection, Coordinator, SOON, soon};
+use accede_test_servers::scripted::{CLUSTER, Connection, Coordinator, SOON, soon};
 use fake::Fake;
 
 /// Limits that do not keep a test waiting.

@@ -5,7 +5,9 @@ use accede_proto::v1::{
 };
 use tokio::task::JoinHandle;
 
-use super::{coordinator::refusal, *};
+use accede_test_servers::scripted::refusal;
+
+use super::*;
 use crate::registrar::{RefusalCode, Refused, Registrar as _, Registration, RowCheck};
 
 pub(super) fn registration(number: u64, wait_limit: Duration) -> Registration {

@@ -6,12 +6,10 @@ use accede_proto::v1::{
     Action, Empty, Mode, Order, Registered, branch_event::Body as Answer,
     branch_finished::Result as End, branch_request::Body as Ask,
 };
+use accede_test_servers::scripted::{Connection, Coordinator, soon};
 
 use super::{Fixture, STOCK, Tested, run, xid};
-use crate::{
-    AgentLimits, ResourceState, RmAgent,
-    agent::tests::coordinator::{Connection, Coordinator, soon},
-};
+use crate::{AgentLimits, ResourceState, RmAgent};
 
 pub(in crate::store) const RESOURCE: &str = "stock-db";
 

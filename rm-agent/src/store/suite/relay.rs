@@ -7,6 +7,7 @@ use accede_proto::v1::{
     branch_event::Body as Answer, branch_request::Body as Ask, message_refused::Code,
     publish_outcome::Outcome, waiting_message::For,
 };
+use accede_test_servers::scripted::{Connection, Coordinator};
 
 use super::{
     Fixture, Tested,
@@ -14,7 +15,6 @@ use super::{
     xa::{SOON, Server},
 };
 use crate::{
-    agent::tests::coordinator::{Connection, Coordinator},
     message::{self, Message, Publish as _, Repair},
     store::messages::lease::{Applicant, Leases as _},
 };

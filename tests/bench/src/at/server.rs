@@ -4,13 +4,9 @@ mod mariadb;
 mod postgres;
 mod sqlite;
 
-use std::{
-    ffi::{OsStr, OsString},
-    path::PathBuf,
-    time::Duration,
-};
+use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use accede_test_servers::{free_port, launch};
 use clap::ValueEnum;
 use tempfile::TempDir;
 
@@ -118,56 +114,11 @@ fn stock_values() -> String {
     Vec::from_iter((1..=ROWS).map(row)).join(", ")
 }
 
-/// Databases refuse to run as root. Then one runs as the first of these users that there is, who
-/// gets the folder; these words go before a command.
-async fn other_user(names: &[&str], folder: &TempDir) -> anyhow::Result<Vec<OsString>> {
-    use std::os::unix::fs::MetadataExt as _;
-    if std::fs::metadata("/proc/self")?.uid() != 0 {
-        return Ok(Vec::new());
-    }
-    for name in names {
-        let ask = async |what: &str| {
-            let words = ["id", what, name].map(OsString::from);
-            run(&words).await
-        };
-        let (Ok(user), Ok(group)) = (ask("-u").await, ask("-g").await) else {
-            continue;
-        };
-        let (user, group) = (user.trim().parse()?, group.trim().parse()?);
-        std::os::unix::fs::chown(folder.path(), Some(user), Some(group))?;
-        let words = format!("setpriv --reuid={user} --regid={group} --clear-groups --");
-        return Ok(words.split(' ').map(OsString::from).collect());
-    }
-    bail!(
-        "a database does not run as root and there is no user {}: install it from the system's \
-         packages",
-        names.join(" nor ")
-    )
-}
-
-/// The first of these folders, then of those on the path, that has the program.
-fn folder_of(program: &str, folders: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    folders
-        .into_iter()
-        .chain(std::env::split_paths(&path))
-        .find(|folder| folder.join(program).is_file())
-}
-
-/// Runs a command to its end; returns what it printed.
-async fn run(words: &[OsString]) -> anyhow::Result<String> {
-    let shown = words.join(OsStr::new(" "));
-    let shown = shown.to_string_lossy();
-    let (program, arguments) = words.split_first().context("no program was named")?;
-    let output = tokio::process::Command::new(program)
-        .args(arguments)
-        .kill_on_drop(true)
-        .output()
-        .await
-        .with_context(|| format!("cannot run `{shown}`"))?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        bail!("`{shown}` failed: {}", said.trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+/// Starts a new server with these options. Returns it with its address.
+fn launch(server: launch::Kind, kind: Kind, options: &[&str]) -> anyhow::Result<(Home, String)> {
+    let (folder, port) = (server.init(&std::env::temp_dir())?, free_port());
+    let mut words = server.server(folder.path(), port);
+    words.extend(options.iter().map(Into::into));
+    let running = Running::start(kind.name(), server.stop_signal(), folder, words)?;
+    Ok((Home::Server(running.into()), format!("127.0.0.1:{port}")))
 }

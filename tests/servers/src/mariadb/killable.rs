@@ -1,18 +1,14 @@
 //! A MariaDB server that a test can kill.
 
 use std::{
-    path::Path,
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     time::Duration,
 };
 
 use sqlx::{Connection as _, MySqlConnection};
 use tempfile::TempDir;
 
-use crate::{free_port, is_root};
-
-/// Where Debian keeps the server, which is not on every path.
-const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin";
+use crate::{free_port, launch::Kind};
 
 /// A server that ends when it is dropped.
 #[derive(Debug)]
@@ -28,21 +24,8 @@ impl MariaDb {
     /// # Panics
     /// If MariaDB is not installed, or does not answer.
     pub async fn start() -> Self {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        let own = |command: &mut Command| {
-            let status = command.stdout(Stdio::null()).status();
-            let status = status.unwrap_or_else(|error| panic!("{command:?}: {error}"));
-            assert!(status.success(), "{command:?}: {status}");
-        };
-        if is_root() {
-            own(Command::new("chown").arg("nobody").arg(home.path()));
-        }
-        own(command("mariadb-install-db")
-            .args(["--no-defaults", "--skip-test-db"])
-            .arg("--auth-root-authentication-method=normal")
-            // A server that starts removes the temporary files of others from a shared folder.
-            .arg(option("tmpdir", home.path()))
-            .arg(option("datadir", &home.path().join("data"))));
+        let home = Kind::MariaDb.init(&std::env::temp_dir());
+        let home = home.expect("a new server");
         let port = free_port();
         let server = spawn(&home, port);
         let mariadb = Self { home, port, server };
@@ -95,42 +78,13 @@ impl Drop for MariaDb {
 }
 
 fn spawn(home: &TempDir, port: u16) -> Child {
-    command("mariadbd")
-        .arg("--no-defaults")
-        .arg(option("datadir", &home.path().join("data")))
-        .arg(option("socket", &home.path().join("socket")))
-        .arg(option("pid-file", &home.path().join("pid")))
-        .arg(option("tmpdir", home.path()))
-        .args(["--bind-address=127.0.0.1", "--skip-name-resolve"])
-        .args([
-            format!("--port={port}"),
-            "--innodb-buffer-pool-size=64M".to_owned(),
-        ])
+    Kind::MariaDb
+        .command("run", home.path())
+        .arg(port.to_string())
+        .args(["--skip-name-resolve", "--innodb-buffer-pool-size=64M"])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .expect("mariadbd is installed")
-}
-
-fn option(name: &str, path: &Path) -> String {
-    format!("--{name}={}", path.display())
-}
-
-/// The server never runs as root.
-fn command(program: &str) -> Command {
-    let mut command = if is_root() {
-        let mut command = Command::new("setpriv");
-        command.args([
-            "--reuid=nobody",
-            "--regid=nogroup",
-            "--clear-groups",
-            program,
-        ]);
-        command
-    } else {
-        Command::new(program)
-    };
-    command.env("PATH", PATH).current_dir("/tmp");
-    command
 }

@@ -1,16 +1,16 @@
 //! A PostgreSQL server that a test can kill.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Command, Stdio},
 };
 
 use tempfile::TempDir;
 
-use crate::{free_port, is_root};
-
-/// Where Debian keeps the programs that are not on the path.
-const DEBIAN: &str = "/usr/lib/postgresql";
+use crate::{
+    free_port,
+    launch::{self, Kind},
+};
 
 /// A server that ends when it is dropped.
 #[derive(Debug)]
@@ -36,21 +36,14 @@ impl Postgres {
     /// If PostgreSQL is not installed, or does not start.
     #[must_use]
     pub fn start_with(settings: &'static str) -> Self {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        if is_root() {
-            // The server refuses to run as root.
-            run(Command::new("chown").arg("postgres").arg(home.path()));
-        }
+        let home = Kind::Postgres.init(&std::env::temp_dir());
+        let home = home.expect("a new server");
         let port = free_port();
         let postgres = Self {
             home,
             port,
             settings,
         };
-        run(postgres
-            .program("initdb")
-            .args(["--no-sync", "--auth=trust", "--username=postgres", "-D"])
-            .arg(postgres.data()));
         postgres.up();
         postgres
     }
@@ -136,15 +129,8 @@ impl Postgres {
     }
 
     fn program(&self, name: &str) -> Command {
-        let path = program(name);
-        let mut command = if is_root() {
-            let mut command = Command::new("runuser");
-            command.args(["-u", "postgres", "--"]).arg(path);
-            command
-        } else {
-            Command::new(path)
-        };
-        command.current_dir(self.home.path());
+        let mut command = Kind::Postgres.command("exec", self.home.path());
+        command.arg(name);
         command
     }
 }
@@ -160,21 +146,6 @@ impl Drop for Postgres {
     }
 }
 
-/// The newest version that is installed, else whatever is on the path.
-fn program(name: &str) -> PathBuf {
-    let versions = std::fs::read_dir(Path::new(DEBIAN)).into_iter().flatten();
-    versions
-        .flatten()
-        .map(|version| version.path().join("bin").join(name))
-        .filter(|path| path.exists())
-        .max()
-        .unwrap_or_else(|| name.into())
-}
-
 fn run(command: &mut Command) {
-    let status = command
-        .stdout(Stdio::null())
-        .status()
-        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(status.success(), "{command:?}: {status}");
+    launch::run(command).expect("the program succeeds");
 }

@@ -56,7 +56,7 @@ fn run(words: &str) -> Result<()> {
 async fn the_lists_stay_right_whatever_fails() -> Result<()> {
     if env::var_os(INSIDE).is_none() {
         if let Err(why) = run("unshare --net --mount ip link add switch type bridge") {
-            println!("skipped: network namespaces need root and iproute2: {why}");
+            accede_test_servers::skip(&format!("network namespaces need root and iproute2: {why}"));
             return Ok(());
         }
         let mut inside = Command::new("unshare");

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod access;
-mod doors;
+mod compat;
 mod hosts;
 mod leaders;
 mod lists;

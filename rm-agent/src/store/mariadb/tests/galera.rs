@@ -29,7 +29,7 @@ const LIBRARY: &str = "/usr/lib/galera/libgalera_smm.so";
 // It may not do so before the first has founded the cluster, which the first line of the input says.
 // A node that is cut off may never end by itself.
 const SCRIPT: &str = r#"
-first= second=
+dir=$PWD first= second=
 trap 'kill -KILL $first $second; rm -rf "$dir"' EXIT
 trap 'exit 1' HUP INT TERM
 cluster=11111111-1111-11f1-8111-111111111111
@@ -97,7 +97,7 @@ impl Two {
     /// `None`, if Galera is not installed.
     async fn new() -> Option<Self> {
         if !Path::new(LIBRARY).exists() {
-            println!("skipped: {LIBRARY} is missing (Debian's package galera-4)");
+            accede_test_servers::skip(&format!("{LIBRARY} is missing (Debian's package galera-4)"));
             return None;
         }
         let mut turn = CLUSTER.lock().await;

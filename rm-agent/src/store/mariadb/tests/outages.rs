@@ -4,13 +4,11 @@ use accede_proto::v1::{
     Action, branch_event::Body as Answer, branch_finished::Result as End,
     branch_request::Body as Ask,
 };
+use accede_test_servers::scripted::{Coordinator, soon};
 use sqlx::Executor as _;
 
 use super::{Fixture, PhaseTwoError, phase_two::failure, server, xid};
-use crate::{
-    agent::tests::coordinator::{Coordinator, soon},
-    store::suite::agent::{order, serve},
-};
+use crate::store::suite::agent::{order, serve};
 
 const STOCK: &str = "
 CREATE TABLE stock (product INT PRIMARY KEY, count INT NOT NULL);

@@ -61,7 +61,7 @@ impl Bouncer {
             .expect("a free port")
             .port();
         let settings = format!(
-            "[databases]\n* = host=127.0.0.1 port={port} user=tester\n[pgbouncer]\n\
+            "[databases]\n* = host=127.0.0.1 port={port} user=postgres\n[pgbouncer]\n\
              listen_addr = 127.0.0.1\nlisten_port = {own}\nunix_socket_dir =\nauth_type = any\n\
              pool_mode = {mode}\nmax_client_conn = 200\n{settings}\n"
         );
@@ -78,7 +78,7 @@ impl Bouncer {
             .spawn()
             .expect("a shell");
         let bouncer = Self {
-            url: format!("postgres://tester@127.0.0.1:{own}/{database}"),
+            url: format!("postgres://postgres@127.0.0.1:{own}/{database}"),
             script,
         };
         let up = async {
@@ -261,7 +261,7 @@ async fn a_pooler_that_was_not_declared_works_or_is_named_at_start() {
 #[tokio::test]
 async fn a_database_that_is_away_behind_it_is_waited_for() {
     let f = Fixture::new("").await;
-    let nowhere = "postgres://tester@127.0.0.1:1/nowhere";
+    let nowhere = "postgres://postgres@127.0.0.1:1/nowhere";
     let bouncer = Bouncer::start(nowhere, "transaction", "").await;
     let error = bouncer.pool(&f, AtPoolBuilder::behind_pooler).await;
     let error = error.expect_err("nobody answers");

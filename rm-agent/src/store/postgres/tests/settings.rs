@@ -157,7 +157,7 @@ async fn a_role_of_the_local_transaction_ends_before_the_undo_record() {
     f.execute("CREATE TABLE public.other (id int PRIMARY KEY); GRANT SELECT, INSERT ON other TO accede_tenant")
         .await;
     let pool = as_role_with_tables(&f).await;
-    let statements = ["SET LOCAL ROLE tester", "INSERT INTO other VALUES (1)"];
+    let statements = ["SET LOCAL ROLE postgres", "INSERT INTO other VALUES (1)"];
     let refused = branch(&pool, 2, &statements).await.expect_err("not alike");
     assert!(
         refused.to_string().contains("needs the privileges"),

@@ -6,7 +6,7 @@ mod list;
 use std::fmt::Write as _;
 
 use super::{Fixture, xid};
-use crate::{Error, store::generated::assert_generated};
+use crate::Error;
 use list::{
     Answer::{Refused, Runs, Undone},
     SCHEMA, SHAPES, TABLES,
@@ -94,7 +94,7 @@ async fn every_shape_has_its_answer_and_stands_in_the_docs() {
         assert_eq!(changed, matches!(answer, Undone), "{name}");
         let _ = writeln!(table, "{row}");
     }
-    assert_generated(
+    accede_test_servers::assert_generated(
         "docs/at-postgresql.md",
         "statements",
         &table,

@@ -66,7 +66,7 @@ async fn another_role_may_not_end_it() {
         .await;
     }
     let pool = |number| -> AtPool {
-        let url = g.f.url.replace("tester@", &format!("{}@", role(number)));
+        let url = g.f.url.replace("postgres@", &format!("{}@", role(number)));
         g.f.another(&url, |builder| builder)
     };
     let (one, two) = (pool(1), pool(2));

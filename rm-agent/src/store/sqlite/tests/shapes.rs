@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use super::{Fixture, xid};
-use crate::{Error, store::generated::assert_generated};
+use crate::Error;
 
 /// Tables of every kind.
 pub(super) const SCHEMA: &str = "
@@ -341,7 +341,7 @@ async fn every_shape_has_its_answer_and_stands_in_the_docs() {
         }
         let _ = writeln!(table, "{row}");
     }
-    assert_generated(
+    accede_test_servers::assert_generated(
         "docs/at-sqlite.md",
         "statements",
         &table,

@@ -7,7 +7,7 @@ mod mysql;
 use std::fmt::Write as _;
 
 use super::{Fixture, server, xid};
-use crate::{Error, store::generated::assert_generated};
+use crate::Error;
 
 /// Tables of every kind.
 pub(super) const SCHEMA: &str = "
@@ -148,7 +148,7 @@ async fn every_shape_has_its_answer_and_stands_in_the_docs() {
         true => "docs/at-mysql.md",
         false => "docs/at-mariadb.md",
     };
-    assert_generated(
+    accede_test_servers::assert_generated(
         page,
         "statements",
         &table,

@@ -1,0 +1,8 @@
+//! The kit, as users run it on their handlers.
+
+mod callbacks;
+mod handlers;
+#[cfg(feature = "coordinator")]
+mod local;
+mod sagas;
+mod subscribers;

@@ -1,0 +1,131 @@
+# shellcheck shell=bash
+# Which tests belong to which area, and what each area needs. Sourced by ./dev.
+#
+#   suite FOLDER:TARGET [ARGUMENT…]   a test executable: lib, the name of a program, or that of a test
+#   demo_run ARGUMENT…                a run of the shop's demo
+#   alone …                           with no other test beside it, because its elections depend on timing
+#
+# Slow ones come first, so that no core is idle at the end.
+
+core_areas=(agent system coordinator client demo cluster)
+all_areas=(guide compat agent system brokers databases browser coordinator client demo matrix cluster)
+
+declare -A needs=(
+    [coordinator]='' [client]='' [cluster]='curl'
+    [agent]='postgres mariadb' [system]='postgres mariadb' [demo]='postgres'
+    [compat]='postgres mariadb java go pip'
+    [databases]='postgres mariadb mysql galera pgbouncer'
+    [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
+    [browser]='postgres mariadb chromium prometheus'
+    [guide]='postgres curl git'
+    [matrix]='postgres mariadb redis ip faketime'
+)
+
+area_coordinator() {
+    suite coordinator/core:lib
+    suite coordinator/core:stories --skip small_worlds::
+    suite coordinator/log:lib
+    suite coordinator/log:log
+    suite coordinator/server:lib
+    suite coordinator/server:server
+    suite coordinator/server:https
+    suite coordinator/cli:accede
+    suite coordinator/cli:serve
+    suite coordinator/cli:docs
+    suite coordinator/console:lib
+    suite coordinator/explain:lib
+    suite proto:lib
+    suite proto:protobuf
+    suite proto/dtm:lib
+    suite proto/seata:lib
+}
+
+area_client() {
+    suite proto/link:lib
+    suite proto/link:propagation
+    suite proto/link:session
+    suite tm-client:lib
+    suite tm-client:client
+    suite tm-client/macros:lib
+}
+
+area_agent() {
+    RUST_TEST_THREADS=3 suite rm-agent:lib --skip galera:: --skip bouncer::
+    suite rm-agent:agent
+    suite rm-agent:sqlite_statements
+    suite rm-agent/testkit:lib
+    suite rm-agent/testkit:testkit
+}
+
+area_system() {
+    RUST_TEST_THREADS=3 suite tests/system:system
+    suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python::
+}
+
+area_cluster() {
+    suite tests/raft-sim:raft_sim
+    suite tests/sim:runs
+    alone suite tests/system:cluster --skip hosts::
+}
+
+area_demo() {
+    demo_run --mode at
+    demo_run --mode mixed
+    demo_run --database sqlite --mode message --scenario={committed-order,hot-product}
+    suite examples/shop/api:lib
+    suite examples/shop/demo:shop-demo
+    suite examples/shop/front:shop-front
+    suite examples/shop/gateway:lib
+}
+
+area_compat() {
+    suite tests/system:compat on_java:: on_go:: on_python::
+    demo_run --clients seata
+    demo_run --clients dtm
+}
+
+# All scenarios but the one that waits for an order's timeout, which no database knows of.
+short_scenarios() {
+    $long || echo --scenario={committed-order,short-of-money,service-killed,coordinator-killed,hot-product,crossing-orders}
+}
+
+area_databases() {
+    local mode scenarios
+    read -ra scenarios <<<"$(short_scenarios)"
+    ACCEDE_TEST_SERVER=mysql suite rm-agent:lib mariadb:: --skip galera::
+    suite rm-agent:lib galera:: bouncer::
+    if $long; then ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb; fi
+    for mode in at xa tcc saga; do demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
+}
+
+area_brokers() {
+    suite rm-agent/brokers:brokers
+    suite rm-agent/brokers:lib
+    suite examples/locks:story
+}
+
+area_browser() { suite tests/system:browser; }
+
+area_guide() {
+    suite tests/system:guide
+    suite rm-agent/macros:compile_fail
+    suite tm-client/macros:compile_fail
+}
+
+area_matrix() {
+    local mode scenarios
+    read -ra scenarios <<<"$(short_scenarios)"
+    suite coordinator/core:stories small_worlds::
+    suite tests/models:models
+    suite tests/models:lib
+    suite tests/fuzz:replay
+    suite tests/fuzz:corpus
+    suite tests/fuzz:lib
+    suite tests/bench:accede-bench
+    for mode in xa tcc saga 3pc message; do demo_run --mode "$mode"; done
+    demo_run --gateway
+    for mode in at xa tcc saga; do demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
+    demo_run --database sqlite "${scenarios[@]}"
+    demo_run --cluster
+    alone suite tests/system:cluster hosts::
+}

@@ -1,0 +1,61 @@
+# shellcheck shell=bash
+# ./dev demo, and the demo as a test. Sourced by ./dev.
+
+# option NAME ARGUMENT…: prints the value of --NAME, if it is there.
+option() {
+    local pattern=" --$1[= ]([a-z0-9]+)"
+    if [[ " ${*:2}" =~ $pattern ]]; then echo "${BASH_REMATCH[1]}"; fi
+}
+
+# Builds the shop in Java or Go, if the arguments of the demo ask for it.
+build_other_shop() {
+    case $(option clients "$@") in
+        seata) need java && examples/shop/java/build "$target/debug/seata-shop" >&2 ;;
+        dtm) need go && examples/shop/go/build "$target/debug/dtm-shop" >&2 ;;
+    esac
+}
+
+demo() {
+    local database mode programs=(--bin={accede,shop-{demo,order,stock,account,front}}) needed=''
+    database=$(option database "$@") mode=$(option mode "$@")
+    if [[ " $* " = *' --gateway '* ]]; then programs+=(--bin=shop-gateway); fi
+    if [ -z "${ORDER_DATABASE_URL:-}" ] && [[ ! " $* " =~ \ (--help|-h|--stop|--order-database-url)[\ =] ]]; then
+        needed=${database:-postgres}
+    fi
+    # Unless the user has chosen, any database will do.
+    if [ -z "$database$mode$(option clients "$@")" ] && need && ! need "$needed"; then
+        say 'The demo runs on SQLite instead, whose databases are files.'
+        needed=''
+        set -- "$@" --database sqlite
+    fi
+    if need "$needed" && build_other_shop "$@" &&
+        cargo build --locked --package={accede-cli,shop-{demo,order,stock,account,front,gateway}} "${programs[@]}" >&2; then
+        exec "$target/debug/shop-demo" "$@"
+    fi
+    say 'error: the demo could not be built'
+    if [[ " $* " = *' --json '* ]]; then
+        printf '{"database":"%s","mode":"%s","scenarios":0,"passed":0,"invariants_hold":false,"details":[{"name":"build","passed":false,"seconds":%d,"reason":"the demo could not be built"}]}\n' \
+            "${database:-postgres}" "${mode:-at}" "$SECONDS"
+    fi
+    return 1
+}
+
+# Runs the demo, and checks that its JSON says that all scenarios ran and passed.
+demo_passes() {
+    local database mode scenarios result
+    database=$(option database "$@") mode=$(option mode "$@")
+    case " $* " in
+        *--scenario=*) scenarios=$(grep -o -- --scenario= <<<"$*" | wc -l) ;;
+        *--cluster*) scenarios=5 ;;
+        *--gateway*) scenarios=6 ;;
+        *'--clients dtm'*) scenarios=7 mode=tcc ;;
+        *) scenarios=7 ;;
+    esac
+    build_other_shop "$@"
+    result=$(env -u ORDER_DATABASE_URL -u STOCK_DATABASE_URL -u ACCOUNT_DATABASE_URL \
+        "$target/debug/shop-demo" --json "$@" | tail -n 1) || { echo "$result"; return 1; }
+    echo "$result"
+    [[ $result =~ ^\{\"database\":\"${database:-postgres}\",\"mode\":\"${mode:-at}\",\"scenarios\":([0-9]+),\"passed\":([0-9]+),\"invariants_hold\":true,\"details\":\[.*\]\}$ ]] ||
+        { say 'error: the last line is not the documented JSON'; return 1; }
+    [ "${BASH_REMATCH[1]}" -ge "$scenarios" ] && [ "${BASH_REMATCH[1]}" = "${BASH_REMATCH[2]}" ]
+}

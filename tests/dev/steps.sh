@@ -1,0 +1,127 @@
+# shellcheck shell=bash
+# Runs steps side by side, each with a log of its own, and reports on them. Sourced by ./dev.
+
+# How many steps run at a time. Most tests wait more than they compute.
+width=2
+# Each line: result, seconds and name, in the order in which the steps ended.
+results=$logs/results
+# The process groups of the running steps, and of those in the background.
+running=() background=()
+
+begin_steps() {
+    rm -rf "$logs"
+    mkdir -p "$logs"
+    : >"$results"
+}
+
+stop_steps() {
+    local group
+    for group in "${running[@]}" "${background[@]}"; do kill -TERM -- "-$group" 2>/dev/null || true; done
+}
+
+log_of() { printf '%s/%s.log' "$logs" "${1//[^a-z0-9]/-}"; }
+
+# The first failures, wherever they are in the log, and then its end.
+show_failure() {
+    say "--- what failed, in $1 ---"
+    grep -nE -A 8 '^[Ee]rror|panicked at|^---- .* ----$|reason:' "$1" | head -n 100 >&2 || true
+    say '--- its end ---'
+    tail -n 20 "$1" >&2
+    say '---'
+    # A linker that ran out of space seldom says so.
+    if [ "$(df -Pk "$target" | awk 'NR == 2 { print $4 }')" -lt $((2 * 1024 * 1024)) ]; then
+        say "the disk of $target is nearly full; ./dev test --all takes about 8 GiB"
+    fi
+}
+
+# The body of a step, in a process group of its own.
+run_step() {
+    local name=$1 began=$SECONDS result=passed limit=3600 work
+    shift
+    if $long; then limit=$((3 * 3600)); fi
+    "$@" >"$(log_of "$name")" 2>&1 </dev/null &
+    work=$!
+    while kill -0 "$work" 2>/dev/null && [ $((SECONDS - began)) -lt "$limit" ]; do sleep 0.2; done
+    if kill -0 "$work" 2>/dev/null; then
+        result=FAILED
+        echo "error: stopped after $((limit / 60)) minutes" >>"$(log_of "$name")"
+    else
+        wait "$work" || result=FAILED
+    fi
+    echo "$result $((SECONDS - began)) $name" >>"$results"
+    say "$(printf '%-8s %-40s %4d s' "$result" "$name" $((SECONDS - began)))"
+    # Whatever the step has left running ends with it.
+    kill -TERM 0
+}
+
+# Waits until at most so many steps run.
+wait_for_steps() {
+    local group alive
+    while [ ${#running[@]} -gt "${1:-0}" ]; do
+        sleep 0.1
+        alive=()
+        for group in "${running[@]}"; do
+            if kill -0 "$group" 2>/dev/null; then alive+=("$group"); fi
+        done
+        running=("${alive[@]}")
+    done
+}
+
+spawn_step() {
+    [ ! -t 2 ] || say "…        $1"
+    set -m
+    run_step "$@" &
+    set +m
+    disown
+}
+
+# step NAME COMMAND…: starts it as soon as there is room.
+step() {
+    wait_for_steps $((width - 1))
+    spawn_step "$@"
+    running+=("$!")
+}
+
+# The same, with no other step beside it.
+step_alone() {
+    wait_for_steps
+    step "$@"
+    wait_for_steps
+}
+
+# The same, without taking up room. The command should have a low priority.
+step_in_background() {
+    spawn_step "$@"
+    background+=("$!")
+}
+
+all_passed() { ! grep -q ^FAILED "$results"; }
+
+# Waits for all steps. Shows what failed and a table; with --json, those go to stderr and one line to stdout.
+finish() {
+    running+=("${background[@]}") background=()
+    wait_for_steps
+    local passed=true verdict=passed rows='' result seconds name reason table
+    all_passed || passed=false verdict=FAILED
+    while read -r result seconds name; do
+        reason=''
+        if [ "$result" = FAILED ]; then
+            reason="see $(log_of "$name")"
+            show_failure "$(log_of "$name")"
+        fi
+        rows+=$(printf '%s{"name":"%s","result":"%s","seconds":%d,"reason":"%s"}' \
+            "${rows:+,}" "$name" "${result,,}" "$seconds" "$reason")
+    done <"$results"
+    table=$(
+        echo 'The ten slowest steps, and all that failed:'
+        { sort -k2,2nr "$results" | awk 'NR <= 10 || $1 == "FAILED"'; echo "$verdict $SECONDS all together"; } |
+            while read -r result seconds name; do printf '%-8s %-40s %4d s\n' "$result" "$name" "$seconds"; done
+    )
+    if $json; then
+        say "$table"
+        printf '{"passed":%s,"seconds":%d,"steps":[%s]}\n' "$passed" "$SECONDS" "$rows"
+    else
+        printf '%s\n' "$table"
+    fi
+    $passed
+}

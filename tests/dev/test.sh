@@ -1,0 +1,251 @@
+# shellcheck shell=bash
+# ./dev test and ./dev check. Sourced by ./dev.
+#
+# An area is read twice: first to learn what to build, then to run it. The executables are started
+# directly, because cargo would lock the target directory, and could not pick one crate's unit tests
+# without changing the features.
+
+# Features depend on the packages that are selected. So there are just two selections, one for the core
+# areas and one for the rest, and nothing is built twice within a run.
+features=(--workspace --locked --features
+    'accede-link/reqwest,accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator')
+core=("${features[@]}" --exclude={accede-bench,accede-fuzz-replay,accede-models,locks-example})
+everything=("${features[@]}" --features accede-brokers/all)
+
+# The build sees the agent without sqlx's macros, and the lints see it with them.
+linted=("${everything[@]}" --features accede-rm-agent/check-with-sqlx-macros)
+
+# By FOLDER:TARGET.
+declare -A executables=() planned=()
+# Cargo's flags for the integration tests and programs that are needed, and for the unit tests.
+targets=() unit_targets=()
+planning=true filter=''
+
+shell_scripts() { git grep -lE '^(#!.*[/ ](ba)?sh|# shellcheck shell=.*)$' -- ':!*.md' ':!*.rs'; }
+
+lint() {
+    cargo fmt --all --check
+    # shellcheck disable=SC2046 # No path has a space.
+    shellcheck --external-sources --check-sourced $(shell_scripts | grep -v ^tests/dev/)
+    # Advisories change from day to day. They are checked by hand before a release.
+    cargo deny --all-features check bans licenses sources --hide-inclusion-graph
+    cargo clippy "${linted[@]}" --all-targets -- -D warnings
+    RUSTDOCFLAGS='-D warnings' cargo doc "${linted[@]}" --no-deps
+}
+
+# nicely INCREMENT COMMAND…
+nicely() {
+    renice -n "$1" -p "$BASHPID" >/dev/null
+    "${@:2}"
+}
+
+build() {
+    local programs=() messages=$logs/artifacts.json cargo=(--message-format=json-render-diagnostics "${selection[@]}")
+    if [ ${#areas[@]} -gt 1 ]; then
+        cargo build "${cargo[@]}" --bins --tests >"$messages"
+        return
+    fi
+    if [ -n "${needs[${areas[0]}]}" ]; then programs=(--bin={accede,accede-test-servers}); fi
+    # Any test switches on the features of dev-dependencies, which all other builds have.
+    cargo build "${cargo[@]}" --test stories "${programs[@]}" "${targets[@]}" >"$messages"
+    [ ${#unit_targets[@]} = 0 ] || cargo test --no-run "${cargo[@]}" "${unit_targets[@]}" >>"$messages"
+}
+
+find_executables() {
+    local folder kind name path
+    while IFS='|' read -r folder kind name path; do
+        if [ "$kind" = lib ] || [ "$kind" = proc-macro ]; then name=lib; fi
+        executables[${folder#"$PWD"/}:$name]=$path
+    done < <(sed -nE 's#.*"manifest_path":"([^"]*)/Cargo.toml","target":\{"kind":\["([^"]*)"\][^}]*"name":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)".*#\1|\2|\3|\4#p' \
+        "$logs/artifacts.json")
+}
+
+# Fails for a test executable that would silently never run.
+every_executable_has_an_area() {
+    local name
+    for name in "${!executables[@]}"; do
+        [ -n "${planned[$name]:-}" ] || { echo "error: $name is in no area; add it to tests/dev/areas.sh"; return 1; }
+    done
+}
+
+start_databases() {
+    local variables
+    coproc databases { exec "$target/debug/accede-test-servers"; }
+    # The servers stop when this script ends, and the pipe closes.
+    read -ra variables <&"${databases[0]}"
+    export "${variables[@]?}"
+}
+
+run_suite() {
+    cd "${1%:*}" || return
+    if [ "${ACCEDE_TEST_SERVER:-}" = mysql ]; then unset ACCEDE_TEST_MARIADB_URL; fi
+    # The guide compiles for minutes, beside tests that have timeouts.
+    if [ "$area" = guide ]; then renice -n 5 -p "$BASHPID" >/dev/null; fi
+    CARGO_MANIFEST_DIR=$PWD "${executables[$1]}" "${@:2}"
+}
+
+suite() {
+    local name=$1 label="$area $1${ACCEDE_TEST_SERVER:+ on $ACCEDE_TEST_SERVER}" matches
+    shift
+    if $planning; then
+        planned[$name]=1
+        if [ "${name#*:}" = lib ]; then
+            [[ ${unit_targets[*]} = *--lib* ]] || unit_targets+=(--lib)
+        elif [[ ${name#*:} =~ ^(accede|shop) ]]; then
+            unit_targets+=("--bin=${name#*:}")
+        else
+            targets+=("--test=${name#*:}")
+        fi
+        return
+    fi
+    if [ -n "$filter" ]; then
+        mapfile -t matches < <("${executables[$name]}" --list "$@" | sed -n 's/: test$//p' | grep -F -- "$filter")
+        [ ${#matches[@]} -gt 0 ] || return 0
+        set -- --exact "${matches[@]}"
+    fi
+    "${start:-step}" "$label" run_suite "$name" "$@"
+    ran_any=true
+}
+
+demo_run() {
+    local label="demo ${*//--scenario=*/}"
+    label=$(xargs <<<"${label//--/}")
+    if $planning; then
+        targets+=(--bin=shop-{demo,order,stock,account,front,gateway})
+    elif [[ $label = *"$filter"* ]]; then
+        step "$label" demo_passes "$@"
+        ran_any=true
+    fi
+}
+
+alone() { start=step_alone "$@"; }
+
+# What only --long runs.
+long_steps() {
+    step_alone 'planted bugs' cargo test --profile sim --locked -p accede-core --features planted-bugs --test stories small_worlds::
+    step_alone 'simulated clusters' simulated_clusters
+    step_alone 'upgrade from 30e0147' upgrade_from 30e0147
+    step_alone 'upgrade from 9a19cc0' upgrade_from 9a19cc0
+    step_alone 'traces in the collector' traces_in_collector
+    step_alone 'package' coordinator/packaging/build
+    step_alone 'package in a clean Debian' coordinator/packaging/check
+}
+
+# Many seeds with optimizations, then the bugs that are planted in the log.
+simulated_clusters() {
+    local run=(cargo test --profile sim --locked -p accede-raft-sim --features planted-bugs)
+    ACCEDE_TEST_RAFT_SEEDS=0..1000 "${run[@]}"
+    "${run[@]}" -- --ignored
+}
+
+# A daemon of a released commit gets load, is upgraded, and grows to a cluster.
+upgrade_from() {
+    local old=$target/released/$1
+    mkdir -p "$old"
+    git archive "$1" | tar -x -C "$old"
+    cargo build --locked --manifest-path "$old/Cargo.toml" --target-dir "$old/target" -p accede-cli
+    ACCEDE_TEST_OLD_DAEMON=$old/target/debug/accede run_suite tests/system:cluster one_node_is_upgraded
+}
+
+# The tests of traces again, with the OpenTelemetry Collector as their receiver.
+traces_in_collector() {
+    go build -C tests/system/collector -o "$target/collector" .
+    ACCEDE_TEST_COLLECTOR=$target/collector run_suite tests/system:browser traces::
+}
+
+# More generated cases, and more crashes of the log and the daemon.
+look_harder() {
+    export PROPTEST_CASES=${PROPTEST_CASES:-5000}
+    export ACCEDE_TEST_LOG_SEEDS=${ACCEDE_TEST_LOG_SEEDS:-0..2000}
+    export ACCEDE_TEST_KILLS=${ACCEDE_TEST_KILLS:-500}
+    export ACCEDE_TEST_FAULT_SECONDS=${ACCEDE_TEST_FAULT_SECONDS:-3600}
+    export ACCEDE_TEST_POWER_LOSSES=${ACCEDE_TEST_POWER_LOSSES:-500}
+    export ACCEDE_TEST_CASES=${ACCEDE_TEST_CASES:-20000}
+    export ACCEDE_TEST_FINISHED=${ACCEDE_TEST_FINISHED:-1000000}
+    export ACCEDE_TEST_OPEN=${ACCEDE_TEST_OPEN:-1000000}
+    # Statements of the proof that what AT accepts is undone.
+    export ACCEDE_TEST_STATEMENTS=${ACCEDE_TEST_STATEMENTS:-10000}
+    # Pairs of transactions on generated constraints, on each database.
+    export ACCEDE_TEST_PAIRS=${ACCEDE_TEST_PAIRS:-5000}
+    # The guide's `cargo install`, which takes a release build.
+    export ACCEDE_TEST_INSTALL=${ACCEDE_TEST_INSTALL:-1}
+    export ACCEDE_TEST_SEATA=${ACCEDE_TEST_SEATA:-1.4.2,1.5.2,1.6.1,1.8.0,2.5.0-starter,2.6.0}
+}
+
+# What the proof of AT ran goes to stderr. With --long --json, a line for each database follows the result.
+show_proof() {
+    compgen -G "$logs/proof/*.txt" >/dev/null || return 0
+    if $long; then cat "$logs"/proof/*.txt >&2; fi
+    if $long && $json; then cat "$logs"/proof/*.json; fi
+}
+
+need_areas() {
+    local area wanted=''
+    for area in "$@"; do wanted+=" ${needs[$area]}"; done
+    # shellcheck disable=SC2086 # Several words.
+    need $wanted
+}
+
+run_tests() {
+    local all=false words=() argument area areas selection=("${core[@]}") ran_any=false passed=0
+    for argument in "$@"; do
+        case $argument in
+            --json) json=true ;;
+            --all) all=true ;;
+            --long) long=true ;;
+            -*) wrong_use "unknown option $argument" ;;
+            *) words+=("$argument") ;;
+        esac
+    done
+    if [ ${#words[@]} -gt 0 ]; then
+        [[ " ${all_areas[*]} " = *" ${words[0]} "* ]] || wrong_use "there is no area ${words[0]}"
+        [ ${#words[@]} -le 2 ] || wrong_use 'test takes one area and one filter'
+        ! $all || wrong_use '--all takes no area'
+        areas=("${words[0]}") filter=${words[1]:-}
+    elif $all || $long; then
+        all=true areas=("${all_areas[@]}")
+        export ACCEDE_TEST_NO_SKIPS=1
+    else
+        areas=("${core_areas[@]}")
+    fi
+    if $long; then look_harder; fi
+    if [[ " ${core_areas[*]} " != *" ${areas[0]} "* ]]; then
+        selection=("${everything[@]}")
+        need librdkafka
+    fi
+    need_areas "${areas[@]}"
+    if $all; then need linters shellcheck; fi
+
+    begin_steps
+    for area in "${areas[@]}"; do "area_$area"; done
+    planning=false
+    step_alone build build
+    all_passed || { finish; return; }
+    find_executables
+    export ACCEDE_TEST_DAEMON=$target/debug/accede ACCEDE_TEST_PROOF=$logs/proof
+    # The unit tests of macros link the standard library dynamically.
+    LD_LIBRARY_PATH=$(rustc --print target-libdir)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
+    export LD_LIBRARY_PATH
+    # Before the lints, which lock the target directory.
+    if [ ${#areas[@]} -gt 1 ]; then step_alone doctests cargo test "${selection[@]}" --doc --no-fail-fast; fi
+    if $all; then
+        step 'every executable has an area' every_executable_has_an_area
+        step_in_background lints nicely 19 lint
+    fi
+    if [ ${#areas[@]} -gt 1 ] || [[ ${needs[${areas[0]}]} = *mariadb* ]]; then start_databases; fi
+    for area in "${areas[@]}"; do "area_$area"; done
+    $ran_any || { say "error: no test of ${areas[0]} has \"$filter\" in its name"; return 2; }
+    if $all && $long; then long_steps; fi
+    finish || passed=1
+    show_proof
+    return "$passed"
+}
+
+check() {
+    [ "$*" = '' ] || [ "$*" = --json ] || wrong_use 'check takes nothing but --json'
+    [ $# = 0 ] || json=true
+    need librdkafka linters shellcheck
+    begin_steps
+    step lints lint
+    finish
+}

@@ -1,0 +1,32 @@
+//! Tables in docs/ that tests make from the code.
+
+use std::{fs, path::Path};
+
+/// The part of a page between the marks of this name is this text; with the variable `BLESS` it
+/// becomes so. `test` is what `cargo test` needs to run the caller.
+#[track_caller]
+pub fn assert_generated(page: &str, name: &str, text: &str, test: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .map(|folder| folder.join(page))
+        .find(|path| path.exists())
+        .unwrap_or_else(|| panic!("{page} is not there"));
+    let whole = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{page}: {error}"));
+    let begin = format!("<!-- begin {name} -->\n");
+    let end = format!("<!-- end {name} -->");
+    let (before, rest) = whole
+        .split_once(&begin)
+        .unwrap_or_else(|| panic!("{page}: {begin}"));
+    let (found, after) = rest
+        .split_once(&end)
+        .unwrap_or_else(|| panic!("{page}: {end}"));
+    if std::env::var_os("BLESS").is_some() {
+        let new = format!("{before}{begin}{text}{end}{after}");
+        fs::write(&path, new).expect("the page is writable");
+        return;
+    }
+    assert_eq!(
+        found, text,
+        "{page}: the part {name} is not that of the code; run\nBLESS=1 cargo test {test}"
+    );
+}

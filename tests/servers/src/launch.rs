@@ -1,0 +1,115 @@
+//! Calls the scripts in `scripts/`, which know how each server is found, created and started.
+
+use std::{
+    ffi::OsString,
+    fs::Permissions,
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use tempfile::TempDir;
+
+/// The path of a script.
+#[must_use]
+pub fn script(name: &str) -> PathBuf {
+    PathBuf::from_iter([env!("CARGO_MANIFEST_DIR"), "scripts", name])
+}
+
+/// A database server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// PostgreSQL.
+    Postgres,
+    /// MariaDB.
+    MariaDb,
+    /// The MySQL in the folder that `ACCEDE_MYSQL` names.
+    MySql,
+}
+
+impl Kind {
+    /// Creates an empty server in a new folder below `parent`.
+    ///
+    /// # Errors
+    /// If the server is not installed; the message says what to do.
+    pub fn init(self, parent: &Path) -> Result<TempDir> {
+        let folder = TempDir::with_prefix_in("accede-server-", parent)?;
+        if self == Self::MySql {
+            // Its data is copied when it starts, and it runs as another user.
+            std::fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
+            run(Command::new(script("mysql-server")).args(["install".into(), mysql()]))?;
+        } else {
+            run(&mut self.command("init", folder.path()))?;
+        }
+        Ok(folder)
+    }
+
+    /// The command line that runs the server of this folder. Options may follow.
+    #[must_use]
+    pub fn server(self, folder: &Path, port: u16) -> Vec<OsString> {
+        let mut words: Vec<OsString> = match self {
+            Self::MySql => {
+                let data = folder.join("data").into();
+                vec![script("mysql-server").into(), "run".into(), mysql(), data]
+            }
+            _ => self.words("run", folder).into(),
+        };
+        words.push(port.to_string().into());
+        words
+    }
+
+    /// The signal that stops it without waiting for its clients.
+    #[must_use]
+    pub fn stop_signal(self) -> &'static str {
+        match self {
+            Self::Postgres => "INT",
+            Self::MariaDb | Self::MySql => "TERM",
+        }
+    }
+
+    pub(crate) fn command(self, verb: &str, folder: &Path) -> Command {
+        let [program, arguments @ ..] = self.words(verb, folder);
+        let mut command = Command::new(program);
+        command.args(arguments);
+        command
+    }
+
+    fn words(self, verb: &str, folder: &Path) -> [OsString; 4] {
+        let name = match self {
+            Self::Postgres => "postgres",
+            Self::MariaDb | Self::MySql => "mariadb",
+        };
+        let script = script("database-server");
+        [script.into(), name.into(), verb.into(), folder.into()]
+    }
+
+    /// Starts a new server, which ends and removes its files when the child's input closes.
+    pub(crate) fn supervised(self, parent: &Path, port: u16, options: &str) -> Child {
+        let folder = self.init(parent).expect("a new server").keep();
+        Command::new(script("supervise"))
+            .arg(self.stop_signal())
+            .arg(&folder)
+            .args(self.server(&folder, port))
+            .args(options.split_whitespace())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            // Ctrl-C must not end the supervisor before it has cleaned up.
+            .process_group(0)
+            .spawn()
+            .expect("a shell")
+    }
+}
+
+fn mysql() -> OsString {
+    let default = || std::env::temp_dir().join("accede-mysql").into();
+    std::env::var_os("ACCEDE_MYSQL").unwrap_or_else(default)
+}
+
+pub(crate) fn run(command: &mut Command) -> Result<()> {
+    let output = command.output().with_context(|| format!("{command:?}"))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?}: {}", said.trim());
+    Ok(())
+}

@@ -1,0 +1,17 @@
+//! Starts the database servers that all tests of one run share, and prints the variables that name
+//! them. They end when standard input closes.
+
+use std::io::{self, Write as _};
+
+use accede_test_servers::{mariadb, postgres};
+
+fn main() -> io::Result<()> {
+    let (postgres, mariadb) = (postgres::start(), mariadb::start());
+    writeln!(
+        io::stdout(),
+        "ACCEDE_TEST_DATABASE_URL={} ACCEDE_TEST_MARIADB_URL={}",
+        postgres.base_url,
+        mariadb.base_url
+    )?;
+    io::copy(&mut io::stdin(), &mut io::sink()).map(drop)
+}

@@ -1,0 +1,40 @@
+//! Loopback ports for servers that tests start, and that keep them across restarts.
+
+use std::{
+    net::{Ipv4Addr, TcpListener, UdpSocket},
+    ops::Range,
+    sync::{Mutex, PoisonError},
+};
+
+/// Above the ports that Linux hands out by itself, and those that the demo takes.
+const PORTS: Range<u16> = 61_000..65_500;
+/// How many a process reserves at a time.
+const BLOCK: u16 = 20;
+
+/// A free port that no other test has, in this process or another.
+///
+/// # Panics
+/// If no port is free.
+#[must_use]
+pub fn free_port() -> u16 {
+    static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
+        match reserved.find(is_free) {
+            Some(port) => return port,
+            None => *reserved = reserve(),
+        }
+    }
+}
+
+/// A UDP socket on the first port of a block is the lock on it. It stays open until the process ends.
+fn reserve() -> Range<u16> {
+    let mut blocks = PORTS.step_by(BLOCK.into());
+    let locked = blocks.find(|first| {
+        let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, *first));
+        lock.map(std::mem::forget).is_ok()
+    });
+    let first = locked.expect("a free block of ports on loopback");
+    first..first + BLOCK
+}

@@ -1,0 +1,31 @@
+//! What people look at: the console in a real Chromium, traces in a collector, and figures in a real
+//! Prometheus.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod access;
+mod browser;
+mod collector;
+mod lists;
+mod looks;
+mod on_prometheus;
+mod other_origin;
+mod repair;
+mod shop;
+mod traces;
+
+use std::time::Duration;
+
+use accede_test_servers::until;
+use anyhow::Result;
+
+/// A browser may start slowly on a loaded machine.
+const SOON: Duration = Duration::from_secs(90);
+
+/// Serves these routes as long as the test runs. Returns their URL.
+async fn serve(routes: axum::Router) -> Result<String> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}", listener.local_addr()?);
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    Ok(url)
+}

@@ -1,0 +1,246 @@
+//! The same stories with each of DTM's SDKs, as far as it has the kind of transaction. `tests/system/dtm` has
+//! their services.
+
+use accede_test_servers::{mariadb, postgres};
+use anyhow::{Context as _, Result, ensure};
+use tokio::process::Command;
+
+use crate::{
+    fixture::Fixture,
+    program::{self, Program, jdbc},
+    sql::sql,
+};
+
+const BARRIER: &str = "(trans_type varchar(45), gid varchar(128), branch_id varchar(128), op varchar(45),
+    barrier_id varchar(45), reason varchar(45), CONSTRAINT uniq_barrier UNIQUE (gid, branch_id, op, barrier_id))";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Sdk {
+    GoByHttp,
+    GoByGrpc,
+    Java,
+    Python,
+}
+
+impl Sdk {
+    async fn start(self, ground: &Fixture, database: &str) -> Result<Program> {
+        let (build, [http, grpc]) = (|name| program::build("dtm", name), &ground.dtm);
+        let (mut command, rest) = match self {
+            Self::GoByHttp | Self::GoByGrpc => (
+                Command::new(build("go").await? + "/service"),
+                database.to_owned(),
+            ),
+            Self::Java => (
+                program::java(&build("java").await?, "Service"),
+                jdbc(database),
+            ),
+            Self::Python => (Command::new("python3"), database.to_owned()),
+        };
+        if self == Self::Python {
+            command.arg(build("python").await? + "/service.py");
+        }
+        let (door, protocol) = if self == Self::GoByGrpc {
+            (grpc, "grpc")
+        } else {
+            (http, "http")
+        };
+        Program::start(command.args([door, &ground.service, &rest, protocol])).await
+    }
+}
+
+struct Shop {
+    sdk: Sdk,
+    ground: Fixture,
+    database: String,
+    service: Program,
+}
+
+impl Shop {
+    async fn open(sdk: Sdk, database: String) -> Result<Self> {
+        let barrier = match sdk {
+            // This SDK knows no other name.
+            Sdk::Python => "DATABASE dtm_barrier; CREATE TABLE dtm_barrier.barrier",
+            _ => "TABLE barrier",
+        };
+        sql(
+            &database,
+            &format!("CREATE TABLE note (id serial, what varchar(99)); CREATE {barrier} {BARRIER}"),
+        )
+        .await?;
+        let ground = Fixture::new().await?;
+        let service = sdk.start(&ground, &database).await?;
+        Ok(Self {
+            sdk,
+            ground,
+            database,
+            service,
+        })
+    }
+
+    /// Waits for the end of a transaction, and compares the notes that it has left. Clears them.
+    async fn left(&self, gid: &str, end: &str, expected: &str) -> Result<()> {
+        self.ground
+            .until(&format!("dtm:{gid}"), &format!("has {end}"))
+            .await?;
+        // Confirms and cancels are made side by side.
+        let order = if expected.contains("try") {
+            "what"
+        } else {
+            "id"
+        };
+        let found = sql(
+            &self.database,
+            &format!("SELECT what FROM note ORDER BY {order}; DELETE FROM note"),
+        )
+        .await?;
+        ensure!(
+            found == expected,
+            "{gid}: {found:?} instead of {expected:?}"
+        );
+        Ok(())
+    }
+
+    /// The service ends in the middle of this line, and the coordinator is killed before it is back.
+    async fn dies(&mut self, line: &str) -> Result<()> {
+        let answer = self.service.ask(line).await;
+        ensure!(answer.is_err(), "{line}: {answer:?}");
+        self.restart_both().await
+    }
+
+    /// Both are killed when the coordinator has acknowledged this line, and before any of its calls succeeds.
+    async fn crashes_after(&mut self, line: &str) -> Result<()> {
+        self.service.does(&["hold", line]).await?;
+        self.restart_both().await
+    }
+
+    async fn restart_both(&mut self) -> Result<()> {
+        self.service.kill().await?;
+        self.ground.crash().await?;
+        self.service = self.sdk.start(&self.ground, &self.database).await?;
+        Ok(())
+    }
+
+    async fn sagas(&mut self) -> Result<()> {
+        self.service
+            .does(&["saga s1 a lost b", "saga s1 a lost b"])
+            .await?;
+        self.left("s1", "committed", "action a, action lost, action b")
+            .await?;
+        self.service.fails("saga s2 a lost refuse b", "").await?;
+        // Java's barrier knows nothing of compensations without an action.
+        let empty = if self.sdk == Sdk::Java {
+            "compensate refuse, "
+        } else {
+            ""
+        };
+        let undone = format!("action a, action lost, {empty}compensate lost, compensate a");
+        self.left("s2", "rolled back", &undone).await?;
+        self.crashes_after("saga s3 a b").await?;
+        self.left("s3", "committed", "action a, action b").await
+    }
+
+    async fn tcc(&mut self) -> Result<()> {
+        self.service.does(&["tcc t1 a lost"]).await?;
+        self.left(
+            "t1",
+            "committed",
+            "confirm a, confirm lost, try a, try lost",
+        )
+        .await?;
+        self.service.fails("tcc t1 a", "").await?;
+        self.service.fails("tcc t2 a refuse", "").await?;
+        self.left("t2", "rolled back", "cancel a, try a").await?;
+        self.crashes_after("tcc t3 a").await?;
+        self.left("t3", "committed", "confirm a, try a").await
+    }
+
+    async fn messages(&mut self) -> Result<()> {
+        self.service.does(&["msg m1 paid lost a"]).await?;
+        self.left("m1", "committed", "msg paid, action lost, action a")
+            .await?;
+        self.service.fails("msg m2 refuse a", "sold out").await?;
+        self.left("m2", "rolled back", "").await?;
+        self.dies("msg m3 die-after a").await?;
+        self.left("m3", "committed", "msg die-after, action a")
+            .await?;
+        self.dies("msg m4 die-before a").await?;
+        self.left("m4", "rolled back", "").await
+    }
+
+    async fn xa(&mut self) -> Result<()> {
+        self.service.does(&["xa x1 a b"]).await?;
+        self.left("x1", "committed", "action a, action b").await?;
+        self.service.fails("xa x2 a refuse", "sold out").await?;
+        self.left("x2", "rolled back", "").await?;
+        self.crashes_after("xa x3 a").await?;
+        self.left("x3", "committed", "action a").await
+    }
+
+    async fn workflows(&mut self) -> Result<()> {
+        ensure!(
+            self.service
+                .does(&["workflow w1 a b", "workflow w1 a b"])
+                .await?
+                == "ABAB"
+        );
+        self.left("w1", "committed", "action a, action b").await?;
+        for _ in 0..2 {
+            self.service
+                .fails("workflow w2 a refuse", "sold out")
+                .await?;
+        }
+        self.left("w2", "rolled back", "action a, rollback a")
+            .await?;
+        self.dies("workflow w3 a die b").await?;
+        self.left("w3", "committed", "action a, action die, action b")
+            .await?;
+        ensure!(self.service.does(&["workflow w3 a die b"]).await? == "ADIEB");
+        Ok(())
+    }
+}
+
+async fn stories(sdk: Sdk, database: String) -> Result<()> {
+    let mut shop = Shop::open(sdk, database).await?;
+    shop.sagas().await.context("sagas")?;
+    shop.tcc().await.context("TCC")?;
+    if sdk != Sdk::Java {
+        shop.messages().await.context("messages")?;
+    }
+    if matches!(sdk, Sdk::GoByHttp | Sdk::GoByGrpc) {
+        shop.xa().await.context("XA")?;
+        shop.workflows().await.context("workflows")?;
+    }
+    Ok(())
+}
+
+mod on_go {
+    use super::*;
+
+    #[tokio::test]
+    async fn by_http_on_mariadb() -> Result<()> {
+        stories(Sdk::GoByHttp, mariadb::database().await).await
+    }
+
+    #[tokio::test]
+    async fn by_grpc_on_postgres() -> Result<()> {
+        stories(Sdk::GoByGrpc, postgres::database().await).await
+    }
+}
+
+mod on_java {
+    use super::*;
+
+    #[tokio::test]
+    async fn on_mariadb() -> Result<()> {
+        stories(Sdk::Java, mariadb::database().await).await
+    }
+}
+
+mod on_python {
+    use super::*;
+
+    #[tokio::test]
+    async fn on_mariadb() -> Result<()> {
+        stories(Sdk::Python, mariadb::database().await).await
+    }
+}

@@ -1,0 +1,110 @@
+//! A daemon with the ports for clients of Seata and DTM.
+
+use std::time::Duration;
+
+use accede_tests::{
+    daemon::{Daemon, binary, free_port, without_settings},
+    eventually,
+};
+use anyhow::{Context as _, Result};
+use tempfile::TempDir;
+use tokio::process::Command;
+
+use crate::SOON;
+
+const LOOK: Duration = Duration::from_millis(50);
+
+pub(crate) struct Fixture {
+    pub(crate) daemon: Option<Daemon>,
+    port: u16,
+    /// Where Seata's clients connect.
+    pub(crate) door: String,
+    /// Where DTM's SDKs connect, by HTTP and by gRPC.
+    pub(crate) dtm: [String; 2],
+    /// The only address that the daemon may call.
+    pub(crate) service: String,
+    pub(crate) folder: TempDir,
+}
+
+fn free_address() -> String {
+    format!("127.0.0.1:{}", free_port())
+}
+
+impl Fixture {
+    pub(crate) async fn new() -> Result<Self> {
+        let mut ground = Self {
+            daemon: None,
+            port: free_port(),
+            door: String::new(),
+            dtm: [free_address(), free_address()],
+            service: free_address(),
+            folder: tempfile::tempdir()?,
+        };
+        ground.move_door().await?;
+        Ok(ground)
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.port)
+    }
+
+    /// Kills the daemon and starts it again.
+    pub(crate) async fn crash(&mut self) -> Result<()> {
+        self.daemon = None;
+        let (seata, [http, grpc], service) = (&self.door, &self.dtm, &self.service);
+        let callbacks = format!("http://{service} grpc://{service}");
+        let flags = [
+            ["--segment-bytes", "8MiB"],
+            ["--seata-listen", seata],
+            ["--dtm-listen", http],
+            ["--dtm-grpc-listen", grpc],
+            ["--saga-callbacks", &callbacks],
+        ];
+        self.daemon = Some(
+            Daemon::spawn_as(
+                binary(),
+                &self.folder.path().join("data"),
+                self.port,
+                flags.as_flattened(),
+            )?
+            .serving(SOON)
+            .await?,
+        );
+        Ok(())
+    }
+
+    /// The same, with another address for Seata's clients.
+    pub(crate) async fn move_door(&mut self) -> Result<()> {
+        self.door = free_address();
+        self.crash().await
+    }
+
+    pub(crate) async fn accede(&self, words: &str) -> String {
+        let mut command = Command::new(binary());
+        without_settings(command.as_std_mut());
+        let output = command
+            .args(["--coordinator", &self.url()])
+            .args(words.split(' '))
+            .output()
+            .await
+            .unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    /// Waits until `accede tx why` has these words.
+    pub(crate) async fn until(&self, xid: &str, words: &str) -> Result<()> {
+        let why = async || self.accede(&format!("tx why {xid}")).await;
+        let found = eventually(words, SOON, async || {
+            // Each look starts a process.
+            tokio::time::sleep(LOOK).await;
+            why().await.contains(words).then_some(())
+        })
+        .await;
+        found.context(why().await)
+    }
+
+    pub(crate) async fn repair(&self, xid: &str, verb: &str) {
+        self.accede(&format!("tx repair {xid} {verb} --by ann --reason seen"))
+            .await;
+    }
+}

@@ -1,0 +1,14 @@
+//! The libraries of Seata and DTM at a real daemon. What counts is what the databases hold in the end.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod dtm;
+mod fixture;
+mod program;
+mod seata;
+mod sql;
+
+use std::time::Duration;
+
+/// Seata's clients may take over a minute to connect again.
+const SOON: Duration = Duration::from_secs(150);

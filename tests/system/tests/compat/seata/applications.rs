@@ -1,0 +1,75 @@
+//! Several applications of Seata's Java client at one coordinator: each branch is finished by the right one.
+
+use accede_test_servers::{free_port, postgres};
+use anyhow::{Result, ensure};
+
+use super::java::{self, TABLES};
+use crate::{fixture::Fixture, sql::sql};
+
+/// A URL of the database with a user whose schema has tables of its own.
+async fn with_own_schema(database: &str, name: &str) -> Result<[String; 2]> {
+    let user = format!("{name}_{}", free_port());
+    let create = format!("CREATE ROLE {user} LOGIN; CREATE SCHEMA AUTHORIZATION {user}");
+    sql(database, &format!("DROP ROLE IF EXISTS {user}; {create}")).await?;
+    let url = format!("postgres://{user}@{}", database.split_once('@').unwrap().1);
+    sql(&url, TABLES).await?;
+    Ok([url.clone(), url])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_waits_for_its_own_application_even_if_another_has_the_same_url() -> Result<()> {
+    let (mut ground, database) = (Fixture::new().await?, postgres::database().await);
+    let of_orders = with_own_schema(&database, "orders").await?;
+    let of_billing = with_own_schema(&database, "billing").await?;
+    let start = async |ground: &Fixture, name, urls| {
+        java::start_with("2.6.0", ground, urls, &[("APPLICATION", name)]).await
+    };
+    let (mut orders, mut billing) = tokio::try_join!(
+        start(&ground, "orders", &of_orders),
+        start(&ground, "billing", &of_billing)
+    )?;
+    let xid = orders
+        .does(&["order", "at UPDATE stock SET n = 7 WHERE id = 1"])
+        .await?;
+    orders.kill().await?;
+    ground.accede(&format!("tx rollback {xid}")).await;
+    let waits = "no instance of the application \"orders\"";
+    ground.until(&xid, waits).await?;
+
+    ground.crash().await?;
+    billing.kill().await?;
+    let mut billing = start(&ground, "billing", &of_billing).await?;
+    billing
+        .does(&["order", "at UPDATE stock SET n = 1 WHERE id = 2", "return"])
+        .await?;
+    ground.until(&xid, waits).await?;
+
+    let _orders = start(&ground, "orders", &of_orders).await?;
+    ground.until(&xid, "has rolled back").await?;
+    ensure!(sql(&of_orders[0], "SELECT n FROM stock WHERE id = 1").await? == "0");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_try_through_dubbo_is_finished_by_its_provider() -> Result<()> {
+    let (ground, database) = (Fixture::new().await?, postgres::database().await);
+    sql(&database, TABLES).await?;
+    let (urls, port) = ([database.clone(), database], free_port().to_string());
+    let start = async |name: &str| {
+        let variables = [("APPLICATION", name), ("DUBBO_PORT", &*port)];
+        java::start_with("1.6.1-dubbo", &ground, &urls, &variables).await
+    };
+    let (_provider, mut consumer) = (start("provider").await?, start("consumer").await?);
+
+    let xid = consumer.does(&["order", "Hold 1", "return"]).await?;
+    ground.until(&xid, "has committed").await?;
+    let xid = consumer.does(&["order", "Hold 2"]).await?;
+    consumer.fails("throw", "sold out").await?;
+    ground.until(&xid, "has rolled back").await?;
+    let notes = sql(&urls[0], "SELECT what FROM note").await?;
+    ensure!(notes == "confirm 1 null, cancel 2 null", "{notes}");
+
+    let xid = consumer.does(&["order", "Hold broken"]).await?;
+    ground.accede(&format!("tx commit {xid}")).await;
+    ground.until(&xid, "see its log").await
+}

@@ -1,0 +1,118 @@
+//! Frames written by hand: the ways of `seata-go`, rare answers, and what is refused.
+
+use accede_tests::seata::{ASK, frame, text};
+use anyhow::{Result, ensure};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::wire::{AT, Client, DSN, XA};
+use crate::{SOON, fixture::Fixture};
+
+#[tokio::test]
+async fn a_client_in_go_is_repaired_and_hears_of_no_false_commit() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let (mut go, mut second) = (
+        Client::go(&ground, DSN).await?,
+        Client::go(&ground, "").await?,
+    );
+    let xid = go.begin().await?;
+    go.register(&xid, AT, "stock:1").await?;
+    ground.accede(&format!("tx rollback {xid}")).await;
+    // "Committed" ends no rollback. Then: others have changed the rows.
+    go.answer(5, 5).await?;
+    go.answer(5, 10).await?;
+    ground.until(&xid, "is stuck").await?;
+    go.send(&frame(ASK, 3, 7, &[&text(&xid), &text("")]))
+        .await?;
+    ensure!(go.ask(15, &[&text(&xid), &text("")]).await?.fields == [1, 0, 12]);
+    ground.repair(&xid, "apply").await;
+    ground.until(&xid, "cannot overwrite rows").await?;
+    ground.repair(&xid, "accept").await;
+    second.send(&go.order(3, 5).await?).await?;
+    ground.until(&xid, "has rolled back").await?;
+
+    let shown = ground.accede("status").await + &ground.daemon.as_ref().unwrap().output();
+    ensure!(
+        shown.contains("seata:tcp(db:3306)/shop") && !shown.contains("secret"),
+        "{shown}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_branch_of_xa_that_is_gone_does_not_count_as_committed_at_once() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut go = Client::go(&ground, DSN).await?;
+    let xid = go.begin().await?;
+    go.register(&xid, XA, "").await?;
+    ground.accede(&format!("tx commit {xid}")).await;
+    go.answer(3, 11).await?;
+    ground.until(&xid, "has not prepared the branch").await?;
+    ground.repair(&xid, "retry").await;
+    go.answer(3, 11).await?;
+    go.answer(3, 5).await?;
+    ground.until(&xid, "has committed").await
+}
+
+#[tokio::test]
+async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut go = Client::go(&ground, DSN).await?;
+    let (xid, many) = (
+        go.begin().await?,
+        (0..200_000)
+            .map(|row| format!("{row},"))
+            .collect::<String>(),
+    );
+    for (xid, kind, rows, reason) in [
+        (
+            "10.0.0.5:8091:2612345678901234",
+            AT,
+            "t:1",
+            "is not an XID that this coordinator gives",
+        ),
+        (&*xid, AT, &*format!("t:{many}"), "20000"),
+        (&*xid, 2, "", "state machines are not served"),
+    ] {
+        let answer = go.register(xid, kind, rows).await?;
+        ensure!(
+            answer[0] == 0 && String::from_utf8_lossy(&answer).contains(reason),
+            "{reason}"
+        );
+    }
+    let with = |place: usize, byte| {
+        let mut bytes = frame(ASK, 1, 15, &[&[0; 4]]);
+        bytes[place] = byte;
+        bytes
+    };
+    for (bytes, reason) in [
+        (
+            b"PRI * HTTP/2.0\r\n".to_vec(),
+            "does not speak Seata's protocol",
+        ),
+        (with(10, 22), "codec 22"),
+        (with(11, 1), "compressor 1"),
+        (with(3, 255), "at most 4194304"),
+        (with(17, 99), "message type 99"),
+        (with(18, 99), "damaged"),
+        (with(2, 2), "did not register first"),
+    ] {
+        let mut stream = TcpStream::connect(&ground.door).await?;
+        stream.write_all(&bytes).await?;
+        ensure!(timeout(SOON, stream.read(&mut [0])).await?? == 0);
+        accede_tests::eventually(reason, SOON, async || {
+            ground.daemon.as_ref()?.output().find(reason)
+        })
+        .await?;
+    }
+    ensure!(
+        ground
+            .accede("check-config --seata-listen 192.0.2.1:8091")
+            .await
+            .contains("neither TLS nor logins")
+    );
+    Ok(())
+}

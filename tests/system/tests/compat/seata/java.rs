@@ -1,0 +1,66 @@
+//! A process of the service in `tests/system/seata`.
+
+use std::{fs, path::Path};
+
+use anyhow::Result;
+
+use crate::{
+    fixture::Fixture,
+    program::{self, Program, jdbc},
+};
+
+pub(super) const TABLES: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int); INSERT INTO stock VALUES (1, 0), (2, 0);
+    CREATE TABLE note (what varchar(99));
+    CREATE TABLE undo_log (id serial, branch_id bigint, xid varchar(128), context varchar(128), rollback_info BLOB,
+        log_status int, log_created timestamp NULL, log_modified timestamp NULL, UNIQUE (xid, branch_id))";
+
+/// `databases`: the URLs of that for AT and that for XA.
+pub(super) async fn start(
+    version: &str,
+    ground: &Fixture,
+    databases: &[String; 2],
+) -> Result<Program> {
+    start_with(version, ground, databases, &[]).await
+}
+
+/// The same with environment variables.
+pub(super) async fn start_with(
+    version: &str,
+    ground: &Fixture,
+    databases: &[String; 2],
+    variables: &[(&str, &str)],
+) -> Result<Program> {
+    let built = program::build("seata", version).await?;
+    let home = tempfile::tempdir_in(&ground.folder)?.keep();
+    let mut java = program::java(&built, set_up(&home, version, &ground.door)?);
+    Program::start(
+        java.args(databases.iter().map(|url| jdbc(url)))
+            .envs(variables.iter().copied())
+            .current_dir(home),
+    )
+    .await
+}
+
+/// Writes what docs/from-seata.md tells users to write. Returns the main class.
+fn set_up(home: &Path, version: &str, door: &str) -> Result<&'static str> {
+    if version.ends_with("starter") {
+        let lines = format!(
+            "seata.registry.type=file\nseata.service.vgroup-mapping.shop=default\nseata.service.grouplist.default={door}"
+        );
+        fs::write(home.join("application.properties"), lines)?;
+        return Ok("Boot");
+    }
+    fs::write(
+        home.join("registry.conf"),
+        "registry.type = file\nconfig { type = file, file.name = file.conf }",
+    )?;
+    fs::write(
+        home.join("file.conf"),
+        format!("service {{ vgroupMapping.shop = default, default.grouplist = {door:?} }}"),
+    )?;
+    Ok(if version.ends_with("dubbo") {
+        "Dubbo"
+    } else {
+        "Service"
+    })
+}

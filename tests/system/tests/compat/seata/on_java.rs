@@ -1,0 +1,280 @@
+//! The same stories with each version of `seata-all`. Two processes share a database for AT and one for XA.
+
+use accede_link::propagate;
+use accede_proto::XID_HEADER_SEATA;
+use accede_rm_agent::{RmAgent, schema};
+use accede_test_servers::{mariadb, postgres};
+use accede_tests::eventually;
+use accede_tm_client::{Options, TransactionClient};
+use anyhow::{Context as _, Result, ensure};
+use axum::http::HeaderMap;
+use sqlx::raw_sql;
+
+use super::java::{self, TABLES};
+use crate::{SOON, fixture::Fixture, program::Program, sql::sql};
+
+const AT: &str = "at UPDATE stock SET n = n + 1 WHERE id = 1";
+const XA: &str = "xa UPDATE stock SET n = n + 1 WHERE id = 1";
+const FREE_ROW: &str = "locked UPDATE stock SET n = n + 1 WHERE id = 2";
+
+struct Shop<'a> {
+    version: &'a str,
+    ground: Fixture,
+    databases: [String; 2],
+    front: Program,
+    other: Program,
+}
+
+impl Shop<'_> {
+    /// What the story has left in the row of AT, in that of XA, and in the notes. Clears all three.
+    async fn left(&self, expected: [&str; 3]) -> Result<()> {
+        let (row, [at, xa]) = (
+            "SELECT n FROM stock WHERE id = 1; UPDATE stock SET n = 0",
+            &self.databases,
+        );
+        let found = [
+            sql(at, row).await?,
+            sql(xa, row).await?,
+            sql(at, "SELECT what FROM note; DELETE FROM note").await?,
+        ];
+        ensure!(found == expected, "{found:?} instead of {expected:?}");
+        Ok(())
+    }
+
+    /// Each is over when the application hears of it.
+    async fn commit_and_rollback(&mut self) -> Result<()> {
+        let receipt = if self.version == "1.4.2" {
+            "null"
+        } else {
+            "r7"
+        };
+        let xid = self.front.does(&["order", AT]).await?;
+        self.other
+            .does(&[&format!("join {xid}"), AT, XA, "Freeze 30", "leave"])
+            .await?;
+        self.front.does(&["return"]).await?;
+        self.left(["2", "1", &format!("confirm 30 {receipt}")])
+            .await?;
+        self.front.does(&["order", AT, AT, XA, "Freeze 31"]).await?;
+        self.front.fails("throw", "sold out").await?;
+        self.left(["0", "0", &format!("cancel 31 {receipt}")])
+            .await?;
+        self.front
+            .does(&["order", "Freeze slow", "Freeze 2", "return"])
+            .await?;
+        self.left([
+            "0",
+            "0",
+            &format!("confirm slow {receipt}, confirm 2 {receipt}"),
+        ])
+        .await?;
+        self.front
+            .does(&["order", "Freeze 1", "Freeze slow"])
+            .await?;
+        self.front.fails("throw", "sold out").await?;
+        self.left([
+            "0",
+            "0",
+            &format!("cancel slow {receipt}, cancel 1 {receipt}"),
+        ])
+        .await?;
+        if self.version.starts_with('2') {
+            let xid = self.front.does(&["order", "Book 0", "return"]).await?;
+            self.ground.until(&xid, "has committed").await?;
+            self.front.does(&["order", "Book 1", "Book 2"]).await?;
+            self.front.fails("throw", "sold out").await?;
+            self.left(["0", "0", "compensate 2 null, compensate 1 null"])
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn conflict(&mut self) -> Result<()> {
+        self.front.does(&["order", AT]).await?;
+        self.other
+            .fails(&AT.replace("at ", "locked "), "Lock")
+            .await?;
+        self.other.does(&[FREE_ROW, "order"]).await?;
+        self.other.fails(AT, "Lock").await?;
+        self.other
+            .fails("at SELECT n FROM stock WHERE id = 1 FOR UPDATE", "Lock")
+            .await?;
+        self.front.fails("throw", "sold out").await?;
+        self.other.does(&[AT, "return"]).await?;
+        self.left(["1", "0", ""]).await
+    }
+
+    async fn rush(&mut self) -> Result<()> {
+        let line = [&*AT.replace("at ", "rush ")];
+        tokio::try_join!(self.front.does(&line), self.other.does(&line))?;
+        let open = async || {
+            self.ground
+                .accede("tx list --status active,rolling-back,stuck")
+                .await
+                .find("No transaction")
+        };
+        eventually("all have ended", SOON, open).await?;
+        let heard = sql(
+            &self.databases[0],
+            "SELECT count(*) FROM note; DELETE FROM note",
+        )
+        .await?;
+        ensure!(heard != "0");
+        self.left([&heard, "0", ""]).await
+    }
+
+    async fn no_rollback_reads_as_success(&mut self) -> Result<()> {
+        let xid = self.front.does(&["hurry"]).await?;
+        self.ground
+            .until(&xid, "has rolled back, because its time-out")
+            .await?;
+        self.front.fails(AT, "").await?;
+        self.front.fails("return", "").await?;
+        // The application swallows the failure of a branch.
+        let xid = self.front.does(&["order", AT]).await?;
+        self.front
+            .fails("xa INSERT INTO stock VALUES (1, 0)", "uplicate")
+            .await?;
+        self.front.fails("return", "").await?;
+        self.ground.until(&xid, "has rolled back").await?;
+        self.left(["0", "0", ""]).await
+    }
+
+    async fn changed_row(&mut self) -> Result<()> {
+        let xid = self.front.does(&["order", AT]).await?;
+        sql(&self.databases[0], "UPDATE stock SET n = 50").await?;
+        self.front.fails("throw", "").await?;
+        // Older versions take it for a passing failure, until their attempts are used up.
+        self.ground.until(&xid, "see its log").await?;
+        self.other.does(&["order"]).await?;
+        self.other.fails(AT, "Lock").await?;
+        self.other.fails("throw", "sold out").await?;
+        sql(&self.databases[0], "UPDATE stock SET n = 1").await?;
+        self.ground.repair(&xid, "retry").await;
+        self.ground.until(&xid, "has rolled back").await?;
+        self.left(["0", "0", ""]).await
+    }
+
+    async fn with_rust(&mut self) -> Result<()> {
+        let agent = || RmAgent::builder("wallet").coordinator(self.ground.url());
+        let shared = match &self.databases[0] {
+            url if url.starts_with("postgres") => agent().postgres("shared", url),
+            url => agent().mariadb("shared", url),
+        };
+        let refused = shared.start().await.unwrap_err().to_string();
+        ensure!(refused.contains("undo_log is that of Seata"), "{refused}");
+
+        let own = postgres::database().await;
+        schema::create(&own).await?;
+        sql(&own, "CREATE TABLE paid (id int PRIMARY KEY)").await?;
+        let (agent, mut sent) = (
+            agent().postgres("own", &own).start().await?,
+            HeaderMap::new(),
+        );
+        sent.insert(
+            XID_HEADER_SEATA,
+            self.front.does(&["order", AT]).await?.parse()?,
+        );
+        accede_link::context::scope(
+            propagate::read(&sent)?,
+            raw_sql("INSERT INTO paid VALUES (1)").execute(&agent.pool("own")?),
+        )
+        .await?;
+        self.front.fails("throw", "sold out").await?;
+        ensure!(sql(&own, "SELECT id FROM paid").await?.is_empty());
+
+        let client = TransactionClient::builder(self.ground.url()).build()?;
+        let tx = client.begin(Options::new("of Rust")).await?;
+        let xid = tx.xid();
+        self.other.does(&[&format!("join {xid}")]).await?;
+        self.other.fails(AT, "Xid::to_seata").await?;
+        sent.insert(XID_HEADER_SEATA, xid.to_seata().parse()?);
+        propagate::write(&mut sent, Some(tx.context()));
+        self.other
+            .does(&[
+                &format!("join {}", sent[XID_HEADER_SEATA].to_str()?),
+                AT,
+                "leave",
+            ])
+            .await?;
+        tx.roll_back("no").await?;
+        self.ground
+            .until(&xid.to_string(), "has rolled back")
+            .await?;
+        agent.shutdown().await;
+        self.left(["0", "0", ""]).await
+    }
+
+    async fn killed(mut self) -> Result<()> {
+        let xid = self.front.does(&["order", AT, XA]).await?;
+        self.ground.until(&xid, "Nothing waits").await?;
+        self.ground.crash().await?;
+        self.front.does(&[AT, "return"]).await?;
+        self.left(["2", "1", ""]).await?;
+
+        // Both services die between the phases, and the coordinator in phase two. It comes back elsewhere.
+        let (undone, kept) = (
+            self.front.does(&["order", AT]).await?,
+            self.other.does(&["order", XA]).await?,
+        );
+        drop((self.front, self.other));
+        self.ground.accede(&format!("tx rollback {undone}")).await;
+        self.ground.accede(&format!("tx commit {kept}")).await;
+        self.ground.until(&undone, "waits for an agent").await?;
+        self.ground.move_door().await?;
+        let _successor = java::start(self.version, &self.ground, &self.databases).await?;
+        self.ground.until(&undone, "has rolled back").await?;
+        self.ground.until(&kept, "has committed").await?;
+        for (url, expected) in self.databases.iter().zip(["0", "1"]) {
+            ensure!(sql(url, "SELECT n FROM stock WHERE id = 1").await? == expected);
+        }
+        Ok(())
+    }
+}
+
+/// `ACCEDE_TEST_SEATA` names other versions, with commas between them.
+async fn stories(version: &str, database: impl AsyncFn() -> String) -> Result<()> {
+    for version in std::env::var("ACCEDE_TEST_SEATA")
+        .unwrap_or(version.to_owned())
+        .split(',')
+    {
+        let (ground, databases) = (Fixture::new().await?, [database().await, database().await]);
+        for url in &databases {
+            sql(url, TABLES).await?;
+        }
+        let start = || java::start(version, &ground, &databases);
+        let (front, other) = tokio::try_join!(start(), start())?;
+        let (mut shop, of) = (
+            Shop {
+                version,
+                ground,
+                databases,
+                front,
+                other,
+            },
+            |story| format!("{version}: {story}"),
+        );
+        shop.commit_and_rollback()
+            .await
+            .context(of("commit and rollback"))?;
+        shop.conflict().await.context(of("conflict"))?;
+        shop.rush().await.context(of("rush"))?;
+        shop.no_rollback_reads_as_success()
+            .await
+            .context(of("no success"))?;
+        shop.changed_row().await.context(of("changed row"))?;
+        shop.with_rust().await.context(of("with Rust"))?;
+        shop.killed().await.context(of("killed"))?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_postgres() -> Result<()> {
+    stories("2.6.0", postgres::database).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_mariadb() -> Result<()> {
+    stories("1.4.2", mariadb::database).await
+}

@@ -1,0 +1,96 @@
+//! Who gets which order, and when, in cases that no released client produces on demand.
+
+use accede_tests::seata::{long, text};
+use anyhow::{Context as _, Result, ensure};
+
+use super::wire::{AT, Client, DSN, TCC, XA};
+use crate::fixture::Fixture;
+
+/// Types of orders, and the statuses that answer them.
+const COMMIT: u8 = 3;
+const ROLL_BACK: u8 = 5;
+const COMMITTED: u8 = 5;
+const ROLLED_BACK: u8 = 8;
+const RETRY_ROLLBACK: u8 = 9;
+
+#[tokio::test]
+async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut database = Client::go(&ground, DSN).await?;
+    let mut action = Client::java(&ground, "stock", "hold").await?;
+    let mut reporter = Client::go(&ground, "").await?;
+    // 15 is a failed XA PREPARE in clients after 2.6.0.
+    for (kind, status) in [(XA, 15), (XA, 0), (XA, 200), (TCC, 15), (AT, 99)] {
+        let client = if kind == TCC {
+            &mut action
+        } else {
+            &mut database
+        };
+        let xid = client.begin().await?;
+        let rows = if kind == AT { "t:1" } else { "" };
+        let answer = client.register(&xid, kind, rows).await?;
+        let branch = &answer[answer.len() - 8..];
+        let report = [
+            &text(&xid),
+            branch,
+            &[status],
+            &text(client.resource),
+            &long("{}"),
+            &[kind],
+        ];
+        reporter.ask(13, &report).await?;
+        let ordered = client.answer(ROLL_BACK, ROLLED_BACK).await;
+        ordered.with_context(|| format!("type {kind}, status {status}"))?;
+        ground.until(&xid, "has rolled back").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rollback_stops_at_the_newest_branch_that_fails_whatever_its_mode() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut database = Client::go(&ground, DSN).await?;
+    let mut action = Client::java(&ground, "stock", "hold").await?;
+    let xid = database.begin().await?;
+    database.register(&xid, AT, "t:1").await?;
+    action.register(&xid, TCC, "").await?;
+    ground.accede(&format!("tx rollback {xid}")).await;
+    action.answer(ROLL_BACK, RETRY_ROLLBACK).await?;
+    let last = action.order(ROLL_BACK, ROLLED_BACK).await?;
+    // An order for the older branch would come before this answer.
+    database.begin().await?;
+    action.send(&last).await?;
+    database.answer(ROLL_BACK, ROLLED_BACK).await?;
+    ground.until(&xid, "has rolled back").await
+}
+
+#[tokio::test]
+async fn an_action_that_its_caller_has_not_announced_goes_to_its_only_provider() -> Result<()> {
+    let mut ground = Fixture::new().await?;
+    let mut caller = Client::java(&ground, "caller", "").await?;
+    let xid = caller.begin().await?;
+    caller.register(&xid, TCC, "").await?;
+    ground.accede(&format!("tx commit {xid}")).await;
+    ground.until(&xid, "waits for an agent").await?;
+    ground.crash().await?;
+    let mut provider = Client::java(&ground, "provider", "hold").await?;
+    provider.answer(COMMIT, COMMITTED).await?;
+    ground.until(&xid, "has committed").await?;
+
+    // Two applications with the same name for their own actions stay apart.
+    let mut namesake = Client::java(&ground, "namesake", "hold").await?;
+    let xid = namesake.begin().await?;
+    namesake.register(&xid, TCC, "").await?;
+    drop(namesake);
+    ground.accede(&format!("tx commit {xid}")).await;
+    ground
+        .until(&xid, "no instance of the application \"namesake\"")
+        .await?;
+
+    let mut caller = Client::java(&ground, "caller", "").await?;
+    let xid = caller.begin().await?;
+    let answer = caller.register(&xid, TCC, "").await?;
+    let answer = String::from_utf8_lossy(&answer);
+    ensure!(answer.contains("have all announced the action"), "{answer}");
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! A connection whose frames a test writes by hand.
+
+use accede_tests::seata::{ASK, Frame, frame, long, text, who, who_of};
+use anyhow::{Result, ensure};
+use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::timeout};
+
+use crate::{SOON, fixture::Fixture};
+
+pub(super) const DSN: &str = "ann:secret@tcp(db:3306)/shop";
+/// A kind of frames, and types of branches.
+const ONE_WAY: u8 = 2;
+pub(super) const AT: u8 = 0;
+pub(super) const TCC: u8 = 1;
+pub(super) const XA: u8 = 3;
+
+/// One connection for both roles. It gets the orders of the resources that it announces.
+pub(super) struct Client {
+    pub(super) stream: TcpStream,
+    /// What its branches are registered on.
+    pub(super) resource: &'static str,
+}
+
+impl Client {
+    async fn connect(ground: &Fixture, resource: &'static str) -> Result<Self> {
+        let stream = TcpStream::connect(&ground.door).await?;
+        Ok(Self { stream, resource })
+    }
+
+    pub(super) async fn go(ground: &Fixture, announced: &str) -> Result<Self> {
+        let (mut go, who) = (Self::connect(ground, DSN).await?, who("1.5.2"));
+        go.send(&frame(ONE_WAY, 1, 101, &[&who])).await?;
+        go.read(102).await?;
+        go.ask(103, &[&who, &long(announced)]).await?;
+        Ok(go)
+    }
+
+    /// Its branches are on the action `hold`.
+    pub(super) async fn java(ground: &Fixture, application: &str, announced: &str) -> Result<Self> {
+        let mut java = Self::connect(ground, "hold").await?;
+        java.ask(103, &[&who_of(application, "1.6.1"), &long(announced)])
+            .await?;
+        Ok(java)
+    }
+
+    pub(super) async fn read(&mut self, code: u8) -> Result<Frame> {
+        let frame = timeout(SOON, Frame::read(&mut self.stream)).await??;
+        ensure!(frame.code == code, "{frame:?} instead of type {code}");
+        Ok(frame)
+    }
+
+    pub(super) async fn ask(&mut self, code: u8, fields: &[&[u8]]) -> Result<Frame> {
+        self.send(&frame(ASK, 2, code, fields)).await?;
+        self.read(code + 1).await
+    }
+
+    pub(super) async fn begin(&mut self) -> Result<String> {
+        let name = text(&"ü".repeat(200));
+        Ok(self.ask(1, &[&i32::MAX.to_be_bytes(), &name]).await?.xid())
+    }
+
+    pub(super) async fn register(&mut self, xid: &str, kind: u8, rows: &str) -> Result<Vec<u8>> {
+        let resource = text(self.resource);
+        self.ask(
+            11,
+            &[&text(xid), &[kind], &resource, &long(rows), &long("{}")],
+        )
+        .await
+        .map(|answer| answer.fields)
+    }
+
+    /// Takes an order of this type. Returns the frame that answers it with this status.
+    pub(super) async fn order(&mut self, code: u8, status: u8) -> Result<Vec<u8>> {
+        let order = self.read(code).await?;
+        ensure!(
+            order.id >= 1 << 30 && String::from_utf8_lossy(&order.fields).contains(self.resource)
+        );
+        Ok(order.answer(status))
+    }
+
+    pub(super) async fn answer(&mut self, code: u8, status: u8) -> Result<()> {
+        let answer = self.order(code, status).await?;
+        self.send(&answer).await
+    }
+
+    pub(super) async fn send(&mut self, frame: &[u8]) -> Result<()> {
+        Ok(self.stream.write_all(frame).await?)
+    }
+}

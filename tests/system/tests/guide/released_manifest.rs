@@ -1,0 +1,62 @@
+//! A manifest that was written for a release keeps resolving. This is also where the agent is built
+//! with the oldest sqlx that it accepts.
+
+use std::{fs, path::Path, process::Command};
+
+use accede_tests::daemon::{Daemon, binary, free_port};
+use anyhow::{Result, ensure};
+
+use crate::repository;
+
+const MAIN: &str = r#"
+mod savings;
+
+#[tokio::main]
+async fn main() {
+    // Compiles only if the application's sqlx is the agent's.
+    let _: accede_rm_agent::sqlx::Error = sqlx::Error::RowNotFound;
+    let coordinator = std::env::args().nth(1).unwrap();
+    let lines = savings::run(&coordinator, "sqlite://giro.db?mode=rwc", "sqlite://savings.db?mode=rwc");
+    println!("{:?}", lines.await.unwrap());
+}
+"#;
+
+fn run(command: &mut Command, folder: &Path) -> Result<String> {
+    let command = command.env("CARGO_TARGET_DIR", repository::target());
+    let output = command.current_dir(folder).output()?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?}: {errors}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    // The example's dependencies, which the tutorial builds anyway.
+    let example = ["example", "rust", "app", "--from", &repository::URL];
+    run(Command::new(binary()).args(example), home.path())?;
+    let app = home.path().join("app");
+    let manifest = fs::read_to_string(app.join("Cargo.toml"))?
+        .replace("{ git =", r#"{ version = "0.2.0", git ="#)
+        .replace("[dependencies]", "[dependencies]\nsqlx = \"=0.9.0\"");
+    ensure!(manifest.matches("0.2.0").count() == 2, "{manifest}");
+    fs::write(app.join("Cargo.toml"), manifest)?;
+    fs::copy(
+        repository::project().join("Cargo.lock"),
+        app.join("Cargo.lock"),
+    )?;
+    fs::write(app.join("src/main.rs"), MAIN)?;
+    let savings = include_str!("../system/released/savings.rs");
+    fs::write(app.join("src/savings.rs"), savings)?;
+
+    let daemon = Daemon::start(&home.path().join("data"), free_port()).await?;
+    let mut cargo = Command::new("cargo");
+    let printed = run(cargo.args(["run", "--bin", "trips", &daemon.url()]), &app)?;
+    assert!(
+        printed.contains(r#""giro: 70", "savings: 30""#),
+        "{printed}"
+    );
+    let locked = fs::read_to_string(app.join("Cargo.lock"))?;
+    assert!(locked.contains("name = \"sqlx-core\"\nversion = \"0.9.0\""));
+    Ok(())
+}

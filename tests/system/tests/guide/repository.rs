@@ -1,0 +1,74 @@
+//! This project as somebody finds it who clones it.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::LazyLock,
+};
+
+use anyhow::{Context as _, ensure};
+
+/// Kept between runs, so that the libraries are built once.
+const KEPT: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/guide");
+
+/// The URL of a repository with the working tree.
+pub(crate) static URL: LazyLock<String> = LazyLock::new(|| {
+    let at = Path::new(KEPT).join("repository");
+    make(&project(), &at).expect("the working tree can be committed");
+    format!("file://{}", at.display())
+});
+
+/// The root of the working tree.
+pub(crate) fn project() -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("this crate is in tests/").to_owned()
+}
+
+/// The target directory of the users' programs.
+pub(crate) fn target() -> PathBuf {
+    Path::new(KEPT).join("build")
+}
+
+/// Makes a repository with one commit of what is in the working tree. The same tree gives the same
+/// commit, so that what was built from it is found again.
+fn make(project: &Path, at: &Path) -> anyhow::Result<()> {
+    if at.exists() {
+        fs::remove_dir_all(at)?;
+    }
+    fs::create_dir_all(at)?;
+    let git = |arguments: &[&str]| {
+        let output = Command::new("git")
+            .arg("--git-dir")
+            .arg(at)
+            .args(arguments)
+            .current_dir(project)
+            .env("GIT_WORK_TREE", project)
+            .envs([
+                ("GIT_AUTHOR_NAME", "tests"),
+                ("GIT_AUTHOR_EMAIL", "tests@localhost"),
+            ])
+            .envs([
+                ("GIT_COMMITTER_NAME", "tests"),
+                ("GIT_COMMITTER_EMAIL", "tests@localhost"),
+            ])
+            .envs(
+                ["GIT_AUTHOR_DATE", "GIT_COMMITTER_DATE"]
+                    .map(|date| (date, "2026-01-01T00:00:00Z")),
+            )
+            .output()
+            .context("git is needed")?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "git {arguments:?}: {errors}");
+        Ok(())
+    };
+    git(&["init", "--quiet", "--initial-branch=main"])?;
+    git(&["add", "--all"])?;
+    git(&[
+        "-c",
+        "commit.gpgsign=false",
+        "commit",
+        "--quiet",
+        "--message=everything",
+    ])
+}

@@ -1,0 +1,151 @@
+//! Messages and requests as users and operators meet them: with a real daemon and its command line.
+
+mod double_submits;
+mod failover;
+mod half;
+mod operators;
+mod urls;
+
+use std::time::Duration;
+
+use accede_rm_agent::{RmAgent, RmAgentBuilder, schema};
+use accede_test_servers::postgres;
+use accede_tests::{
+    daemon::{Daemon, binary, free_port, without_settings},
+    eventually,
+};
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use sqlx::PgPool;
+use tempfile::TempDir;
+use tokio::{net::TcpListener, process::Command};
+
+const SOON: Duration = Duration::from_secs(60);
+
+/// A daemon and a database with a table `heard`.
+struct Fixture {
+    daemon: Daemon,
+    url: String,
+    pool: PgPool,
+    callbacks: String,
+    folder: TempDir,
+}
+
+async fn daemon(folder: &TempDir, port: u16, callbacks: &str) -> Result<Daemon> {
+    let arguments = ["--segment-bytes", "8388608", "--saga-callbacks", callbacks];
+    Daemon::spawn_as(binary(), &folder.path().join("data"), port, &arguments)?
+        .serving(SOON)
+        .await
+}
+
+impl Fixture {
+    async fn new(callbacks: &str) -> Result<Self> {
+        let (folder, url) = (tempfile::tempdir()?, postgres::database().await);
+        schema::create(&url).await?;
+        let pool = PgPool::connect(&url).await?;
+        sqlx::query("CREATE TABLE heard (id serial PRIMARY KEY, what text NOT NULL)")
+            .execute(&pool)
+            .await?;
+        Ok(Self {
+            daemon: daemon(&folder, free_port(), callbacks).await?,
+            url,
+            pool,
+            callbacks: callbacks.to_owned(),
+            folder,
+        })
+    }
+
+    async fn crash(mut self) -> Result<Self> {
+        let port = self.daemon.addr.port();
+        self.daemon.kill()?;
+        self.daemon = daemon(&self.folder, port, &self.callbacks).await?;
+        Ok(self)
+    }
+
+    fn agent(&self) -> RmAgentBuilder {
+        RmAgent::builder("shop").coordinator(self.daemon.url())
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(binary());
+        without_settings(command.as_std_mut());
+        command
+            .args(["--coordinator", &self.daemon.url()])
+            .args(words.replace("URL", &self.url).split(' '))
+            .kill_on_drop(true);
+        command
+    }
+
+    /// What `accede` prints; an error has what it complains of. `URL` stands for the database's.
+    async fn accede(&self, words: &str) -> Result<String> {
+        let output = self.command(words).output().await?;
+        ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    async fn says(&self, words: &str, part: &str) -> Result<()> {
+        let said = self
+            .accede(words)
+            .await
+            .unwrap_or_else(|error| error.to_string());
+        ensure!(said.contains(part), "{words}: {said}");
+        Ok(())
+    }
+
+    /// Waits until `accede message list` shows messages that wait for these things. Returns their ids.
+    async fn until_listed(&self, options: &str, wait_for: &[&str]) -> Result<Vec<String>> {
+        let words = format!("message list --json {options}");
+        eventually(&format!("{words} shows {wait_for:?}"), SOON, async || {
+            let list: Value = serde_json::from_str(&self.accede(words.trim()).await.ok()?).ok()?;
+            let all = list["messages"].as_array()?;
+            let ids = all
+                .iter()
+                .filter_map(|one| Some(one["id"].as_str()?.to_owned()));
+            all.iter()
+                .map(|one| &one["waits_for"])
+                .eq(wait_for)
+                .then(|| ids.collect())
+        })
+        .await
+    }
+
+    /// As a program in any language does it.
+    async fn write(&self, topic: &str, key: &str, body: &[u8]) -> Result<()> {
+        let insert = sqlx::query(
+            "INSERT INTO accede_outbox (topic, ordering_key, body) VALUES ($1, $2, $3)",
+        );
+        insert
+            .bind(topic)
+            .bind(key)
+            .bind(body)
+            .execute(&self.pool)
+            .await?;
+        Ok(())
+    }
+
+    async fn heard(&self) -> Result<Vec<String>> {
+        Ok(sqlx::query_scalar("SELECT what FROM heard ORDER BY id")
+            .fetch_all(&self.pool)
+            .await?)
+    }
+}
+
+async fn hear(tx: impl sqlx::PgExecutor<'_>, what: &str) -> sqlx::Result<()> {
+    sqlx::query("INSERT INTO heard (what) VALUES ($1)")
+        .bind(what)
+        .execute(tx)
+        .await
+        .map(drop)
+}
+
+/// Serves HTTP and gRPC until the test ends. Returns host and port.
+async fn serve(routes: axum::Router) -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?.to_string();
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    Ok(address)
+}

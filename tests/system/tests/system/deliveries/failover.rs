@@ -1,0 +1,140 @@
+//! A replica that lags takes over from a service's database.
+
+use std::sync::Arc;
+
+use accede_rm_agent::{FencedTransaction, message::Received, subscriber};
+use accede_test_servers::postgres::Postgres;
+use accede_tests::order;
+use accede_tm_client::{Options, TransactionClient};
+use rustix::process::{Pid, Signal, kill_process};
+use sqlx::{Connection as _, PgConnection};
+
+use super::*;
+
+struct Stock;
+
+impl Stock {
+    #[subscriber(topic = "placed", name = "stock")]
+    async fn take(&self, tx: &mut FencedTransaction, what: Received<bool>) -> sqlx::Result<()> {
+        hear(tx, &what.body.to_string()).await
+    }
+}
+
+async fn server() -> Result<(Postgres, String)> {
+    let server = Postgres::start();
+    let url = server.url("postgres");
+    schema::create(&url).await?;
+    Ok((server, url))
+}
+
+/// Commits a hundred messages that say whether they are of the new primary.
+async fn write(connection: &mut PgConnection, is_new: bool) -> Result<()> {
+    let insert = "INSERT INTO accede_outbox (topic, body) \
+                  SELECT 'placed', $1::text::bytea FROM generate_series(1, 100)";
+    sqlx::query(insert).bind(is_new).execute(connection).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_that_get_the_ids_of_lost_ones_are_sent() -> Result<()> {
+    let (g, (server, url)) = (Fixture::new("").await?, server().await?);
+    let agent = g.agent().postgres("db", &g.url);
+    let _agent = agent
+        .subscriber("db", &Stock::take_subscriber(&Arc::new(Stock)))
+        .start()
+        .await?;
+    let _relay = g.command(&format!("relay {url}")).spawn()?;
+    let mut old = PgConnection::connect(&url).await?;
+    let arrived = async |what: &str, count| {
+        let all = async || {
+            let heard = g.heard().await.ok()?;
+            (heard.iter().filter(|one| *one == what).count() == count).then_some(())
+        };
+        eventually(&format!("{count} times {what}"), SOON, all).await
+    };
+    write(&mut old, false).await?;
+    arrived("false", 100).await?;
+    server.add_lagging_replica();
+
+    // The relay reads the next messages, and waits for the coordinator.
+    let daemon = Pid::from_raw(g.daemon.pid().try_into()?).expect("a process");
+    kill_process(daemon, Signal::STOP)?;
+    let before: String = sqlx::query_scalar("SELECT now()::text")
+        .fetch_one(&mut old)
+        .await?;
+    write(&mut old, false).await?;
+    let has_read = "SELECT 1 FROM pg_stat_activity WHERE state = 'idle' \
+                    AND query LIKE 'SELECT %body%accede_outbox%' AND query_start > $1::timestamptz";
+    let look = PgPool::connect(&url).await?;
+    eventually("the relay has read them", SOON, async || {
+        sqlx::query(has_read)
+            .bind(&before)
+            .fetch_one(&look)
+            .await
+            .ok()
+    })
+    .await?;
+
+    server.fail_over();
+    write(&mut PgConnection::connect(&url).await?, true).await?;
+    kill_process(daemon, Signal::CONT)?;
+    arrived("true", 100).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
+    let (g, (server, url)) = (Fixture::new("").await?, server().await?);
+    let agent = g.agent().postgres("orders", &url).start().await?;
+    let (pool, client) = (
+        agent.pool("orders")?,
+        TransactionClient::connect(g.daemon.url()).await?,
+    );
+    sqlx::raw_sql("CREATE TABLE orders (id serial PRIMARY KEY)")
+        .execute(pool.plain())
+        .await?;
+    let place = async || {
+        let global = client.begin(Options::new("order")).await?;
+        let mut branch = pool.begin_in(global.xid()).await?;
+        sqlx::query("INSERT INTO orders DEFAULT VALUES")
+            .execute(&mut branch)
+            .await?;
+        branch.commit().await?;
+        anyhow::Ok(global)
+    };
+    let counts = async |count: u32| {
+        let metrics = reqwest::get(g.daemon.url() + "/metrics")
+            .await?
+            .text()
+            .await?;
+        ensure!(
+            metrics.contains(&format!("accede_undo_missing_total {count}\n")),
+            "{metrics}"
+        );
+        Ok(())
+    };
+    let commit = async |global: accede_tm_client::GlobalTransaction| {
+        let show = format!("tx why {}", global.xid());
+        order::end(&client, global, true, SOON).await?;
+        let over = async || g.accede(&show).await.ok()?.find("has committed");
+        eventually("it is over", SOON, over).await
+    };
+    commit(place().await?).await?;
+    counts(0).await?;
+
+    server.add_lagging_replica();
+    let lost = place().await?;
+    let xid = lost.xid().to_string();
+    server.fail_over();
+    // Its connections have just died, so the first order would fail, and a repeat cannot tell.
+    agent.shutdown().await;
+    let _agent = g.agent().postgres("orders", &url).start().await?;
+    commit(lost).await?;
+    counts(1).await?;
+    let log = g.daemon.output();
+    ensure!(
+        log.lines()
+            .any(|line| line.contains("no undo record") && line.contains(&xid)),
+        "{log}"
+    );
+    Ok(())
+}

@@ -1,0 +1,148 @@
+//! What an operator sees and does when messages do not arrive.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use accede_rm_agent::{
+    FencedTransaction,
+    message::{HandlerError, Received},
+    subscriber,
+};
+
+use super::*;
+
+#[derive(Default)]
+struct Shop {
+    is_mended: AtomicBool,
+}
+
+impl Shop {
+    #[subscriber(topic = "placed", name = "stock")]
+    async fn take(
+        &self,
+        tx: &mut FencedTransaction,
+        order: Received<i64>,
+    ) -> Result<(), HandlerError> {
+        if order.body < 0 && !self.is_mended.load(Ordering::SeqCst) {
+            return Err(HandlerError::definite("sold out"));
+        }
+        Ok(hear(tx, &order.body.to_string()).await?)
+    }
+
+    #[subscriber(topic = "placed.undeliverable", name = "orders")]
+    async fn cancel(&self, tx: &mut FencedTransaction, order: Received<i64>) -> sqlx::Result<()> {
+        hear(
+            tx,
+            &format!("{} is {}", order.body, order.headers["dropped-because"]),
+        )
+        .await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stuck_message_is_explained_and_retried_or_dropped() -> Result<()> {
+    let (g, shop) = (Fixture::new("").await?, Arc::new(Shop::default()));
+    let agent = g
+        .agent()
+        .postgres("db", &g.url)
+        .subscriber("db", &Shop::take_subscriber(&shop));
+    let _agent = agent
+        .subscriber("db", &Shop::cancel_subscriber(&shop))
+        .start()
+        .await?;
+    for (key, body) in [("b", "4"), ("a", "-1"), ("a", "-2"), ("a", "3")] {
+        g.write("placed", key, body.as_bytes()).await?;
+    }
+    let ids = g
+        .until_listed("", &["person", "earlier_of_key", "earlier_of_key"])
+        .await?;
+    g.says(
+        &format!("message why {}", ids[0].to_uppercase()),
+        "sold out",
+    )
+    .await?;
+    g.says(&format!("message why {}", ids[2]), &ids[0]).await?;
+    g.says(&format!("message show {}", ids[1]), "body       -2")
+        .await?;
+    g.says(&format!("message show URL {}", ids[1]), "leave the URL out")
+        .await?;
+    g.says(&format!("message retry {}", ids[1]), "is not stuck")
+        .await?;
+    g.says("message why something", "not the id of a message")
+        .await?;
+    g.says("message list --key b", "No such message").await?;
+    g.says("message list --limit 1", "There are more").await?;
+    g.accede(&format!(
+        "message drop {} --compensate --by ann --reason gone",
+        ids[0]
+    ))
+    .await?;
+    g.until_listed("", &["person", "earlier_of_key"]).await?;
+    // A relay that was killed sends it again.
+    let again = "INSERT INTO accede_outbox (message_id, topic, ordering_key, body) \
+                 VALUES ($1::uuid, 'placed', 'a', '-2')";
+    sqlx::query(again).bind(&ids[1]).execute(&g.pool).await?;
+    g.until_listed("", &["person", "earlier_of_key", "earlier_of_key"])
+        .await?;
+    g.says(
+        &format!(
+            "message drop {} --compensate --by ann --reason gone",
+            ids[1]
+        ),
+        "sent twice",
+    )
+    .await?;
+    shop.is_mended.store(true, Ordering::SeqCst);
+    g.accede(&format!("message retry {}", ids[1])).await?;
+    g.until_listed("", &[]).await?;
+    assert_eq!(g.heard().await?, ["4", "-1 is gone", "-2", "3"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_cannot_be_sent_holds_its_key_and_shows_in_the_metrics() -> Result<()> {
+    let g = Fixture::new("").await?;
+    // More than a request to the coordinator can hold.
+    g.write("placed", "a", &vec![b'1'; 20 << 20]).await?;
+    for (topic, key, body) in [
+        ("placed", "a", b"2"),
+        ("plcaed", "a", b"3"),
+        ("placed", "b", b"4"),
+    ] {
+        g.write(topic, key, body).await?;
+    }
+    let _agent = g
+        .agent()
+        .postgres("db", &g.url)
+        .subscriber("db", &Shop::take_subscriber(&Arc::default()))
+        .start()
+        .await?;
+    let ids = g
+        .until_listed("URL", &["person", "earlier_of_key", "relay"])
+        .await?;
+    g.says(&format!("message why URL {}", ids[0]), "20971520 bytes")
+        .await?;
+    let shown = async || {
+        let metrics = reqwest::get(g.daemon.url() + "/metrics")
+            .await
+            .ok()?
+            .text()
+            .await
+            .ok()?;
+        Some(metrics.contains("accede_outbox_messages{database=\"db\"} 3"))
+    };
+    eventually("the metrics show them", SOON, async || {
+        shown().await?.then_some(())
+    })
+    .await?;
+    for id in [&ids[0], &ids[2]] {
+        g.accede(&format!("message drop URL {id} --by ann --reason wrong"))
+            .await?;
+    }
+    eventually("they are gone", SOON, async || {
+        (!shown().await? && g.heard().await.ok()? == ["4", "2"]).then_some(())
+    })
+    .await
+}

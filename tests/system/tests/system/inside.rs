@@ -1,0 +1,283 @@
+//! Four slips in HTTP code that lose atomicity, and the strict forms that catch them, with a real
+//! daemon and real databases. `docs/inside.md` shows code of this file.
+
+use std::{net::SocketAddr, path::Path, time::Duration};
+
+use accede_rm_agent::{
+    AgentLimits, RmAgent, propagate::IncomingXidLayer, propagate::StrictIncomingXidLayer, schema,
+    sqlite::AtPool,
+};
+use accede_tests::{
+    daemon::{Daemon, free_port},
+    eventually,
+};
+use accede_tm_client::{
+    CommitError, Outcome, TransactionClient, Xid, current_xid, global_transaction,
+    propagate::OutgoingXidMiddleware, propagate::StrictOutgoingXidMiddleware,
+};
+use axum::{
+    Json, Router,
+    extract::State,
+    http::StatusCode,
+    routing::{get, post},
+};
+use reqwest_middleware::{ClientBuilder, ClientWithMiddleware};
+
+/// Far beyond anything that is waited for.
+const SOON: Duration = Duration::from_secs(60);
+
+/// Takes so many pieces of the only thing that the service has.
+async fn take(State(pool): State<AtPool>, Json(count): Json<i64>) -> (StatusCode, String) {
+    let taken = sqlx::query("UPDATE thing SET count = count - ? WHERE count >= ?")
+        .bind(count)
+        .bind(count)
+        .execute(&pool)
+        .await;
+    match taken {
+        Ok(done) if done.rows_affected() == 1 => (StatusCode::OK, "taken".to_owned()),
+        Ok(_) => (StatusCode::CONFLICT, "there is not enough".to_owned()),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
+}
+
+async fn left(State(pool): State<AtPool>) -> Result<String, StatusCode> {
+    let count: Result<i64, _> = sqlx::query_scalar("SELECT count FROM thing")
+        .fetch_one(&pool)
+        .await;
+    count
+        .map(|count| count.to_string())
+        .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+fn app() -> Router<AtPool> {
+    Router::new()
+        .route("/left", get(left))
+        .route("/take", post(take))
+}
+
+fn strict_app() -> Router<AtPool> {
+    Router::new()
+        .route("/left", get(left)) // reads come from outside, too
+        .route("/take", post(take))
+        .layer(StrictIncomingXidLayer)
+}
+
+fn client() -> ClientWithMiddleware {
+    ClientBuilder::new(reqwest::Client::new())
+        .with(OutgoingXidMiddleware)
+        .build()
+}
+
+fn strict_client() -> ClientWithMiddleware {
+    ClientBuilder::new(reqwest::Client::new())
+        .with(StrictOutgoingXidMiddleware::default())
+        .build()
+}
+
+/// A service with 100 pieces.
+struct Service {
+    agent: RmAgent,
+    url: String,
+}
+
+impl Service {
+    async fn start(
+        name: &str,
+        coordinator: &str,
+        folder: &Path,
+        strict: bool,
+    ) -> anyhow::Result<Self> {
+        let database = format!("sqlite://{}?mode=rwc", folder.join(name).display());
+        schema::create(&database).await?;
+        let agent = RmAgent::builder(name)
+            .coordinator(coordinator)
+            .limits(AgentLimits {
+                first_answer: SOON,
+                ..AgentLimits::default()
+            })
+            .sqlite(name, &database);
+        let agent = match strict {
+            true => agent.require_transactions().start().await?,
+            false => agent.start().await?,
+        };
+        let pool = agent.sqlite_pool(name)?;
+        sqlx::raw_sql("CREATE TABLE thing (id INTEGER PRIMARY KEY, count INTEGER NOT NULL); INSERT INTO thing VALUES (1, 100)")
+            .execute(pool.plain())
+            .await?;
+        let app = match strict {
+            true => strict_app(),
+            false => app().layer(IncomingXidLayer),
+        };
+        let app = app.route("/forgotten", post(take)).with_state(pool);
+        let listener = tokio::net::TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
+        let url = format!("http://{}", listener.local_addr()?);
+        tokio::spawn(async move { axum::serve(listener, app).await });
+        Ok(Self { agent, url })
+    }
+
+    async fn left(&self) -> anyhow::Result<i64> {
+        let left = reqwest::get(format!("{}/left", self.url)).await?;
+        Ok(left.error_for_status()?.text().await?.parse()?)
+    }
+}
+
+/// What the front does wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Slip {
+    /// Nothing, and the trip is called off in the end.
+    None,
+    StatusNotLookedAt,
+    Spawned,
+    ClientWithoutLayer,
+    RouteAfterLayer,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum TripError {
+    #[error("the trip is off: {0}")]
+    Off(&'static str),
+    #[error(transparent)]
+    Call(#[from] reqwest_middleware::Error),
+    #[error(transparent)]
+    Transaction(#[from] accede_tm_client::Error),
+}
+
+struct Front {
+    transactions: TransactionClient,
+    http: ClientWithMiddleware,
+    rooms: Service,
+    wallet: Service,
+}
+
+impl Front {
+    async fn start(coordinator: &str, folder: &Path, strict: bool) -> anyhow::Result<Self> {
+        let (http, [rooms, wallet]) = match strict {
+            true => (strict_client(), ["strict-rooms", "strict-wallet"]),
+            false => (client(), ["rooms", "wallet"]),
+        };
+        Ok(Self {
+            transactions: TransactionClient::connect(coordinator).await?,
+            http,
+            rooms: Service::start(rooms, coordinator, folder, strict).await?,
+            wallet: Service::start(wallet, coordinator, folder, strict).await?,
+        })
+    }
+
+    async fn left(&self) -> anyhow::Result<[i64; 2]> {
+        Ok([self.rooms.left().await?, self.wallet.left().await?])
+    }
+
+    async fn stop(self) {
+        self.transactions.shutdown().await;
+        self.rooms.agent.shutdown().await;
+        self.wallet.agent.shutdown().await;
+    }
+}
+
+/// One room and some money, all or nothing.
+#[global_transaction(client = front.transactions, name = "trip")]
+async fn trip(front: &Front, slip: Slip, xid: &mut Option<Xid>) -> Result<(), TripError> {
+    *xid = current_xid();
+    let post =
+        |http: &ClientWithMiddleware, url: String, count: i64| http.post(url).json(&count).send();
+    let pay = format!("{}/take", front.wallet.url);
+    post(&front.http, format!("{}/take", front.rooms.url), 1).await?;
+    match slip {
+        Slip::None => {
+            post(&front.http, pay, 10).await?;
+        }
+        Slip::StatusNotLookedAt => {
+            post(&front.http, pay, 1_000).await?; // 409, and `Ok`
+            return Ok(());
+        }
+        Slip::Spawned => {
+            let call = post(&front.http, pay, 10);
+            let _ = tokio::spawn(call).await;
+        }
+        Slip::ClientWithoutLayer => {
+            let http = ClientBuilder::new(reqwest::Client::new()).build();
+            post(&http, pay, 10).await?;
+        }
+        Slip::RouteAfterLayer => {
+            post(&front.http, format!("{}/forgotten", front.wallet.url), 10).await?;
+        }
+    }
+    Err(TripError::Off("the weather is bad"))
+}
+
+const SLIPS: [Slip; 4] = [
+    Slip::StatusNotLookedAt,
+    Slip::Spawned,
+    Slip::ClientWithoutLayer,
+    Slip::RouteAfterLayer,
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn strict_forms_catch_what_the_others_lose() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
+    for strict in [true, false] {
+        let front = Front::start(&daemon.url(), folder.path(), strict).await?;
+        for slip in [Slip::None].into_iter().chain(SLIPS) {
+            let [rooms, money] = front.left().await?;
+            let expected = match slip {
+                _ if strict => [rooms, money],
+                Slip::None => [rooms, money],
+                Slip::StatusNotLookedAt => [rooms - 1, money],
+                _ => [rooms, money - 10],
+            };
+            let mut xid = None;
+            let ended = trip(&front, slip, &mut xid).await;
+            let outcome = front.transactions.outcome(xid.expect("it began")).await?;
+            let what = format!("{expected:?} are left after {slip:?}, strict: {strict}");
+            let as_expected = async || (front.left().await.ok()? == expected).then_some(());
+            eventually(&what, SOON, as_expected).await?;
+            check(slip, strict, &ended, &outcome);
+        }
+        front.stop().await;
+    }
+    Ok(())
+}
+
+/// What the front is told, and what an operator.
+fn check(slip: Slip, strict: bool, ended: &Result<(), TripError>, outcome: &Outcome) {
+    let why = match outcome {
+        Outcome::RolledBack(back) => back.detail.as_str(),
+        _ => "",
+    };
+    if slip != Slip::StatusNotLookedAt {
+        assert!(matches!(ended, Err(TripError::Off(_))), "{ended:?}");
+        assert_eq!(why, "the trip is off: the weather is bad");
+    } else if strict {
+        let Err(TripError::Transaction(accede_tm_client::Error::Commit(error))) = ended else {
+            panic!("{ended:?}");
+        };
+        assert!(matches!(error, CommitError::Doomed { .. }), "{error}");
+        assert_eq!(why, "POST /take was answered 409 Conflict");
+    } else {
+        assert!(ended.is_ok() && matches!(outcome, Outcome::Committed(_)));
+    }
+}
+
+/// Code in the page is code of this test and of the examples.
+#[test]
+fn the_page_shows_code_that_exists() -> anyhow::Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let read = |file: &str| std::fs::read_to_string(root.join(file));
+    let known = [
+        "tests/system/tests/system/inside.rs",
+        "examples/shop/stock/src/main.rs",
+        "examples/shop/api/src/home.rs",
+    ];
+    let known = known.map(read).into_iter().collect::<Result<String, _>>()?;
+    let mut lines = 0;
+    for block in read("docs/inside.md")?.split("```rust\n").skip(1) {
+        for line in block.split("```").next().unwrap_or_default().lines() {
+            let is_there = known.lines().any(|known| known.trim() == line.trim());
+            assert!(is_there, "{line}");
+            lines += 1;
+        }
+    }
+    assert!(lines > 5);
+    Ok(())
+}

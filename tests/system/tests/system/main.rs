@@ -1,0 +1,31 @@
+//! The whole system: a real daemon, real clients and agents, and real databases.
+
+mod archive;
+mod bounds;
+mod callbacks;
+mod cost;
+mod crash;
+mod deliveries;
+mod escrow;
+mod escrow_mariadb;
+mod five_modes;
+mod idempotency;
+mod inside;
+mod isolation;
+mod messages;
+mod mixed_deadlock;
+mod mixed_modes;
+mod names;
+mod one_phase;
+mod one_writer;
+mod other_roles;
+mod power_loss;
+mod released;
+mod resets;
+mod retention;
+mod saga;
+mod services;
+mod step_connections;
+mod stock;
+mod tcc;
+mod three_phase;

@@ -1,0 +1,138 @@
+//! Reliable messages whoever is killed: orders that are placed in PostgreSQL, and two subscriptions, in
+//! MariaDB and in SQLite, that must hear of each that was committed, once, and in each customer's order.
+//! A third one works in a global transaction over two databases.
+
+mod service;
+
+use std::{sync::Arc, time::Duration};
+
+use accede_rm_agent::schema;
+use accede_test_servers::{mariadb, postgres};
+use accede_tests::{
+    daemon::{Daemon, free_port},
+    eventually, order,
+    service::Service,
+};
+use accede_tm_client::{Options, TransactionClient};
+use sqlx::{MySqlPool, PgPool, SqlitePool};
+use tokio::{sync::RwLock, task::JoinSet};
+
+/// Far beyond a restart of the daemon or the service.
+const SOON: Duration = Duration::from_secs(60);
+const ORDERS: i64 = 160;
+/// Who order at the same time.
+const CLIENTS: i64 = 12;
+/// Somebody is killed amid each of so many.
+const A_ROUND: i64 = 40;
+/// When so many of them are placed.
+const A_FEW: i64 = 5;
+
+/// A customer's version is the number of their orders that stand.
+const PLACED: &str = "SELECT id, version FROM customers ORDER BY id";
+const PLANNED: &str = "SELECT customer, version FROM parcels ORDER BY customer";
+const HEARD: &str = "SELECT customer, version FROM heard ORDER BY customer";
+
+/// The process that the tests start is this one once more, with this test alone.
+#[test]
+fn service_process() {
+    service::run_if_asked();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_committed_is_heard_once_and_in_order_whoever_is_killed() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (data, port) = (folder.path().join("data"), free_port());
+    let mut daemon = Daemon::start(&data, port).await?;
+    let (url, orders, stock) = (
+        daemon.url(),
+        postgres::database().await,
+        mariadb::database().await,
+    );
+    let mails = format!(
+        "sqlite://{}?mode=rwc",
+        folder.path().join("mails").display()
+    );
+    for database in [&orders, &stock, &mails] {
+        schema::create(database).await?;
+    }
+    let placed = PgPool::connect(&orders).await?;
+    let (reserved, mailed) = (
+        MySqlPool::connect(&stock).await?,
+        SqlitePool::connect(&mails).await?,
+    );
+    sqlx::raw_sql(service::ORDERS).execute(&placed).await?;
+    sqlx::raw_sql(service::HEARD).execute(&reserved).await?;
+    sqlx::raw_sql(service::HEARD).execute(&mailed).await?;
+    sqlx::raw_sql(service::PARCELS).execute(&placed).await?;
+    sqlx::raw_sql(service::PARCELS).execute(&reserved).await?;
+
+    let words = [&*url, &orders, &stock, &mails];
+    let service = Arc::new(RwLock::new(Service::start(module_path!(), &words)?));
+    let transactions = TransactionClient::connect(&url).await?;
+    for (round, first) in (1..=ORDERS).step_by(usize::try_from(A_ROUND)?).enumerate() {
+        let mut clients = JoinSet::new();
+        for client in first..first + CLIENTS {
+            let numbers = (client..first + A_ROUND).step_by(usize::try_from(CLIENTS)?);
+            let (service, transactions) = (Arc::clone(&service), transactions.clone());
+            clients.spawn(async move {
+                for number in numbers {
+                    // Whoever is killed meanwhile: in the end the databases must agree.
+                    let _ = place(&transactions, &service, number).await;
+                }
+            });
+        }
+        let before = sum(&placed).await.unwrap_or_default();
+        eventually("some are placed", SOON, async || {
+            (sum(&placed).await? > before + A_FEW).then_some(())
+        })
+        .await?;
+        if round % 2 == 0 {
+            service.read().await.kill()?;
+            // Whoever waited for the dead one has let go by now.
+            *service.write().await = Service::start(module_path!(), &words)?;
+        } else {
+            daemon.kill()?;
+            daemon = Daemon::start(&data, port).await?;
+        }
+        clients.join_all().await;
+    }
+
+    let agreed = eventually("all have heard of all orders", SOON, async || {
+        let versions: Vec<(i64, i64)> = sqlx::query_as(PLACED).fetch_all(&placed).await.ok()?;
+        let stock: Vec<(i64, i64)> = sqlx::query_as(HEARD).fetch_all(&reserved).await.ok()?;
+        let mails: Vec<(i64, i64)> = sqlx::query_as(HEARD).fetch_all(&mailed).await.ok()?;
+        let here = sqlx::query_as(PLANNED).fetch_all(&placed).await.ok()?;
+        let there = sqlx::query_as(PLANNED).fetch_all(&reserved).await.ok()?;
+        [stock, mails, here, there]
+            .iter()
+            .all(|heard| *heard == versions)
+            .then_some(versions)
+    });
+    let versions = agreed.await?;
+    let total: i64 = versions.iter().map(|(_, version)| version).sum();
+    assert!(
+        total > ORDERS / 3,
+        "too few were placed to tell: {versions:?}"
+    );
+    Ok(())
+}
+
+/// One order; every third is taken back.
+async fn place(
+    transactions: &TransactionClient,
+    service: &RwLock<Service>,
+    number: i64,
+) -> anyhow::Result<()> {
+    let global = transactions
+        .begin(Options::new("order").timeout(SOON / 2))
+        .await?;
+    let placed = service.read().await.work(global.xid(), number).await;
+    let commit = placed.is_ok() && number % 3 != 0;
+    order::end(transactions, global, commit, SOON).await?;
+    Ok(())
+}
+
+async fn sum(orders: &PgPool) -> Option<i64> {
+    let sum = sqlx::query_scalar("SELECT sum(version)::bigint FROM customers");
+    sum.fetch_one(orders).await.ok()
+}
