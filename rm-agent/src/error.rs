@@ -327,3 +327,8 @@ pub fn is_retryable(error: &sqlx::Error) -> bool {
 pub(crate) fn sql_state(error: &sqlx::Error) -> Option<String> {
     Some(error.as_database_error()?.code()?.into_owned())
 }
+
+/// A failure of the database of which only the text is left.
+pub(crate) fn failed_while(doing: &'static str, reason: String) -> Error {
+    Error::database(doing)(sqlx::Error::Io(std::io::Error::other(reason)))
+}

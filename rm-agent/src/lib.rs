@@ -54,11 +54,11 @@ pub use registrar::{
 /// the application's own `Cargo.toml`: name the same version there.
 #[doc(no_inline)]
 pub use sqlx;
-pub use store::lease::Lease;
 pub use store::postgres::{
     AtConnection, AtPool, AtPoolBuilder, AtSavepoint, AtTransaction, FencedTransaction,
     XaConnection, XaPool, XaTransaction,
 };
+pub use store::tables::lease::Lease;
 
 /// The code of docs/xa.md is compiled.
 #[cfg(doctest)]

@@ -13,12 +13,12 @@ use prost::Message as _;
 
 use crate::{
     AtPool, Error, Registrar,
-    agent::{DoStep, Ended, Finish, Job, Pools, Receive},
+    agent::{DoStep, Finish, Pools, Receive},
     mariadb,
     message::{Message, Subscriber},
     saga::SagaAction,
     sqlite,
-    store::finish::{BranchKey, PhaseTwoError, UndoPolicy},
+    store::phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
     tcc::Tcc,
     three_phase,
 };

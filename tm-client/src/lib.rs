@@ -94,7 +94,6 @@
 //! `reqwest`: `propagate::OutgoingXidMiddleware` for reqwest clients.
 
 #[doc(hidden)]
-#[path = "macros.rs"]
 pub mod __macros;
 mod ask;
 mod begins;

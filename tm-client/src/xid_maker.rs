@@ -160,5 +160,4 @@ impl XidMaker {
 }
 
 #[cfg(test)]
-#[path = "xid_maker_tests.rs"]
 mod tests;

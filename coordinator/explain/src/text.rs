@@ -2,15 +2,6 @@
 
 use std::time::Duration;
 
-/// Units of a duration, largest first: suffix and milliseconds.
-const UNITS: [(&str, u64); 5] = [
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("min", 60_000),
-    ("s", 1_000),
-    ("ms", 1),
-];
-
 /// Reads a duration such as `500ms`, `30s`, `5min` (or `5m`), `2 h`, `1d` or `1h 30min`.
 ///
 /// # Errors

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 pub use accede_log::backup::Backup;
 
-use crate::{Error, ServerConfig, clock, machine::Machine};
+use crate::{Error, ServerConfig, clock, pipeline::machine::Machine};
 
 /// Fills an empty data directory from a backup.
 ///

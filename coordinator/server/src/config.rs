@@ -15,9 +15,10 @@ use accede_proto::v1::EffectiveSetting;
 use config::{File, FileFormat, Source as _, Value, ValueKind};
 use tracing_subscriber::EnvFilter;
 
-use crate::{Error, limits, settings::ServerConfig};
+use crate::{Error, config::settings::ServerConfig, limits};
 
 mod names;
+pub(crate) mod settings;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -393,7 +394,7 @@ impl Settings {
             "snapshot_entries" => server.snapshot_entries = number()?,
             "snapshot_bytes" => server.snapshot_bytes = number()?,
             "retention" => {
-                server.retention = accede_explain::parse_duration(value)?;
+                server.retention = accede_explain::text::parse_duration(value)?;
             }
             "retention_transactions" => server.retention_transactions = number()?,
             "archive" => server.archive = given.map(Into::into),

@@ -1,4 +1,4 @@
-//! The coordinator daemon as a library: the state machine behind a durable log, and the doors
+//! The coordinator daemon as a library: the state machine behind a durable log, and the APIs
 //! through which transaction managers, resource managers and operators reach it.
 //!
 //! ```no_run
@@ -15,52 +15,34 @@
 //! # }
 //! ```
 //!
-//! The way of a request: a door checks it and queues a command; the driver puts what is queued
+//! The way of a request: a handler checks it and queues a command; the driver puts what is queued
 //! into one log entry, or a burst into several; when an entry is durable and applied, the driver
 //! hands out the answers and carries out the effects, in log order.
 
 pub mod access;
-mod archive;
-mod backlog;
+mod api;
 pub mod backup;
-mod callbacks;
 mod clock;
 mod cluster;
+mod compat;
 pub mod config;
-mod convert;
-mod doors;
-mod driver;
-mod endings;
+mod context;
+mod dispatch;
 mod error;
-mod guard;
-mod http;
-mod hub;
-mod intake;
 pub mod limits;
-mod listen;
-mod machine;
-mod method;
-mod metrics;
-mod names;
-mod orders;
-mod output;
-mod refusal;
+mod net;
+mod pipeline;
 mod registry;
-mod reply_to;
-mod row_locks;
 mod server;
-mod sessions;
-mod settings;
-mod side_thread;
-mod traces;
-mod trouble;
+mod telemetry;
+mod wire;
 
 pub use cluster::name::{DEFAULT_PEER_PORT, MemberName};
+pub use config::settings::{DEFAULT_PORT, ServerConfig};
 pub use error::Error;
-pub use guard::guarded;
-pub use metrics::{
+pub use net::guard::guarded;
+pub use server::{Left, Server};
+pub use telemetry::metrics::{
     ALERTS, Alert, HISTOGRAMS, Histogram, Kind as MetricKind, Metric, TABLE as METRICS,
 };
-pub use refusal::REFUSAL_KEY;
-pub use server::{Left, Server};
-pub use settings::{DEFAULT_PORT, ServerConfig};
+pub use wire::refusal::REFUSAL_KEY;

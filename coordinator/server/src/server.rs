@@ -16,16 +16,14 @@ use tonic_health::server::HealthReporter;
 use crate::{
     Error, ServerConfig,
     access::Access,
+    api::{http, own_worker::OwnWorker},
     cluster,
-    doors::{own_worker::OwnWorker, port::Port},
-    driver::Driver,
-    http,
-    hub::Hub,
-    intake::Gate,
+    compat::port::Port,
+    context::ServerContext,
     limits::{DRAIN, TAKE_OFFICE},
-    listen::{self, Ending},
-    machine::Machine,
-    metrics::History,
+    net::listen::{self, Ending},
+    pipeline::{driver::Driver, machine::Machine, queue::Gate},
+    telemetry::metrics::History,
 };
 
 /// A running coordinator.
@@ -33,7 +31,7 @@ use crate::{
 /// Call [`Server::shutdown`] before the process ends; one that is only dropped was killed, which
 /// is safe: what was acknowledged is in the log.
 pub struct Server {
-    hub: Arc<Hub>,
+    hub: Arc<ServerContext>,
     addr: SocketAddr,
     broken: Arc<OnceLock<String>>,
     health: HealthReporter,
@@ -125,7 +123,13 @@ impl Server {
             None => Log::open(config.log(), machine).await,
         };
         let log = log.map_err(|error| named(error, &broken))?;
-        let hub = Arc::new(Hub::new(config, log, state, member, Arc::clone(&access))?);
+        let hub = Arc::new(ServerContext::new(
+            config,
+            log,
+            state,
+            member,
+            Arc::clone(&access),
+        )?);
         let driver = Driver::new(Arc::clone(&hub));
         let idle = driver.idle();
         let worker = OwnWorker::new(Arc::clone(&hub));

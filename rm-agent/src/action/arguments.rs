@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Action;
-use crate::{error::Error, limits::MAX_PAYLOAD_BYTES, store::finish::PhaseTwoError};
+use crate::{error::Error, limits::MAX_PAYLOAD_BYTES, store::phase_two::finish::PhaseTwoError};
 
 #[derive(Serialize)]
 struct Outgoing<'a, A> {

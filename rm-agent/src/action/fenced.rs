@@ -9,17 +9,19 @@ use futures_util::future::join;
 
 use super::{Action, Call, Engine, KeepsPromises, arguments, handled, no_step, sealed};
 use crate::{
-    agent::{Ended, Job, Pools, Servable},
+    agent::{Pools, Servable},
     any::AtPool,
     cancel_points::cancel_point,
     clock,
     error::Error,
     limits,
     store::{
-        fence::{FencedTransaction, Fences, Kept, Promise, Status, Tried},
-        finish::{BranchKey, PhaseTwoError, UndoPolicy},
-        outcome::{NotCommitted, Outcome},
-        watch::Watch,
+        phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
+        tables::fence::{FencedTransaction, Fences, Promise, Status, Tried},
+        transaction::{
+            outcome::{NotCommitted, Outcome},
+            watch::Watch,
+        },
     },
 };
 
@@ -34,6 +36,15 @@ impl<DB: Servable> sealed::Place for FencedTransaction<DB> {
     fn engine(pools: &Pools, database: Option<&str>) -> Result<Self::Engine, Error> {
         Self::fences(pools, database.unwrap_or_default()).map(Fenced)
     }
+}
+
+/// A local transaction in the hands of the application, by which its database is known.
+pub(crate) trait Kept: Sized + Send + 'static {
+    /// Where its fences are.
+    type Fences: Fences<Transaction = Self>;
+
+    /// The database of this name among the agent's.
+    fn fences(pools: &Pools, database: &str) -> Result<Self::Fences, Error>;
 }
 
 impl<DB: Servable> Kept for FencedTransaction<DB> {

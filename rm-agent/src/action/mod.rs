@@ -22,14 +22,16 @@ use futures_util::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::unfenced::Unfenced;
+pub(crate) use fenced::Kept;
+
 use crate::{
-    agent::{Ended, Finish, Job, Pools},
+    agent::{Finish, Pools},
     cancel_points::cancel_point,
     error::Error,
     registrar::{Registrar, Registration},
     store::{
-        fence::Promise,
-        finish::{BranchKey, PhaseTwoError},
+        phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError},
+        tables::fence::Promise,
     },
 };
 

@@ -7,12 +7,12 @@ use accede_proto::Xid;
 
 use super::{Action, Call, Engine, arguments, fenced::patience, handled, sealed};
 use crate::{
-    agent::{Ended, Job, Pools},
+    agent::Pools,
     error::Error,
     store::{
-        fence::Promise,
-        finish::{BranchKey, PhaseTwoError, UndoPolicy},
-        outcome::Outcome,
+        phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
+        tables::fence::Promise,
+        transaction::outcome::Outcome,
     },
 };
 
@@ -145,5 +145,4 @@ fn failed(error: &sqlx::Error) -> PhaseTwoError {
 }
 
 #[cfg(test)]
-#[path = "unfenced_tests.rs"]
 mod tests;

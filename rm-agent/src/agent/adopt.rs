@@ -1,6 +1,6 @@
 //! Hands a database from a cluster whose coordinator is gone for good to another one.
 
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use accede_link::session::ClusterId;
 use sqlx::{MySql, Postgres, Sqlite};
@@ -10,11 +10,12 @@ use super::{
     database::{CheckError, Database, Ledger, LeftoverKind, PhaseTwoError},
     running::Prepared,
 };
+use crate::error::failed_while;
 use crate::{
     Error,
     any::AtPool,
     schema::{self, Kind, kind},
-    store::finish::Finishes,
+    store::phase_two::finish::PhaseTwo,
 };
 
 /// The pool's resource; nobody else sees it.
@@ -82,12 +83,12 @@ pub(crate) async fn adopt(url: &str, to: ClusterId) -> Result<Adoption, Error> {
     }
 }
 
-async fn hand_over_at<DB: Finishes>(url: &str, to: ClusterId) -> Result<Adoption, Error> {
+async fn hand_over_at<DB: PhaseTwo>(url: &str, to: ClusterId) -> Result<Adoption, Error> {
     hand_over(&unattached::<DB>(url)?, Uuid::from_bytes(*to.as_bytes())).await
 }
 
 /// A pool that takes part in no global transaction.
-pub(crate) fn unattached<DB: Finishes>(url: &str) -> Result<AtPool<DB>, Error> {
+pub(crate) fn unattached<DB: PhaseTwo>(url: &str) -> Result<AtPool<DB>, Error> {
     let registrar = Arc::clone(Prepared::new(&[NAME]).registrar());
     AtPool::<DB>::builder(url).resource(NAME).build(registrar)
 }
@@ -152,8 +153,4 @@ fn unread(error: &PhaseTwoError) -> Error {
 
 fn lost(reason: String) -> Error {
     failed_while("looking for what is open", reason)
-}
-
-pub(crate) fn failed_while(doing: &'static str, reason: String) -> Error {
-    Error::database(doing)(sqlx::Error::Io(io::Error::other(reason)))
 }

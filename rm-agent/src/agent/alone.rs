@@ -30,7 +30,7 @@ use super::{
     phase_two::within,
     resource::{Resource, add},
 };
-use crate::{clock, store::fence::Promise};
+use crate::{clock, store::tables::fence::Promise};
 
 /// Looks after the promises of one action.
 pub(super) struct Alone {

@@ -24,7 +24,7 @@ use super::{
 use crate::Error;
 
 /// Starts the session once there is something to show, and knows the cluster.
-pub(super) struct Hub {
+pub(super) struct SessionStarter {
     options: SessionOptions,
     credentials: Credentials,
     pub(super) limits: AgentLimits,
@@ -32,7 +32,7 @@ pub(super) struct Hub {
     pub(super) clusters: Arc<Clusters>,
 }
 
-impl Hub {
+impl SessionStarter {
     pub(super) fn new(
         options: SessionOptions,
         credentials: Credentials,
@@ -88,7 +88,7 @@ async fn in_time<T>(
 
 /// Keeps one resource attached, for ever. `first` is the result of the check at start.
 pub(super) async fn attach(
-    hub: Arc<Hub>,
+    hub: Arc<SessionStarter>,
     resource: Arc<Resource>,
     participant: Participant,
     role: Arc<dyn Role<BranchFrames>>,
@@ -121,7 +121,7 @@ pub(super) async fn attach(
 
 /// One resource and what it takes to attach it.
 struct One {
-    hub: Arc<Hub>,
+    hub: Arc<SessionStarter>,
     resource: Arc<Resource>,
     participant: Participant,
     role: Arc<dyn Role<BranchFrames>>,

@@ -13,10 +13,10 @@ use uuid::Uuid;
 use crate::Error;
 
 #[derive(Default)]
-pub(super) struct Clusters(Mutex<Known>);
+pub(super) struct Clusters(Mutex<KnownCluster>);
 
 #[derive(Default)]
-struct Known {
+struct KnownCluster {
     /// The agent's own.
     ours: Option<ClusterId>,
     /// What the database of each resource said last.
@@ -25,7 +25,7 @@ struct Known {
 
 impl Clusters {
     pub(super) fn new(ours: Option<ClusterId>) -> Self {
-        Self(Mutex::new(Known {
+        Self(Mutex::new(KnownCluster {
             ours,
             named: HashMap::new(),
         }))

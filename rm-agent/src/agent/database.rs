@@ -5,13 +5,16 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
-use super::orders::Ended;
+use crate::store::phase_two::finish::Ended;
 use crate::{
     any::AtPool,
-    store::{finish::Finishes, ledger, messages},
+    store::{
+        phase_two::{finish::PhaseTwo, ledger},
+        tables::messages,
+    },
 };
 
-pub(super) use crate::store::finish::{
+pub(super) use crate::store::phase_two::finish::{
     BranchKey, Ledger, Leftover, LeftoverKind, Meta, PhaseTwoError, PreparedOnes, UndoPolicy,
 };
 
@@ -170,7 +173,7 @@ pub(super) fn sort(error: crate::Error) -> CheckError {
     }
 }
 
-impl<DB: Finishes> Database for AtPool<DB> {
+impl<DB: PhaseTwo> Database for AtPool<DB> {
     fn check(&self) -> BoxFuture<'_, Result<Meta, CheckError>> {
         Box::pin(async move {
             AtPool::check(self).await.map_err(sort)?;

@@ -33,7 +33,6 @@ pub use accede_link::session::{SessionLimits, SessionStatus};
 pub use builder::RmAgentBuilder;
 pub use limits::AgentLimits;
 pub(crate) use messages::Coordinator;
-pub(crate) use orders::{Ended, Job};
 pub(crate) use participant::{DoStep, Finish, Receive};
 pub(crate) use pools::{Pools, Servable};
 pub use resource::ResourceState;

@@ -29,38 +29,7 @@ use super::{
     participant::Participant,
     resource::{Resource, add},
 };
-
-/// What is to be done with a branch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Job {
-    /// Delete its undo record, commit what it prepared, or confirm it.
-    Commit,
-    /// Note that its commit is decided: 3PC only.
-    PreCommit,
-    /// Undo it, roll back what it prepared, cancel or compensate it.
-    RollBack { was_done: bool, policy: UndoPolicy },
-    /// Do a step of a saga.
-    Run,
-    /// Prepare what is kept open: XA only.
-    Prepare,
-    /// Commit what is kept open in one phase: XA only.
-    CommitOnePhase,
-}
-
-/// What came of work that did not fail.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
-    /// The branch is finished.
-    Finished,
-    /// It has heard that the commit is decided.
-    PreCommitted,
-    /// The step is done and returned this.
-    Ran(Bytes),
-    /// The step cannot be done, and did nothing; what was kept open is rolled back.
-    Refused(String),
-    /// What was kept open is prepared.
-    Prepared,
-}
+use crate::store::phase_two::finish::{Ended, Job};
 
 /// The numbers that an answer must echo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

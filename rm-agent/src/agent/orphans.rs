@@ -91,7 +91,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::store::finish::PreparedOne;
+    use crate::store::phase_two::finish::PreparedOne;
 
     fn one(number: u64) -> PreparedOne {
         let xid = Xid::from_u64(number).expect("not zero");

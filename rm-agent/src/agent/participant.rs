@@ -11,11 +11,9 @@ use accede_proto::{
 use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
-use super::{
-    database::{BranchKey, CheckError, Database, Meta, PhaseTwoError, UndoPolicy},
-    orders::{Ended, Job},
-};
-use crate::store::fence::Promise;
+use super::database::{BranchKey, CheckError, Database, Meta, PhaseTwoError, UndoPolicy};
+use crate::store::phase_two::finish::{Ended, Job};
+use crate::store::tables::fence::Promise;
 
 /// Finishes the branches of an action. May be asked again and again for the same.
 pub(crate) trait Finish: Send + Sync + 'static {

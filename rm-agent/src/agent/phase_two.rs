@@ -13,12 +13,13 @@ use tracing::Instrument as _;
 use super::{
     AgentLimits,
     database::{BranchKey, Database, PhaseTwoError, UndoPolicy},
-    orders::{Ended, Job, Orders, Task, Work},
+    orders::{Orders, Task, Work},
     participant::{DoStep, Finish, Participant, Receive},
     resource::add,
     running::Rooms,
 };
 use crate::clock;
+use crate::store::phase_two::finish::{Ended, Job};
 
 /// How many orders are taken from the queue at once.
 const TAKE: usize = 1024;

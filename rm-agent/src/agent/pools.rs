@@ -10,8 +10,8 @@ use crate::{
     Error, Registrar,
     any::{AtPool, AtPoolBuilder},
     store::{
-        finish::Finishes,
-        messages::{MessageTables, inbox::Notes},
+        phase_two::finish::PhaseTwo,
+        tables::messages::{MessageTables, inbox::Notes},
     },
 };
 
@@ -26,7 +26,7 @@ pub(crate) struct Pools {
 }
 
 /// A kind of database that agents serve.
-pub(crate) trait Servable: Finishes + Notes {
+pub(crate) trait Servable: PhaseTwo + Notes {
     /// What people call it.
     const KIND: &'static str;
 

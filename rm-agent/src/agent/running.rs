@@ -16,7 +16,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     AgentLimits, AgentStatus, ResourceStatus,
     alone::Alone,
-    attach::{self, Hub},
+    attach::{self, SessionStarter},
     database::{CheckError, Ledger, Meta},
     messages::{Coordinator, Messaging},
     orders::Orders,
@@ -67,7 +67,7 @@ pub(super) struct Served {
 
 /// The part of an agent that does not know what kind of databases it serves.
 pub(super) struct Running {
-    hub: Arc<Hub>,
+    hub: Arc<SessionStarter>,
     registrar: Arc<SessionRegistrar>,
     orders: Vec<Arc<Orders>>,
     tracker: TaskTracker,
@@ -132,7 +132,12 @@ impl Prepared {
         limits: AgentLimits,
     ) -> Result<Running, Error> {
         let session = self.session.subscribe();
-        let hub = Arc::new(Hub::new(options, credentials, limits, self.session));
+        let hub = Arc::new(SessionStarter::new(
+            options,
+            credentials,
+            limits,
+            self.session,
+        ));
         let firsts = first_look(&hub, &self.resources, &all).await?;
         let tracker = TaskTracker::new();
         let stop = CancellationToken::new();
@@ -194,7 +199,7 @@ impl Prepared {
 /// Looks at all of them at once. One that is down may come up later; one that
 /// is wrong ends the start.
 async fn first_look(
-    hub: &Hub,
+    hub: &SessionStarter,
     resources: &[Arc<Resource>],
     all: &[Served],
 ) -> Result<Vec<Result<Meta, CheckError>>, Error> {

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Version 3 is version 1 of a branch in which rows went a way that an undo may need
-//! ([`way`](super::way)), with more in it:
+//! ([`way`](super::row_history)), with more in it:
 //!
 //! ```text
 //! version=3, statement count, per statement: how much the order grew in it, then as version 1
@@ -32,7 +32,7 @@ use bytes::Bytes;
 
 use super::{
     image::{RowImage, Value},
-    way::{State, Way},
+    row_history::{RowHistory, State},
 };
 use crate::limits;
 
@@ -96,7 +96,7 @@ pub(crate) struct UndoRow {
     /// whatever they hold by then.
     pub(crate) escrow: bool,
     /// How it came to that, where an undo may have to know.
-    pub(crate) way: Option<Way>,
+    pub(crate) way: Option<RowHistory>,
 }
 
 /// The bytes are not an undo record of a version that this library reads.
@@ -458,7 +458,11 @@ impl Input {
         Ok(image)
     }
 
-    fn way(&mut self, width: usize, after: Option<&RowImage>) -> Result<Option<Way>, DecodeError> {
+    fn way(
+        &mut self,
+        width: usize,
+        after: Option<&RowImage>,
+    ) -> Result<Option<RowHistory>, DecodeError> {
         let Some(count) = self.number()?.checked_sub(1) else {
             return Ok(None);
         };
@@ -482,7 +486,7 @@ impl Input {
             });
         }
         states.reverse();
-        Ok(Some(Way { began, states }))
+        Ok(Some(RowHistory { began, states }))
     }
 
     /// A counted list. Nothing is allocated for a count before its items are there.
@@ -500,5 +504,4 @@ impl Input {
 }
 
 #[cfg(test)]
-#[path = "codec_tests.rs"]
 mod tests;

@@ -318,7 +318,7 @@ mod tests {
     use sqlparser::{ast::Statement, dialect::PostgreSqlDialect, parser::Parser};
 
     use super::*;
-    use crate::at::analysis::identifier;
+    use crate::at::names::identifier;
 
     fn read(sql: &str) -> Vec<String> {
         let mut statements = Parser::parse_sql(&PostgreSqlDialect {}, sql).expect("it parses");

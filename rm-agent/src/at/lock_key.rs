@@ -243,5 +243,4 @@ fn fnv1a_128(bytes: &[u8]) -> u128 {
 }
 
 #[cfg(test)]
-#[path = "lock_key_tests.rs"]
 mod tests;

@@ -22,7 +22,7 @@ use sqlparser::{
 
 pub(crate) use self::expected::Expected;
 use self::expected::{alternatives, looked_up};
-use super::analysis::identifier;
+use crate::at::names::identifier;
 
 /// Rows, each with those of its columns whose values the text gives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,9 +8,9 @@ use std::{
 use super::{
     codec::{UndoColumn, UndoRow, UndoTable},
     image::RowImage,
+    row_history::{RowHistory, State},
     slim::SlimRow,
     table::Table,
-    way::{State, Way},
 };
 
 /// The undo record's parts for one table. Rows that came or went are recorded whole; of changed
@@ -107,7 +107,7 @@ fn project(table: &Table, columns: &[usize], rows: Vec<UndoRow>) -> UndoTable {
             .map(|row| UndoRow {
                 before: row.before.map(narrowed),
                 after: row.after.map(narrowed),
-                way: row.way.map(|way| Way {
+                way: row.way.map(|way| RowHistory {
                     states: way
                         .states
                         .into_iter()

@@ -98,7 +98,7 @@ mod tests {
         let sum = |terms: usize| format!("SELECT 1{}", "+1".repeat(terms));
         let most = limits::MAX_EXPRESSION / 2 - 10;
         for terms in [10, 1000, most] {
-            at::analysis::analyse(&sum(terms)).expect("read");
+            at::postgres::analysis::analyse(&sum(terms)).expect("read");
             at::mysql::analysis::analyse(&sum(terms)).expect("read");
         }
         for sql in [
@@ -107,12 +107,12 @@ mod tests {
             format!("SELECT 1{}", " UNION SELECT 1".repeat(most)),
             format!("SELECT {}1", "- ".repeat(2 * most + 20)),
         ] {
-            let refused = at::analysis::analyse(&sql).expect_err("too long");
+            let refused = at::postgres::analysis::analyse(&sql).expect_err("too long");
             assert!(refused.part.contains("an expression of"), "{refused:?}");
         }
         // Brackets within brackets.
         let nested = format!("SELECT {}1{}", "(".repeat(5000), ")".repeat(5000));
-        at::analysis::analyse(&nested).expect_err("too deep for the parser");
+        at::postgres::analysis::analyse(&nested).expect_err("too deep for the parser");
     }
 
     #[test]
@@ -124,7 +124,7 @@ mod tests {
             })
             .collect();
         let sql = format!("INSERT INTO t (a, b, c, d, e) VALUES {}", rows.join(", "));
-        at::analysis::analyse(&sql).expect("read");
+        at::postgres::analysis::analyse(&sql).expect("read");
         let sql = sql
             .replace(|c: char| c.is_ascii_digit(), "")
             .replace('$', "?");

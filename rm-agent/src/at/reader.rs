@@ -4,10 +4,10 @@
 use sqlparser::{ast::Statement, dialect::Dialect, parser::Parser};
 
 use super::{
-    analysis::{HOW_TO_PUBLISH, RESERVED_PREFIX},
     statement::Unsupported,
     token::{LexError, Token, TokenKind, tokens_of},
 };
+use crate::at::names::{HOW_TO_PUBLISH, RESERVED_PREFIX};
 use crate::limits;
 
 /// The single statements of a text that `tokenize` reads, if it has several.

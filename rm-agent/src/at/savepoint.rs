@@ -1,11 +1,11 @@
 //! SAVEPOINT and what belongs to it, as texts.
 
 use super::{
-    analysis::RESERVED_PREFIX,
-    lexer::tokenize,
     mysql,
+    postgres::lexer::tokenize,
     token::{LexError, Token, TokenKind},
 };
+use crate::at::names::RESERVED_PREFIX;
 
 /// The longest text that is looked at.
 const MOST_BYTES: usize = 512;

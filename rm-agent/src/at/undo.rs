@@ -9,9 +9,9 @@ use super::{
     image::RowImage,
     lock_key::{self, LockKeys},
     narrow,
+    row_history::{RowHistory, is_noticed},
     slim::SlimRow,
     table::Table,
-    way::{Way, is_noticed},
 };
 use crate::{
     error::Error,
@@ -192,7 +192,7 @@ impl Changes {
                     before,
                     after,
                     escrow,
-                    way: noticed.then(|| Way::from(order)),
+                    way: noticed.then(|| RowHistory::from(order)),
                 }))
             }
             std::collections::btree_map::Entry::Occupied(entry) => {
@@ -471,5 +471,4 @@ fn identity(table: &Table, image: &RowImage) -> Vec<u8> {
 }
 
 #[cfg(test)]
-#[path = "undo_tests.rs"]
 mod tests;

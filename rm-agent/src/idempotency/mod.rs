@@ -29,7 +29,7 @@ use crate::{
     Error,
     any::{AtConnection, AtPool, AtTransaction},
     current_xid,
-    store::messages::inbox::Notes,
+    store::tables::messages::inbox::Notes,
 };
 
 /// In `accede_inbox`, keys and tokens stand under these names in place of a subscription's.

@@ -13,7 +13,7 @@ use tower_service::Service;
 use uuid::Uuid;
 
 use super::{Demand, IdempotencyLayer, Once, REQUESTS, TOKENS, refusal::Refusal};
-use crate::store::messages::inbox::Notes;
+use crate::store::tables::messages::inbox::Notes;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

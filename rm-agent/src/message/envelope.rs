@@ -13,7 +13,7 @@ use crate::{
     action::handled,
     agent::{Pools, Receive},
     error::Error,
-    store::{finish::PhaseTwoError, messages::MessageTables},
+    store::{phase_two::finish::PhaseTwoError, tables::messages::MessageTables},
 };
 
 /// A message that has arrived, for a handler that begins a global transaction. It can be read once it is

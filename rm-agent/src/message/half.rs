@@ -13,7 +13,7 @@ use crate::{
     clock,
     error::Error,
     limits::HALF_MESSAGE_PATIENCE,
-    store::finish::PhaseTwoError,
+    store::phase_two::finish::PhaseTwoError,
 };
 
 /// A message that the coordinator keeps and does not deliver yet; see

@@ -11,13 +11,10 @@ use tracing::Instrument as _;
 
 use super::{Bound, MessageHandler, Received, received, unreadable};
 use crate::{
-    action::handled,
+    action::{Kept, handled},
     agent::Receive,
     limits,
-    store::{
-        fence::{Fences, Kept},
-        finish::PhaseTwoError,
-    },
+    store::{phase_two::finish::PhaseTwoError, tables::fence::Fences},
 };
 
 type FencesOf<H> = <<H as MessageHandler>::Transaction as Kept>::Fences;

@@ -15,6 +15,7 @@ mod envelope;
 mod half;
 mod handlers;
 mod inbox;
+mod operator;
 mod outgoing;
 mod publish;
 mod received;
@@ -45,14 +46,16 @@ pub use self::{
 };
 pub(crate) use self::{half::Answerer, outgoing::check};
 #[cfg(feature = "schema")]
-pub use crate::store::messages::operator::{Repair, repair, waiting};
+pub use crate::store::tables::messages::operator::Repair;
 pub use crate::tcc::HandlerError;
 use crate::{
+    action::Kept,
     agent::{Pools, Receive},
     error::Error,
     saga::StepTransaction,
-    store::{fence::Kept, finish::PhaseTwoError},
+    store::phase_two::finish::PhaseTwoError,
 };
+pub use operator::{repair, waiting};
 
 /// For `#[subscriber]` only.
 #[doc(hidden)]

@@ -9,13 +9,13 @@ use futures_util::future::BoxFuture;
 
 use super::{Bound, HandlerError, SagaStep, StepInput};
 use crate::{
-    action::{handled, unpanicked},
-    agent::{DoStep, Ended},
+    action::{Kept, handled, unpanicked},
+    agent::DoStep,
     limits,
     store::{
-        fence::{Fences, Kept, Status},
-        finish::{BranchKey, PhaseTwoError, UndoPolicy},
-        watch::Watch,
+        phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
+        tables::fence::{Fences, Status},
+        transaction::watch::Watch,
     },
 };
 

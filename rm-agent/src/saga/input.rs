@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::HandlerError;
-use crate::store::finish::BranchKey;
+use crate::store::phase_two::finish::BranchKey;
 
 /// What a step is started with, and what is known of the steps before it.
 #[derive(Debug)]

@@ -29,9 +29,9 @@ pub use self::{
 };
 pub use crate::tcc::HandlerError;
 use crate::{
+    action::Kept,
     agent::{DoStep, Pools},
     error::Error,
-    store::fence::Kept,
 };
 
 /// For `#[saga_step]` only.

@@ -9,15 +9,19 @@ use sqlx::{Connection, Database, Either, IntoArguments, Pool, SqlStr};
 use sqlx_core::describe::Describe;
 
 use super::{
-    branch::Branch,
-    builder::{self, Connections},
-    connection::{Held, Lendable},
-    finish::BranchKey,
-    lender::Lender,
-    outcome::{NotCommitted, Outcome},
-    pool::AtPool,
-    statement::Statement,
-    transaction::AtConnection,
+    phase_two::finish::BranchKey,
+    pool::{
+        AtPool,
+        builder::{self, Connections},
+        cache::ConnectionCache,
+        connection::{Lendable, PooledConnection},
+    },
+    transaction::{
+        AtConnection,
+        branch::Branch,
+        outcome::{NotCommitted, Outcome},
+        statement::Statement,
+    },
     xa::{
         open::{End, Vote},
         pool::XaState,
@@ -257,7 +261,7 @@ pub(super) trait Dialect: Lendable + Driver {
     fn waits(pool: &AtPool<Self>, backend: i64) -> BoxFuture<'_, Option<bool>>;
 
     /// Who lends a connection for this kind of work, if not the application's lender.
-    fn lender(_: &AtPool<Self>, _: Kind) -> Option<&Arc<Lender<Self>>> {
+    fn lender(_: &AtPool<Self>, _: Kind) -> Option<&Arc<ConnectionCache<Self>>> {
         None
     }
 
@@ -275,7 +279,7 @@ pub(super) trait Dialect: Lendable + Driver {
 
     /// Opens one that is not a branch.
     fn begin_plainly<'c>(
-        held: &'c mut Held<Self>,
+        held: &'c mut PooledConnection<Self>,
         pool: &'c AtPool<Self>,
         only_reads: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
@@ -284,7 +288,7 @@ pub(super) trait Dialect: Lendable + Driver {
     fn begin(connection: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>>;
 
     /// The text that commits one without an undo record.
-    fn commit_text(_: &mut Held<Self>, _is_branch: bool) -> &'static str {
+    fn commit_text(_: &mut PooledConnection<Self>, _is_branch: bool) -> &'static str {
         "COMMIT"
     }
 
@@ -387,7 +391,7 @@ pub(super) trait Dialect: Lendable + Driver {
 /// One in which several transactions can write at the same time. Such a one can prepare them, too.
 pub(super) trait Concurrent: Dialect {
     /// What a pool finds out about XA in its database.
-    type Known: Default + Send + Sync + 'static;
+    type XaFacts: Default + Send + Sync + 'static;
     /// A branch's local transaction that is kept open.
     type Local: Send + 'static;
 
@@ -410,15 +414,15 @@ pub(super) trait Concurrent: Dialect {
     fn rows_affected(done: &Self::QueryResult) -> u64;
 
     /// Asks the database whether anything was written after all, by a function for example.
-    fn has_written(held: &mut Held<Self>) -> BoxFuture<'_, Result<bool, sqlx::Error>>;
+    fn has_written(held: &mut PooledConnection<Self>) -> BoxFuture<'_, Result<bool, sqlx::Error>>;
 
     /// The text that commits a local transaction that has written nothing.
-    fn commit_unwritten(held: &mut Held<Self>) -> String;
+    fn commit_unwritten(held: &mut PooledConnection<Self>) -> String;
 
     /// Registers a branch, writes the row of its fence and prepares it, or keeps it open.
     fn prepare_xa<'c>(
         pool: &'c AtPool<Self>,
-        held: &'c mut Held<Self>,
+        held: &'c mut PooledConnection<Self>,
         xid: Xid,
         branch: &'c Branch<Self>,
         locks: RowLocks,

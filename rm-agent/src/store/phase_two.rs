@@ -1,10 +1,12 @@
 //! What all databases share when they undo a branch of AT. How rows are locked, read and changed back
 //! is a matter of each database.
 
+pub(crate) mod finish;
 pub(super) mod joined;
+pub(crate) mod ledger;
 pub(super) mod report;
 
-use super::finish::{BranchKey, PhaseTwoError, UNDOABLE, UndoPolicy};
+use super::phase_two::finish::{BranchKey, PhaseTwoError, UNDOABLE, UndoPolicy};
 use crate::at::codec::UndoRecord;
 
 /// What an order to roll back still has to do, once nobody else can change the branch's row in

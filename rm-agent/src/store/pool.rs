@@ -1,5 +1,13 @@
 //! The pool of connections that takes the place of sqlx's own.
 
+pub(super) mod admission;
+pub(super) mod builder;
+pub(super) mod cache;
+pub(super) mod connection;
+pub(super) mod newest;
+pub(super) mod start_check;
+pub(super) mod url;
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use accede_link::context::TransactionContext;
@@ -12,15 +20,19 @@ use tokio::{
 };
 
 use super::{
-    Manner,
-    builder::{AtPoolBuilder, Connections},
-    connection::Held,
+    PoolSettings,
     dialect::{Dialect, Step, Steps},
-    lender::Lender,
-    retry::{self, Retry},
-    statement::Statement,
-    transaction::{AtConnection, AtTransaction},
-    watch::{Watch, Watched},
+    pool::{
+        builder::{AtPoolBuilder, Connections},
+        cache::ConnectionCache,
+        connection::PooledConnection,
+    },
+    transaction::{
+        AtConnection, AtTransaction,
+        retry::{self, Retry},
+        statement::Statement,
+        watch::{Watch, Watched},
+    },
     xa::Ending,
 };
 use crate::{context::Kind, error::Error, limits, registrar::Registrar};
@@ -37,15 +49,15 @@ pub struct AtPool<DB: Dialect> {
 struct Inner<DB: Dialect> {
     resource: Arc<str>,
     /// Lends connections to the application.
-    lender: Arc<Lender<DB>>,
+    lender: Arc<ConnectionCache<DB>>,
     /// Lends connections to steps of sagas.
-    stepper: Arc<Lender<DB>>,
+    stepper: Arc<ConnectionCache<DB>>,
     phase_two: Pool<DB>,
     /// Lends the same connections to what finishes branches.
-    finisher: Arc<Lender<DB>>,
+    finisher: Arc<ConnectionCache<DB>>,
     registrar: Arc<dyn Registrar>,
     lock_wait: Duration,
-    manner: Manner,
+    manner: PoolSettings,
     /// Turns at asking the database whether a statement waits.
     questions: Semaphore,
     /// A message was written here, which the relay need not find by itself.
@@ -83,13 +95,13 @@ impl<DB: Dialect> AtPool<DB> {
         connections: Connections<DB>,
         registrar: Arc<dyn Registrar>,
         lock_wait: Duration,
-        manner: Manner,
+        manner: PoolSettings,
     ) -> Self {
         let inner = Inner {
             resource,
             lender: connections.application,
             stepper: connections.steps,
-            finisher: Lender::private(connections.phase_two.clone(), true),
+            finisher: ConnectionCache::private(connections.phase_two.clone(), true),
             phase_two: connections.phase_two,
             registrar,
             lock_wait,
@@ -132,7 +144,7 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// One of those that finish branches, which comes back to them by itself.
-    pub(super) async fn lend_to_finish(&self) -> Result<Held<DB>, sqlx::Error> {
+    pub(super) async fn lend_to_finish(&self) -> Result<PooledConnection<DB>, sqlx::Error> {
         self.inner.finisher.lend().await
     }
 
@@ -239,7 +251,7 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// A connection for a branch, or for work outside of any transaction.
-    pub(super) async fn acquire(&self, kind: Kind) -> Result<Held<DB>, sqlx::Error> {
+    pub(super) async fn acquire(&self, kind: Kind) -> Result<PooledConnection<DB>, sqlx::Error> {
         let xid = kind.xid();
         let lender = DB::lender(self, kind).unwrap_or(&self.inner.lender);
         let lend = async {
@@ -250,18 +262,21 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// A connection of the application's, for work that ends with a row of this library's own.
-    pub(super) async fn lend(&self) -> Result<Held<DB>, Error> {
+    pub(super) async fn lend(&self) -> Result<PooledConnection<DB>, Error> {
         let lender = DB::lender(self, Kind::Checked(None)).unwrap_or(&self.inner.lender);
         self.make_room_during(self.lend_by(lender)).await
     }
 
     /// One of those for steps of sagas.
-    pub(super) async fn lend_to_step(&self) -> Result<Held<DB>, Error> {
+    pub(super) async fn lend_to_step(&self) -> Result<PooledConnection<DB>, Error> {
         self.lend_by(&self.inner.stepper).await
     }
 
     /// One of these.
-    async fn lend_by(&self, lender: &Arc<Lender<DB>>) -> Result<Held<DB>, Error> {
+    async fn lend_by(
+        &self,
+        lender: &Arc<ConnectionCache<DB>>,
+    ) -> Result<PooledConnection<DB>, Error> {
         let lent = lender.lend().await;
         lender.explained(lent, &self.inner.resource).await
     }

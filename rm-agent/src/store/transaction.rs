@@ -1,8 +1,18 @@
 //! A local transaction: plain, or a branch of a global one.
 
+pub(super) mod branch;
 mod commit;
 mod fence;
+pub(super) mod lock_check;
 mod messages;
+pub(super) mod missed;
+pub(super) mod nesting;
+pub(crate) mod outcome;
+pub(super) mod retry;
+pub(super) mod savepoint;
+pub(super) mod state;
+pub(super) mod statement;
+pub(crate) mod watch;
 
 use std::{fmt, sync::Arc};
 
@@ -14,15 +24,16 @@ use futures_util::{
 use sqlx::Either;
 
 use super::{
-    branch::Branch,
-    connection::Held,
     dialect::{Dialect, Failed, Step, Steps},
-    pool::AtPool,
-    retry::Repeatable,
-    savepoint::{AtSavepoint, Savepoints},
-    state::{CANCELLED, State},
-    statement::Statement,
-    watch::Watch,
+    pool::{AtPool, connection::PooledConnection},
+    transaction::{
+        branch::Branch,
+        retry::Repeatable,
+        savepoint::{AtSavepoint, Savepoints},
+        state::{CANCELLED, State},
+        statement::Statement,
+        watch::Watch,
+    },
     xa::Ending,
 };
 use crate::{
@@ -98,7 +109,7 @@ impl<DB: Dialect> Repeatable for AtTransaction<DB> {
 /// What the statements of an [`AtTransaction`] run on: `&mut *tx`.
 pub struct AtConnection<DB: Dialect> {
     pub(super) pool: AtPool<DB>,
-    pub(super) held: Held<DB>,
+    pub(super) held: PooledConnection<DB>,
     pub(super) state: State,
     pub(super) branch: Option<Branch<DB>>,
     pub(super) savepoints: Savepoints,
@@ -130,7 +141,12 @@ impl<DB: Dialect> Drop for AtConnection<DB> {
 }
 
 impl<DB: Dialect> AtConnection<DB> {
-    pub(super) fn new(pool: AtPool<DB>, held: Held<DB>, kind: Kind, ending: Ending) -> Self {
+    pub(super) fn new(
+        pool: AtPool<DB>,
+        held: PooledConnection<DB>,
+        kind: Kind,
+        ending: Ending,
+    ) -> Self {
         let branch = Branch::new(kind, &pool, ending);
         Self {
             pool,

@@ -1,7 +1,7 @@
 //! Small worlds, seen whole: two transactions of two branches each, their clients and agents in
 //! every order of steps, with a restart and repeated messages at every point.
 //!
-//! `cargo test -p accede-core --test small_worlds -- --nocapture` prints how much was seen; with
+//! `cargo test -p accede-core --test stories small_worlds -- --nocapture` prints how much was seen; with
 //! `--features planted-bugs` it looks whether planted bugs are found, as `./dev test --long` does.
 
 mod plot;

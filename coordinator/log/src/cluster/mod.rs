@@ -9,11 +9,11 @@ mod answer;
 mod cut;
 mod founding;
 pub mod limits;
-pub(crate) mod line;
+mod membership;
 mod operator;
-mod roll;
+pub(crate) mod peer_connection;
+mod probe;
 mod status;
-mod steward;
 pub(crate) mod view;
 pub(crate) mod wire;
 
@@ -27,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::roll::Roll;
+use self::probe::Roll;
 use self::status::Freshness;
 use self::view::{Replica, View};
 use crate::identity::{self, Identity};

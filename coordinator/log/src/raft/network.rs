@@ -20,13 +20,13 @@ use super::machine::{Content, aside};
 use super::types::{LogId, RaftVote, Types};
 use crate::cluster::Member;
 use crate::cluster::limits::{PIECE_BYTES, REQUESTS_AT_ONCE};
-use crate::cluster::line::Line;
+use crate::cluster::peer_connection::PeerConnection;
 use crate::cluster::wire::{Answer, Append, Ask, Elect, Request};
 
 /// Makes a [`Link`] to each other node. `None`: this node runs alone, and reaches nobody.
 pub(crate) struct Links(pub(crate) Option<Member>);
 
-pub(crate) struct Link(Option<Line>);
+pub(crate) struct Link(Option<PeerConnection>);
 
 type Sent<T, R> = Result<T, RPCError<Types<R>>>;
 
@@ -42,7 +42,7 @@ impl<R: Send + Sync + 'static> RaftNetworkFactory<Types<R>> for Links {
         Link(
             self.0
                 .clone()
-                .map(|member| Line::new(member, target, node.addr.clone())),
+                .map(|member| PeerConnection::new(member, target, node.addr.clone())),
         )
     }
 }

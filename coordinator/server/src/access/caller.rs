@@ -17,7 +17,12 @@ use super::{
     Shown,
     clients::{Client, Clients, Right},
 };
-use crate::{convert::Checked, guard::is_grpc, hub::Hub, machine::SharedState, method, refusal};
+use crate::{
+    context::ServerContext,
+    net::{guard::is_grpc, method},
+    pipeline::machine::SharedState,
+    wire::{convert::Checked, refusal},
+};
 
 /// In a request that a member passes on: the name of its client. It counts only with the
 /// certificate of a member.
@@ -85,7 +90,7 @@ impl Caller {
 
 /// Goes before all routes.
 pub(crate) async fn check(
-    State(hub): State<Arc<Hub>>,
+    State(hub): State<Arc<ServerContext>>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -109,7 +114,7 @@ pub(crate) async fn check(
     (status, format!("{}\n", refused.message())).into_response()
 }
 
-fn admit(hub: &Hub, request: &Request) -> Result<Caller, Status> {
+fn admit(hub: &ServerContext, request: &Request) -> Result<Caller, Status> {
     let clients = hub.access.clients.read();
     let (Some(clients), (_, Some(right))) = (&*clients, method::of(request.uri().path())) else {
         return Ok(Caller(None));

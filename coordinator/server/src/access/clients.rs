@@ -11,7 +11,10 @@ use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
 
 use super::Shown;
-use crate::{Error, MemberName, ServerConfig, config::read_text, settings::setting};
+use crate::{
+    Error, MemberName, ServerConfig,
+    config::{read_text, settings::setting},
+};
 
 /// What a role allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tower::BoxError;
 
-use crate::{Error, MemberName, ServerConfig, config::read_text, settings::setting};
+use crate::{
+    Error, MemberName, ServerConfig,
+    config::{read_text, settings::setting},
+};
 
 #[derive(Clone)]
 pub(super) struct Tls {

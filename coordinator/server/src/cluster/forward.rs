@@ -12,8 +12,7 @@ use tower::{BoxError, ServiceExt as _, service_fn};
 use crate::{
     MemberName,
     access::{Access, Caller, FORWARDED_FOR},
-    refusal,
-    trouble::Trouble,
+    wire::{refusal, submit_error::SubmitError},
 };
 
 pub(super) struct Forwarder {
@@ -49,7 +48,7 @@ impl Forwarder {
                 std::iter::successors(Some(&*error as &dyn Error), |&error| error.source()).last();
             let reason = reason.map(ToString::to_string).unwrap_or_default();
             let trouble =
-                Trouble::Unknown(format!("the leader at {leader} did not answer: {reason}"));
+                SubmitError::Unknown(format!("the leader at {leader} did not answer: {reason}"));
             refusal::status(&refusal::of_trouble(&trouble)).into_http()
         })
     }

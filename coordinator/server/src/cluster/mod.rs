@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
 
 use self::name::MemberName;
-use crate::{Error, ServerConfig, access::Access, listen};
+use crate::{Error, ServerConfig, access::Access, net::listen};
 
 /// Opens the port for other members, and begins to look for them. `None`: there are none.
 pub(crate) async fn start(

@@ -16,20 +16,20 @@ use super::{forward::Forwarder, voters, votes};
 use crate::{
     access::FORWARDED_FOR,
     clock,
-    hub::Hub,
+    context::ServerContext,
     limits::{AWAIT_LEADER, LEADER_LOOK},
-    method::{self, Kind},
-    refusal,
+    net::method::{self, Kind},
+    wire::refusal,
 };
 
 #[derive(Clone)]
 pub(crate) struct Router {
-    hub: Arc<Hub>,
+    hub: Arc<ServerContext>,
     forwarder: Arc<Forwarder>,
 }
 
 impl Router {
-    pub(crate) fn new(hub: &Arc<Hub>) -> Self {
+    pub(crate) fn new(hub: &Arc<ServerContext>) -> Self {
         Self {
             hub: Arc::clone(hub),
             forwarder: Arc::new(Forwarder::new(Arc::clone(&hub.access))),
@@ -113,7 +113,7 @@ pub(crate) async fn route(
 }
 
 /// Waits for the end of an election, so that clients need not ask again and again.
-pub(crate) async fn await_leader(hub: &Hub, member: &Member) -> Leader {
+pub(crate) async fn await_leader(hub: &ServerContext, member: &Member) -> Leader {
     let until = clock::now() + AWAIT_LEADER;
     loop {
         if hub.office().is_some() {

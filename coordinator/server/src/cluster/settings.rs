@@ -6,7 +6,7 @@ use accede_log::cluster::MemberConfig;
 use sha2::{Digest as _, Sha256};
 
 use super::name::MemberName;
-use crate::{Error, ServerConfig, settings::setting};
+use crate::{Error, ServerConfig, config::settings::setting};
 
 impl ServerConfig {
     pub(crate) fn check_cluster(&self) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use accede_core::limits as core_limits;
 use accede_log::MAX_SEGMENT_BYTES;
 
 use super::{Raw, VARIABLE_PREFIX};
-use accede_explain::parse_duration;
+use accede_explain::text::parse_duration;
 
 use crate::limits;
 

@@ -15,7 +15,7 @@ use super::{
     lease::Lease,
     relay::{Outcomes, Transport, line},
 };
-use crate::{agent::limits::SETTLE_LOOK, clock, store::messages::MessageTables};
+use crate::{agent::limits::SETTLE_LOOK, clock, store::tables::messages::MessageTables};
 
 pub(super) struct ToBroker {
     broker: Broker,

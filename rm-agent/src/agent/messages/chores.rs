@@ -12,7 +12,7 @@ use crate::{
         resource::Resource,
     },
     clock,
-    store::messages::MessageTables,
+    store::tables::messages::MessageTables,
 };
 
 pub(super) async fn run(

@@ -9,8 +9,8 @@ use crate::{
     agent::limits::RELAY_TERM,
     clock,
     store::{
-        finish::PhaseTwoError,
-        messages::{MessageTables, lease::Applicant},
+        phase_two::finish::PhaseTwoError,
+        tables::messages::{MessageTables, lease::Applicant},
     },
 };
 

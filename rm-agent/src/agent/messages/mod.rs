@@ -25,7 +25,7 @@ use self::{
 use super::{limits::BROKER_FIRST_LOOK, resource::Resource};
 use crate::{
     Error,
-    store::messages::{MessageTables, no_table},
+    store::tables::messages::{MessageTables, no_table},
 };
 
 /// Why something is tried again after a pause.

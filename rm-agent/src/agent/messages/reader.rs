@@ -20,8 +20,8 @@ use crate::{
     },
     clock,
     store::{
-        finish::PhaseTwoError,
-        messages::{
+        phase_two::finish::PhaseTwoError,
+        tables::messages::{
             MessageTables,
             lease::Applicant,
             parked::{Due, Setback, key_id},

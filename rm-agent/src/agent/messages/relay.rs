@@ -23,7 +23,7 @@ use crate::{
         RELAY_QUICK_LOOK, RELAY_THOROUGH,
     },
     clock, message,
-    store::messages::{
+    store::tables::messages::{
         MessageTables, RowKey,
         lease::Applicant,
         outbox::{Fate, Waiting},

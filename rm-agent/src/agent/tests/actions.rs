@@ -5,9 +5,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::{
-    super::{Ended, Finish, Job, database::*},
+    super::{Finish, database::*},
     *,
 };
+use crate::store::phase_two::finish::{Ended, Job};
 
 /// Remembers what it was asked for, and does as the test says.
 struct Recorder {

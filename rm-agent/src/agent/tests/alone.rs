@@ -6,10 +6,11 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::{
-    super::{Ended, Finish, Job, database::*},
+    super::{Finish, database::*},
     *,
 };
-use crate::store::fence::Promise;
+use crate::store::phase_two::finish::{Ended, Job};
+use crate::store::tables::fence::Promise;
 
 /// A participant that keeps its promises in memory.
 #[derive(Default)]

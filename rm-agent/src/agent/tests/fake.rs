@@ -11,7 +11,7 @@ use super::super::database::{
     BranchKey, CheckError, Database, Ledger, Leftover, LeftoverKind, Meta, PhaseTwoError,
     UndoPolicy,
 };
-use crate::{Error, agent::orders::Ended};
+use crate::{Error, store::phase_two::finish::Ended};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Done {

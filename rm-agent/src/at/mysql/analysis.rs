@@ -375,5 +375,4 @@ pub(super) fn plain_table(factor: &TableFactor) -> Result<(TableName, String), U
 }
 
 #[cfg(test)]
-#[path = "analysis_tests.rs"]
 mod tests;

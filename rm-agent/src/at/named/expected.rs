@@ -6,7 +6,7 @@ use sqlparser::ast::{
 };
 
 use super::Which;
-use crate::at::analysis::identifier;
+use crate::at::names::identifier;
 
 /// What a statement names, and with how many rows it has missed none of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

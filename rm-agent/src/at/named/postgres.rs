@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{Column, Named, Source, Which, named};
 use crate::at::{
-    analysis::parse,
     nesting,
-    rewrite::image_of,
+    postgres::{analysis::parse, rewrite::image_of},
     table::{Table, UniqueIndex, quote, quote_qualified},
 };
 

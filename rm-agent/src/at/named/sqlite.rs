@@ -6,7 +6,7 @@ use sqlparser::{
 };
 
 use super::{Column, Expected, Given, Source, Which, named, parse_counted};
-use crate::at::{analysis::identifier, nesting};
+use crate::at::{names::identifier, nesting};
 
 /// What the database makes of a value when it stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! How a local transaction begins, on a connection that may have died since it was last used.
 
-use super::{AtConnection, AtPool, connection::Held, session, xa};
+use super::{AtConnection, AtPool, connection::PooledConnection, session, xa};
 use crate::store::xa::Ending;
 
 impl AtConnection {
@@ -32,7 +32,7 @@ impl AtConnection {
 
 /// Opens a local transaction that is not a branch.
 pub(super) async fn begin_plainly(
-    held: &mut Held,
+    held: &mut PooledConnection,
     pool: &AtPool,
     only_reads: bool,
 ) -> Result<(), sqlx::Error> {

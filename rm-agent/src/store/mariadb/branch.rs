@@ -17,14 +17,16 @@ use crate::{
     error::Error,
     store::{
         dialect::{Joined, Written},
-        outcome::{NotCommitted, Outcome},
-        watch::Watch,
+        transaction::{
+            outcome::{NotCommitted, Outcome},
+            watch::Watch,
+        },
     },
 };
 
 /// What a branch keeps for MariaDB.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Own {
+pub(in crate::store) struct MariaDbBranchState {
     /// What the database said when it began.
     pub(super) session: Option<Session>,
     /// A statement may have locked rows without changing them.

@@ -8,7 +8,7 @@ use super::{plan::Planner, pool, session};
 use crate::{
     error::Error,
     limits,
-    store::builder::{Connections, Settings},
+    store::pool::builder::{Connections, Settings},
 };
 
 /// Zero dates and keys go back as they were; what does not fit is found when the row
@@ -70,6 +70,6 @@ pub(super) fn connect(
         application: settings.application(options.clone()),
         steps: settings.steps(options),
         phase_two,
-        own: pool::Own::new(database, planner),
+        own: pool::MariaDbPoolState::new(database, planner),
     })
 }

@@ -22,7 +22,7 @@ use crate::{
         table::{OutgoingKey, Table, UniqueIndex, referenced_index},
     },
     error::Error,
-    store::own_tables,
+    store::tables::own_tables,
 };
 
 /// The name under which an index of character columns stands beside the primary key.
@@ -190,7 +190,7 @@ fn table_obstacle(
 }
 
 /// What the indexes must know of a column.
-struct Known {
+struct IndexedColumn {
     class: Class,
     computed_default: bool,
 }
@@ -199,7 +199,7 @@ async fn read_columns(
     connection: &mut MySqlConnection,
     table: &mut Table,
     info: &mut TableInfo,
-) -> Result<Vec<Known>, sqlx::Error> {
+) -> Result<Vec<IndexedColumn>, sqlx::Error> {
     let in_unique_indexes = columns_in_unique_indexes(connection, table).await?;
     let described = columns::read(connection, &table.schema, &table.name).await?;
     let mut known = Vec::with_capacity(described.len());
@@ -227,7 +227,7 @@ async fn read_columns(
         if described.set_on_update {
             info.set_on_update.push(table.columns.len());
         }
-        known.push(Known {
+        known.push(IndexedColumn {
             class: Class::from_number(column.type_oid).unwrap_or(Class::Bytes),
             computed_default: described.computed_default,
         });
@@ -255,7 +255,7 @@ async fn columns_in_unique_indexes(
 async fn read_indexes(
     connection: &mut MySqlConnection,
     table: &mut Table,
-    columns: &[Known],
+    columns: &[IndexedColumn],
     obstacle: &mut Option<Obstacle>,
 ) -> Result<Vec<UniqueKey>, sqlx::Error> {
     let mut keys: Vec<(String, UniqueKey)> = Vec::new();
@@ -321,7 +321,7 @@ async fn read_indexes(
 async fn lock_references(
     connection: &mut MySqlConnection,
     table: &mut Table,
-    columns: &[Known],
+    columns: &[IndexedColumn],
 ) -> Result<(), sqlx::Error> {
     let lock_value = |table: &mut Table, position: usize| match columns.get(position) {
         Some(known) if known.class == Class::Text => {

@@ -9,9 +9,9 @@ use super::{
     session::{COMMIT_READING, ROLLBACK, XA_SETTINGS},
     xa::XaName,
 };
-use crate::store::connection::{self, Lendable};
+use crate::store::pool::connection::{self, Lendable};
 
-pub(super) type Held = connection::Held<MySql>;
+pub(super) type PooledConnection = connection::PooledConnection<MySql>;
 
 /// What is known of a session in the database.
 #[derive(Clone, Debug, Default)]

@@ -9,7 +9,7 @@ use sqlx::{MySql, Row as _};
 use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder,
     codes::{self, error_number},
-    connection::Held,
+    connection::PooledConnection,
     failure,
     plan::Plan,
     pool, session, start_check,
@@ -22,16 +22,18 @@ use crate::{
     context::Kind,
     error::Error,
     store::{
-        builder::{Connections, Settings},
         dialect::{Dialect, Failed, Joined, Options, Step, Straight, Written},
-        outcome::{NotCommitted, Outcome},
-        url,
+        pool::{
+            builder::{Connections, Settings},
+            url,
+        },
+        transaction::outcome::{NotCommitted, Outcome},
     },
 };
 
 impl Dialect for MySql {
-    type Pool = pool::Own;
-    type Branch = branch::Own;
+    type Pool = pool::MariaDbPoolState;
+    type Branch = branch::MariaDbBranchState;
     type Plan = Plan;
     type Settings = ();
 
@@ -94,7 +96,7 @@ impl Dialect for MySql {
     }
 
     fn begin_plainly<'c>(
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         pool: &'c AtPool,
         only_reads: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
@@ -105,7 +107,7 @@ impl Dialect for MySql {
         Box::pin(connection.begin_as_branch())
     }
 
-    fn commit_text(held: &mut Held, is_branch: bool) -> &'static str {
+    fn commit_text(held: &mut PooledConnection, is_branch: bool) -> &'static str {
         if is_branch {
             session::COMMIT_WHOLE
         } else {

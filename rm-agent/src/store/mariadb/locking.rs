@@ -14,7 +14,7 @@ use crate::{
         table::Table,
     },
     registrar::LockKey,
-    store::{lock_check::LockCheck, missed::Found, watch::Watch},
+    store::transaction::{lock_check::LockCheck, missed::NamedRows, watch::Watch},
 };
 
 /// A locking read whose rows show their keys in the last columns.
@@ -71,7 +71,7 @@ impl LockingPlan {
         (connection, watch): (&mut MySqlConnection, &Watch<AtPool>),
         pool: &AtPool,
         branch: &Branch,
-        found: &mut Found,
+        found: &mut NamedRows,
     ) -> Result<Vec<Step>, sqlx::Error> {
         use sqlx::Row as _;
 

@@ -25,7 +25,7 @@ use crate::{
     },
     store::{
         dialect::Failed,
-        missed::{self, Found, Unmet},
+        transaction::missed::{self, NamedRows, Unmet},
     },
 };
 
@@ -90,7 +90,7 @@ impl AtConnection {
         &mut self,
         statement: &Statement,
         plan: &LockingPlan,
-        found: &mut Found,
+        found: &mut NamedRows,
     ) -> Result<Vec<Step>, sqlx::Error> {
         let watch = self.watch();
         let branch = self.branch.as_mut().expect("only called for a branch");

@@ -32,8 +32,8 @@ use sqlx::MySql;
 
 use codes::error_number;
 
-type Branch = super::branch::Branch<MySql>;
-type Statement = super::statement::Statement<MySql>;
+type Branch = super::transaction::branch::Branch<MySql>;
+type Statement = super::transaction::statement::Statement<MySql>;
 type Step = super::dialect::Step<MySql>;
 
 /// A pool of connections to one MariaDB or MySQL database whose transactions take part in
@@ -60,7 +60,7 @@ type Step = super::dialect::Step<MySql>;
 pub type AtPool = super::pool::AtPool<MySql>;
 
 /// Collects the settings of an [`AtPool`] on MariaDB.
-pub type AtPoolBuilder = super::builder::AtPoolBuilder<MySql>;
+pub type AtPoolBuilder = super::pool::builder::AtPoolBuilder<MySql>;
 
 /// A local transaction on a connection of an [`AtPool`].
 pub type AtTransaction = super::transaction::AtTransaction<MySql>;
@@ -69,7 +69,7 @@ pub type AtTransaction = super::transaction::AtTransaction<MySql>;
 pub type AtConnection = super::transaction::AtConnection<MySql>;
 
 /// A part of an [`AtTransaction`] that can be rolled back alone.
-pub type AtSavepoint<'t> = super::savepoint::AtSavepoint<'t, MySql>;
+pub type AtSavepoint<'t> = super::transaction::savepoint::AtSavepoint<'t, MySql>;
 
 /// A pool of XA transactions, over the connections of an [`AtPool`].
 pub type XaPool = super::xa::pool::XaPool<MySql>;
@@ -81,7 +81,7 @@ pub type XaTransaction = super::xa::transaction::XaTransaction<MySql>;
 pub type XaConnection = super::xa::transaction::XaConnection<MySql>;
 
 /// A local transaction on MariaDB in which a handler does its work.
-pub type FencedTransaction = super::fence::FencedTransaction<MySql>;
+pub type FencedTransaction = super::tables::fence::FencedTransaction<MySql>;
 
 #[cfg(test)]
 mod tests;

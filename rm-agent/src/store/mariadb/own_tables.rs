@@ -10,7 +10,7 @@ use super::{
     AtPool,
     branch::{in_time, not_committed, send_commit},
     codes::{self, error_number},
-    connection::Held,
+    connection::PooledConnection,
     phase_two::{self, failure, waited_in_vain},
     session::{self, BEFORE_COMMIT, Session},
 };
@@ -19,10 +19,12 @@ use crate::{
     clock,
     error::Error,
     store::{
-        finish::{BranchKey, PhaseTwoError},
-        messages::RowKey,
-        outcome::NotCommitted,
-        own_tables::{Begun, Opened, OwnTables, hex},
+        phase_two::finish::{BranchKey, PhaseTwoError},
+        tables::{
+            messages::RowKey,
+            own_tables::{Begun, Opened, OwnTables, hex},
+        },
+        transaction::outcome::NotCommitted,
     },
 };
 
@@ -178,7 +180,7 @@ impl OwnTables for MySql {
 
     fn begin_try<'c>(
         pool: &'c AtPool,
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         of: &'c MySqlPool,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
@@ -202,7 +204,7 @@ impl OwnTables for MySql {
     }
 
     fn commit_with<'c>(
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         xid: Xid,
         begun: &'c Begun<Self>,
         insert: String,
@@ -220,7 +222,7 @@ impl OwnTables for MySql {
     }
 
     /// The settings of connections that finish branches are this library's own: they are closed.
-    fn give_back(held: &mut Held) -> BoxFuture<'_, ()> {
+    fn give_back(held: &mut PooledConnection) -> BoxFuture<'_, ()> {
         Box::pin(held.close())
     }
 

@@ -17,11 +17,16 @@ use futures_util::{TryStreamExt as _, future::BoxFuture};
 use sqlx::{Executor as _, MySql, Row as _, mysql::MySqlRow};
 
 use self::table::Locked;
-use super::{AtPool, codes, connection::Held, error_number, own_tables::enter, session::send};
+use super::{
+    AtPool, codes, connection::PooledConnection, error_number, own_tables::enter, session::send,
+};
 use crate::store::{
-    finish::{BranchKey, DEFENCE, Finishes, PhaseTwoError, Prepares, UNDONE, UndoPolicy},
-    own_tables::OwnTables as _,
-    phase_two::{Verdict, judge},
+    phase_two::{
+        Verdict,
+        finish::{BranchKey, DEFENCE, PhaseTwo, PhaseTwoError, UNDONE, UndoPolicy, XaPhaseTwo},
+        judge,
+    },
+    tables::own_tables::OwnTables as _,
 };
 
 /// What the database said, as phase two takes it.
@@ -82,7 +87,7 @@ const fn is_outage(number: u16) -> bool {
 
 /// Sends a message that begins with START TRANSACTION; the row that it shows.
 pub(super) async fn open(
-    held: &mut Held,
+    held: &mut PooledConnection,
     message: String,
 ) -> Result<Option<MySqlRow>, PhaseTwoError> {
     let mut steps = held
@@ -116,7 +121,7 @@ pub(super) fn waited_in_vain(error: &sqlx::Error) -> PhaseTwoError {
     }
 }
 
-impl Finishes for MySql {
+impl PhaseTwo for MySql {
     fn roll_back(
         pool: &AtPool,
         branch: BranchKey,
@@ -133,15 +138,15 @@ impl Finishes for MySql {
         Box::pin(together::roll_back_together(pool, branches))
     }
 
-    fn prepares(pool: &AtPool) -> Option<&dyn Prepares> {
+    fn prepares(pool: &AtPool) -> Option<&dyn XaPhaseTwo> {
         Some(pool)
     }
 }
 
 /// A connection that is closed unless it is declared clean.
-async fn held(pool: &AtPool) -> Result<Held, PhaseTwoError> {
+async fn held(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
     let connection = pool.phase_two().acquire().await;
-    let mut held = Held::new(connection.map_err(|error| failure(&error))?);
+    let mut held = PooledConnection::new(connection.map_err(|error| failure(&error))?);
     held.soil();
     Ok(held)
 }
@@ -175,7 +180,7 @@ pub(crate) async fn roll_back(
 /// Does all but the last message, which it returns.
 async fn roll_back_inside(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,

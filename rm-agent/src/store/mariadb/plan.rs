@@ -42,7 +42,7 @@ use crate::{
     clock,
     error::Error,
     limits,
-    store::{allowed::Allowed, remembered::Remembered},
+    store::planning::{allowed::Allowed, remembered::Remembered},
 };
 
 use checks::{check_obstacle, check_write};

@@ -17,14 +17,14 @@ use crate::{
 };
 
 /// What a pool keeps for MariaDB.
-pub(in crate::store) struct Own {
+pub(in crate::store) struct MariaDbPoolState {
     database: String,
     planner: Planner,
     xa: XaState<MySql>,
     parked: Parked,
 }
 
-impl Own {
+impl MariaDbPoolState {
     pub(super) fn new(database: String, planner: Planner) -> Self {
         Self {
             database,

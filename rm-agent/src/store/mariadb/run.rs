@@ -11,7 +11,7 @@ use crate::{
         table::Table,
     },
     error::Error,
-    store::missed::Found,
+    store::transaction::missed::NamedRows,
 };
 
 /// Reads the images of the rows that a query shows.
@@ -44,7 +44,7 @@ pub(super) struct Progress {
     /// The database has changed rows, so that an error leaves changes of which no record was kept.
     pub(super) wrote: bool,
     /// Rows that it found, if it looked for any, or else that it made or changed.
-    pub(super) found: Found,
+    pub(super) found: NamedRows,
 }
 
 /// Runs a write and records what it changed.

@@ -5,7 +5,7 @@ use sqlx::{MySqlPool, Row as _};
 use super::server::Server;
 use crate::{
     error::Error,
-    store::start_check::{self, failed, in_time, missing, wrong_type},
+    store::pool::start_check::{self, failed, in_time, missing, wrong_type},
 };
 
 /// Every column that this library uses, its type, and whether it may be NULL.

@@ -7,7 +7,7 @@ use crate::{
         mysql::{insert::OnConflict, statement::Write},
         statement::WriteKind,
     },
-    store::fired::{self, DELETE, Events, INSERT, UPDATE},
+    store::planning::fired::{self, DELETE, Events, INSERT, UPDATE},
 };
 
 /// A trigger of the application.

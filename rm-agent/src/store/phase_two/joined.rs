@@ -10,7 +10,7 @@ use crate::{
         image::Value,
     },
     limits::TOGETHER_ROWS,
-    store::finish::BranchKey,
+    store::phase_two::finish::BranchKey,
 };
 
 /// A row by its schema, its table and its key.

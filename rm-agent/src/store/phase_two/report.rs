@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use crate::{
     at::codec::{UndoColumn, UndoTable},
     limits,
-    store::finish::PhaseTwoError,
+    store::phase_two::finish::PhaseTwoError,
 };
 
 /// A row of which only some columns were recorded cannot be made again.

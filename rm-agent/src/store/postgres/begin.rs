@@ -7,7 +7,7 @@ use sqlx::{Row as _, postgres::PgRow};
 use super::{
     AtConnection, AtPool, Statement,
     branch::IS_PREPARED,
-    connection::{Held, Session},
+    connection::{PooledConnection, Session},
     plan::Plan,
 };
 use crate::{clock, error::Error, limits};
@@ -67,7 +67,7 @@ impl AtConnection {
 
 /// Opens a local transaction that is not a branch.
 pub(super) async fn begin_plainly(
-    held: &mut Held,
+    held: &mut PooledConnection,
     pool: &AtPool,
     only_reads: bool,
 ) -> Result<(), sqlx::Error> {
@@ -84,7 +84,7 @@ pub(super) async fn begin_plainly(
 
 /// Sends the message that opens the local transaction.
 async fn first_message(
-    held: &mut Held,
+    held: &mut PooledConnection,
     pool: &AtPool,
     message: impl Fn(Session) -> String + Sync,
 ) -> Result<Vec<PgRow>, sqlx::Error> {

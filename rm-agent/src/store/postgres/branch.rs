@@ -9,8 +9,10 @@ use crate::{
     error::{Error, sql_state},
     store::{
         dialect::{Joined, Written},
-        outcome::{NotCommitted, Outcome},
-        watch::Watch,
+        transaction::{
+            outcome::{NotCommitted, Outcome},
+            watch::Watch,
+        },
     },
 };
 
@@ -63,7 +65,7 @@ pub(super) fn prepare_fence(table: &str, status: i16) -> String {
 
 /// What a branch keeps for PostgreSQL.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Own {
+pub(in crate::store) struct PgBranchState {
     pub(super) names: Names,
     /// A statement of XA may have taken the session's prepared statements away.
     pub(super) unsure: bool,

@@ -5,7 +5,7 @@ use sqlx::{Postgres, postgres::PgConnectOptions};
 use super::{AtPoolBuilder, plan::Planner, pool};
 use crate::{
     error::Error,
-    store::{
+    store::pool::{
         builder::{Connections, Settings},
         url,
     },
@@ -13,7 +13,7 @@ use crate::{
 
 /// What a builder keeps for PostgreSQL.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Own {
+pub(in crate::store) struct PgBuilderState {
     behind_pooler: bool,
     undoer: Option<Result<PgConnectOptions, String>>,
 }
@@ -64,7 +64,7 @@ pub(super) fn connect(
     mut settings: Settings<Postgres>,
     options: PgConnectOptions,
 ) -> Result<Connections<Postgres>, Error> {
-    let Own {
+    let PgBuilderState {
         behind_pooler,
         undoer,
     } = std::mem::take(&mut settings.own);
@@ -86,6 +86,6 @@ pub(super) fn connect(
         application: settings.application(options.clone()),
         steps: settings.steps(options),
         phase_two,
-        own: pool::Own::new(undoer, planner, behind_pooler),
+        own: pool::PgPoolState::new(undoer, planner, behind_pooler),
     })
 }

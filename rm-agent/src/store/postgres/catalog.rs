@@ -14,7 +14,7 @@ use crate::{
         statement::TableName,
         table::{Column, Equality, Table, quote, quote_qualified},
     },
-    store::own_tables,
+    store::tables::own_tables,
 };
 
 use super::triggers::Trigger;

@@ -5,10 +5,10 @@ use sqlx::{PgConnection, Postgres};
 
 use crate::{
     error::sql_state,
-    store::connection::{self, Lendable},
+    store::pool::connection::{self, Lendable},
 };
 
-pub(super) type Held = connection::Held<Postgres>;
+pub(super) type PooledConnection = connection::PooledConnection<Postgres>;
 
 /// What is known of a session in the database.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,7 +30,7 @@ pub(in crate::store) enum XaSession {
     #[default]
     Unknown,
     /// It was asked about.
-    Known {
+    XaState {
         /// Its process.
         backend: i64,
         /// The statement that writes fences is prepared there.

@@ -7,26 +7,28 @@ use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
 use super::{
-    AtConnection, AtPool, Branch, Statement, begin, branch, builder, codes, connection::Held,
-    plan::Plan, pool,
+    AtConnection, AtPool, Branch, Statement, begin, branch, builder, codes,
+    connection::PooledConnection, plan::Plan, pool,
 };
 use crate::{
-    at::{analysis, savepoint::SavepointCommand},
+    at::{postgres::analysis, savepoint::SavepointCommand},
     context::Kind,
     error::{Error, sql_state},
     store::{
-        builder::{Connections, Settings},
         dialect::{Dialect, Failed, Joined, Options, Step, Straight, Written},
-        outcome::{NotCommitted, Outcome},
-        url,
+        pool::{
+            builder::{Connections, Settings},
+            url,
+        },
+        transaction::outcome::{NotCommitted, Outcome},
     },
 };
 
 impl Dialect for Postgres {
-    type Pool = pool::Own;
-    type Branch = branch::Own;
+    type Pool = pool::PgPoolState;
+    type Branch = branch::PgBranchState;
     type Plan = Plan;
-    type Settings = builder::Own;
+    type Settings = builder::PgBuilderState;
 
     const KEEPS_WAYS: bool = true;
 
@@ -66,7 +68,7 @@ impl Dialect for Postgres {
     }
 
     fn begin_plainly<'c>(
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         pool: &'c AtPool,
         only_reads: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {

@@ -6,7 +6,7 @@ use super::plan::WritePlan;
 use crate::{
     at::{
         image::{ImageError, RowImage},
-        rewrite::captured,
+        postgres::rewrite::captured,
         table::Table,
     },
     error::Error,

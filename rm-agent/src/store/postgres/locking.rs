@@ -8,7 +8,7 @@ use super::{AtPool, Branch, Statement, Step, images::image};
 use crate::{
     at::{lock_key, statement::Wait, table::Table},
     registrar::LockKey,
-    store::{lock_check::LockCheck, missed::Found, watch::Watch},
+    store::transaction::{lock_check::LockCheck, missed::NamedRows, watch::Watch},
 };
 
 /// A locking read with the images of the rows that it locks.
@@ -26,7 +26,7 @@ impl LockingStatement<'_> {
         (connection, watch): (&mut PgConnection, &Watch<AtPool>),
         pool: &AtPool,
         branch: &Branch,
-        found: &mut Found,
+        found: &mut NamedRows,
     ) -> Result<Vec<Step>, sqlx::Error> {
         let Self {
             statement,

@@ -4,13 +4,15 @@
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, postgres::PgQueryResult};
 
-use super::{AtPool, connection::Held};
+use super::{AtPool, connection::PooledConnection};
 use crate::{
     message::Message,
     store::{
         dialect::Driver as _,
-        messages::outbox::{self, INSERT, NewRow},
-        own_tables::hex,
+        tables::{
+            messages::outbox::{self, INSERT, NewRow},
+            own_tables::hex,
+        },
     },
 };
 
@@ -38,7 +40,7 @@ pub(super) fn write<'c>(
 
 pub(super) async fn defer(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     message: &Message,
 ) -> Result<Option<String>, sqlx::Error> {
     let texts = [Some(&message.topic), message.key.as_ref()];

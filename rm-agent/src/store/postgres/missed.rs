@@ -14,7 +14,7 @@ use crate::{
         table::Table,
     },
     error::{Error, sql_state},
-    store::missed::{self, Found, Unmet},
+    store::transaction::missed::{self, NamedRows, Unmet},
 };
 
 pub(super) type Misses = missed::Misses<Arc<str>>;
@@ -36,7 +36,7 @@ impl AtConnection {
     pub(super) async fn settle_missed(
         &mut self,
         (statement, misses, table): (&Statement, &Misses, &Table),
-        found: &Found,
+        found: &NamedRows,
         wait: Wait,
     ) -> Result<bool, Error> {
         let make = |which| named_images(statement.sql.as_str(), which, table).map(Arc::from);

@@ -27,8 +27,8 @@ mod xa;
 
 use sqlx::Postgres;
 
-type Branch = super::branch::Branch<Postgres>;
-type Statement = super::statement::Statement<Postgres>;
+type Branch = super::transaction::branch::Branch<Postgres>;
+type Statement = super::transaction::statement::Statement<Postgres>;
 type Step = super::dialect::Step<Postgres>;
 
 /// A pool of connections to one PostgreSQL database whose transactions take
@@ -54,7 +54,7 @@ type Step = super::dialect::Step<Postgres>;
 pub type AtPool = super::pool::AtPool<Postgres>;
 
 /// Collects the settings of an [`AtPool`] on PostgreSQL.
-pub type AtPoolBuilder = super::builder::AtPoolBuilder<Postgres>;
+pub type AtPoolBuilder = super::pool::builder::AtPoolBuilder<Postgres>;
 
 /// A local transaction on a connection of an [`AtPool`].
 pub type AtTransaction = super::transaction::AtTransaction<Postgres>;
@@ -63,7 +63,7 @@ pub type AtTransaction = super::transaction::AtTransaction<Postgres>;
 pub type AtConnection = super::transaction::AtConnection<Postgres>;
 
 /// A part of an [`AtTransaction`] that can be rolled back alone.
-pub type AtSavepoint<'t> = super::savepoint::AtSavepoint<'t, Postgres>;
+pub type AtSavepoint<'t> = super::transaction::savepoint::AtSavepoint<'t, Postgres>;
 
 /// A pool of XA transactions, over the connections of an [`AtPool`].
 pub type XaPool = super::xa::pool::XaPool<Postgres>;
@@ -75,7 +75,7 @@ pub type XaTransaction = super::xa::transaction::XaTransaction<Postgres>;
 pub type XaConnection = super::xa::transaction::XaConnection<Postgres>;
 
 /// A local transaction on PostgreSQL in which a handler does its work.
-pub type FencedTransaction = super::fence::FencedTransaction<Postgres>;
+pub type FencedTransaction = super::tables::fence::FencedTransaction<Postgres>;
 
 #[cfg(test)]
 mod tests;

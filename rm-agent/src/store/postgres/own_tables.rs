@@ -10,7 +10,7 @@ use super::{
     AtPool,
     branch::{in_time, not_committed},
     codes,
-    connection::{Held, Session},
+    connection::{PooledConnection, Session},
     messages,
     phase_two::{self, give_back, is_of_branches},
     pooler::TO_FINISH,
@@ -21,10 +21,12 @@ use crate::{
     limits,
     message::Message,
     store::{
-        finish::{BranchKey, PhaseTwoError},
-        messages::{RowKey, outbox::NewRow},
-        outcome::NotCommitted,
-        own_tables::{Begun, Opened, OwnTables, hex},
+        phase_two::finish::{BranchKey, PhaseTwoError},
+        tables::{
+            messages::{RowKey, outbox::NewRow},
+            own_tables::{Begun, Opened, OwnTables, hex},
+        },
+        transaction::outcome::NotCommitted,
     },
 };
 
@@ -124,7 +126,7 @@ impl OwnTables for Postgres {
     ) -> BoxFuture<'_, Result<Vec<PgRow>, PhaseTwoError>> {
         let text = AssertSqlSafe(format!("{}; {text}", *TO_FINISH));
         Box::pin(async move {
-            let mut held = Held::new(pool.phase_two().acquire().await?);
+            let mut held = PooledConnection::new(pool.phase_two().acquire().await?);
             held.soil();
             let rows = sqlx::raw_sql(text).fetch_all(held.get()).await;
             let rows = rows.map_err(|error| phase_two::failure(&error));
@@ -146,7 +148,7 @@ impl OwnTables for Postgres {
 
     fn defer_message<'c>(
         pool: &'c AtPool,
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         message: &'c Message,
     ) -> BoxFuture<'c, Result<Option<String>, sqlx::Error>> {
         Box::pin(messages::defer(pool, held, message))
@@ -169,7 +171,7 @@ impl OwnTables for Postgres {
 
     fn begin_try<'c>(
         pool: &'c AtPool,
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         of: &'c PgPool,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
@@ -200,7 +202,7 @@ impl OwnTables for Postgres {
     }
 
     fn commit_with<'c>(
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         xid: Xid,
         _: &'c Begun<Self>,
         insert: String,

@@ -7,11 +7,11 @@
 mod apply;
 mod lock;
 mod report;
+mod row_history;
 mod rows;
 mod sets;
 mod table;
 mod together;
-mod way;
 mod xa;
 
 use futures_util::future::BoxFuture;
@@ -21,14 +21,15 @@ pub(crate) use together::roll_back_together;
 #[cfg(test)]
 pub(super) use together::{MARK, RECORDS};
 
-use self::apply::{Failure, Manner};
-use super::{AtPool, codes, connection::Held, pooler::TO_FINISH};
-pub(crate) use crate::store::finish::{BranchKey, PhaseTwoError, UndoPolicy};
+use self::apply::{Failure, UndoStrategy};
+use super::{AtPool, codes, connection::PooledConnection, pooler::TO_FINISH};
+pub(crate) use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
 use crate::{
     error::sql_state,
-    store::{
-        finish::{DEFENCE, Finishes, Prepares, UNDONE},
-        phase_two::{Verdict, judge},
+    store::phase_two::{
+        Verdict,
+        finish::{DEFENCE, PhaseTwo, UNDONE, XaPhaseTwo},
+        judge,
     },
 };
 
@@ -103,7 +104,7 @@ fn columns_of(branches: &[BranchKey]) -> (Vec<i64>, Vec<i32>) {
     branches.iter().map(columns).unzip()
 }
 
-impl Finishes for Postgres {
+impl PhaseTwo for Postgres {
     fn roll_back(
         pool: &AtPool,
         branch: BranchKey,
@@ -120,7 +121,7 @@ impl Finishes for Postgres {
         Box::pin(roll_back_together(pool, branches))
     }
 
-    fn prepares(pool: &AtPool) -> Option<&dyn Prepares> {
+    fn prepares(pool: &AtPool) -> Option<&dyn XaPhaseTwo> {
         Some(pool)
     }
 }
@@ -135,10 +136,10 @@ pub(crate) async fn roll_back(
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
     let mut obstacle = None;
-    for manner in Manner::ALL {
+    for manner in UndoStrategy::ALL {
         match roll_back_once(pool, key, was_done, policy, manner).await {
             // On the way that the branch took, only what others did can be in the way.
-            Err(Failure::InTheWay(why)) if manner == Manner::SameWay => obstacle = Some(why),
+            Err(Failure::InTheWay(why)) if manner == UndoStrategy::SameWay => obstacle = Some(why),
             Err(Failure::InTheWay(why)) => _ = obstacle.get_or_insert(why),
             result => return Ok(result?),
         }
@@ -148,7 +149,7 @@ pub(crate) async fn roll_back(
 
 /// Gives a connection back on which something failed. After a switch-over one to the old primary
 /// lives on, and can only read: closed, it makes room for one that may lead to the new primary.
-pub(super) async fn give_back(held: &mut Held, why: &PhaseTwoError) {
+pub(super) async fn give_back(held: &mut PooledConnection, why: &PhaseTwoError) {
     if matches!(why, PhaseTwoError::Unavailable { .. }) {
         held.close().await;
     } else {
@@ -158,8 +159,8 @@ pub(super) async fn give_back(held: &mut Held, why: &PhaseTwoError) {
 }
 
 /// Begins a local transaction that changes rows back, with further settings of its own.
-async fn begin(pool: &AtPool, settings: &str) -> Result<Held, sqlx::Error> {
-    let mut held = Held::new(pool.undoer().acquire().await?);
+async fn begin(pool: &AtPool, settings: &str) -> Result<PooledConnection, sqlx::Error> {
+    let mut held = PooledConnection::new(pool.undoer().acquire().await?);
     held.soil();
     let begin = format!(
         "{}; {}; SET CONSTRAINTS ALL DEFERRED{settings}",
@@ -176,7 +177,7 @@ async fn roll_back_once(
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
-    manner: Manner,
+    manner: UndoStrategy,
 ) -> Result<(), Failure> {
     let mut held = begin(pool, "").await?;
     match roll_back_inside(&mut held, key, was_done, policy, manner).await {
@@ -196,11 +197,11 @@ async fn roll_back_once(
 
 /// Does all but the last message, which it returns.
 async fn roll_back_inside(
-    held: &mut Held,
+    held: &mut PooledConnection,
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
-    manner: Manner,
+    manner: UndoStrategy,
 ) -> Result<String, Failure> {
     // Waits for a branch that is committing at this moment: its undo row's key
     // is taken until its transaction ends. A row of ours makes it fail later.

@@ -15,16 +15,18 @@ use super::{
 };
 use crate::{
     at::{
-        analysis,
         codec::UndoRecord,
-        rewrite::{Rewritten, rewrite, rewrite_locking},
+        postgres::{
+            analysis,
+            rewrite::{Rewritten, rewrite, rewrite_locking},
+        },
         statement::{Analysis, LockingRead, TableName, Uses, Wait, WriteStatement},
         table::Table,
     },
     clock,
     error::Error,
     limits,
-    store::{allowed::Allowed, remembered::Remembered},
+    store::planning::{allowed::Allowed, remembered::Remembered},
 };
 
 use checks::{adds_only, check_obstacle};

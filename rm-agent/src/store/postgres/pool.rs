@@ -11,18 +11,18 @@ use super::{
     pooler, start_check,
 };
 use crate::{
-    at::analysis,
+    at::postgres::analysis,
     context::Kind,
     error::Error,
     store::{
         dialect::{Driver as _, Steps},
-        start_check::in_time,
+        pool::start_check::in_time,
         xa::pool::XaState,
     },
 };
 
 /// What a pool keeps for PostgreSQL.
-pub(in crate::store) struct Own {
+pub(in crate::store) struct PgPoolState {
     /// The connections that undo rows, if they are not those that finish branches.
     undoer: Option<PgPool>,
     xa: XaState<Postgres>,
@@ -34,7 +34,7 @@ pub(in crate::store) struct Own {
     behind_pooler: bool,
 }
 
-impl Own {
+impl PgPoolState {
     pub(super) fn new(undoer: Option<PgPool>, planner: Planner, behind_pooler: bool) -> Self {
         Self {
             undoer,

@@ -5,7 +5,7 @@ mod roles;
 use sqlx::{PgPool, postgres::PgConnectOptions};
 
 use super::start_check;
-use crate::{error::Error, schema::OtherRole, store::url};
+use crate::{error::Error, schema::OtherRole, store::pool::url};
 
 /// The migrations that this library ships; [`create`] runs the same text.
 const SQL: &str = concat!(

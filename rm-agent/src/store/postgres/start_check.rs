@@ -4,7 +4,7 @@ use sqlx::{AssertSqlSafe, PgPool, Row as _};
 
 use crate::{
     error::Error,
-    store::start_check::{check_version, failed, in_time, missing, wrong_type},
+    store::pool::start_check::{check_version, failed, in_time, missing, wrong_type},
 };
 
 /// Every column that this library uses, and its type.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     at::statement::Wait,
-    store::{missed::Found, watch::Watch},
+    store::transaction::{missed::NamedRows, watch::Watch},
 };
 
 impl AtConnection {
@@ -46,7 +46,7 @@ impl AtConnection {
         else {
             return Ok(Vec::new());
         };
-        let read = async |this: &mut Self, found: &mut Found| {
+        let read = async |this: &mut Self, found: &mut NamedRows| {
             let branch = this.branch.as_ref().expect("only called for a branch");
             let read = LockingStatement {
                 statement: statement.clone().with_images(sql),
@@ -96,7 +96,7 @@ impl AtConnection {
         watch: &Watch<AtPool>,
         statement: Statement,
         plan: &WritePlan,
-    ) -> Result<(Vec<Step>, Found), sqlx::Error> {
+    ) -> Result<(Vec<Step>, NamedRows), sqlx::Error> {
         let branch = self.branch.as_mut().expect("only called for a branch");
         let changes = &mut branch.changes;
         let statement = statement.with_images(&plan.sql);

@@ -10,7 +10,7 @@ use crate::{
         statement::{WriteKind, WriteStatement},
         table::{Equality, Table, UniqueIndex},
     },
-    store::fired::{self, DELETE, Events, INSERT, UPDATE},
+    store::planning::fired::{self, DELETE, Events, INSERT, UPDATE},
 };
 
 /// A trigger of the application that is switched on.

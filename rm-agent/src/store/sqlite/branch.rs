@@ -22,14 +22,14 @@ use crate::{
     registrar::RowLocks,
     store::{
         dialect::{Joined, Written},
-        finish::BranchKey,
-        outcome::{NotCommitted, Outcome},
+        phase_two::finish::BranchKey,
+        transaction::outcome::{NotCommitted, Outcome},
     },
 };
 
 /// What a branch keeps for SQLite.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Own(Option<Begun>);
+pub(in crate::store) struct SqliteBranchState(Option<Begun>);
 
 /// What the database said when the branch began.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(super) struct Begun {
     pub(super) catalog: Arc<Catalog>,
 }
 
-impl Own {
+impl SqliteBranchState {
     pub(super) fn begun(&mut self) -> &mut Begun {
         let begun = self.0.as_mut();
         begun.expect("a branch has begun before it runs a statement")
@@ -56,7 +56,7 @@ impl AtConnection {
         let catalog = self.pool.catalog(self.held.get(), session.version).await?;
         let branch = self.own_branch();
         branch.begun = Some(at);
-        branch.own = Own(Some(Begun { session, catalog }));
+        branch.own = SqliteBranchState(Some(Begun { session, catalog }));
         Ok(())
     }
 

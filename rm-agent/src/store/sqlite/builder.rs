@@ -6,10 +6,10 @@ use sqlx::{
     sqlite::{SqliteConnectOptions, SqliteSynchronous},
 };
 
-use super::{phase_two::references::SETTINGS, pool::Own, write_queue::WriteQueue};
+use super::{phase_two::references::SETTINGS, pool::SqlitePoolState, write_queue::WriteQueue};
 use crate::{
     limits,
-    store::builder::{Connections, Settings},
+    store::pool::builder::{Connections, Settings},
 };
 
 /// What this library's own connections are like: commits are durable, and the database
@@ -31,7 +31,7 @@ pub(super) fn connect(
             Box::pin(async move { sqlx::raw_sql(SETTINGS).execute(connection).await.map(drop) })
         })
         .connect_lazy_with(own(&options));
-    let own_part = Own {
+    let own_part = SqlitePoolState {
         branches: settings.application(own(&options)),
         reads: settings.idle(options.clone()),
         allowed: std::mem::take(&mut settings.allowed),

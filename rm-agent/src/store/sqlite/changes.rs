@@ -20,7 +20,7 @@ use crate::{
     error::Error,
     limits,
     registrar::RowLocks,
-    store::allowed::Allowed,
+    store::planning::allowed::Allowed,
 };
 
 /// What must be undone, and the rows to lock.

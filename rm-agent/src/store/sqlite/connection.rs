@@ -4,9 +4,9 @@ use futures_util::future::BoxFuture;
 use sqlx::{Sqlite, SqliteConnection};
 
 use super::write_queue::Turn;
-use crate::store::connection::{self, Lendable};
+use crate::store::pool::connection::{self, Lendable};
 
-pub(super) type Held = connection::Held<Sqlite>;
+pub(super) type PooledConnection = connection::PooledConnection<Sqlite>;
 
 /// What is known of a connection.
 #[derive(Debug, Default)]

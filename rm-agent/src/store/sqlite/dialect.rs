@@ -7,23 +7,25 @@ use sqlx::{Sqlite, sqlite::SqliteConnectOptions};
 
 use super::{
     AtConnection, AtPool, Branch, CHECK, Statement, branch, builder, capture::LOG_LIMIT, changes,
-    connection::Held, error_number, plan::Plan, pool, read_only, session, start_check,
+    connection::PooledConnection, error_number, plan::Plan, pool, read_only, session, start_check,
 };
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
     error::Error,
     store::{
-        builder::{Connections, Settings},
         dialect::{Dialect, Failed, Joined, Options, Step, Straight, Written},
-        lender::Lender,
-        outcome::{NotCommitted, Outcome},
+        pool::{
+            builder::{Connections, Settings},
+            cache::ConnectionCache,
+        },
+        transaction::outcome::{NotCommitted, Outcome},
     },
 };
 
 impl Dialect for Sqlite {
-    type Pool = pool::Own;
-    type Branch = branch::Own;
+    type Pool = pool::SqlitePoolState;
+    type Branch = branch::SqliteBranchState;
     type Plan = Plan;
     type Settings = ();
 
@@ -60,7 +62,7 @@ impl Dialect for Sqlite {
         Box::pin(std::future::ready(None))
     }
 
-    fn lender(pool: &AtPool, kind: Kind) -> Option<&Arc<Lender<Self>>> {
+    fn lender(pool: &AtPool, kind: Kind) -> Option<&Arc<ConnectionCache<Self>>> {
         match kind {
             Kind::Plain => None,
             Kind::ReadOnly => Some(pool.reads()),
@@ -77,7 +79,7 @@ impl Dialect for Sqlite {
     }
 
     fn begin_plainly<'c>(
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         _: &'c AtPool,
         only_reads: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {

@@ -26,7 +26,7 @@ use crate::{
         statement::Wait,
     },
     error::Error,
-    store::missed::{Found, Misses, Unmet},
+    store::transaction::missed::{Misses, NamedRows, Unmet},
 };
 
 /// The table that a statement names as what it writes.
@@ -174,8 +174,8 @@ impl AtConnection {
     }
 
     /// The last rows of a table that were there and have been changed.
-    async fn found(&mut self, table: &TableInfo, rows: usize) -> Result<Found, Error> {
-        let mut found = Found::default();
+    async fn found(&mut self, table: &TableInfo, rows: usize) -> Result<NamedRows, Error> {
+        let mut found = NamedRows::default();
         if rows > 0 {
             for row in last_changed(self.held.get(), table, rows).await? {
                 found.add_keys(table.named_keys(&row));

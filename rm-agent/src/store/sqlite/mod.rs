@@ -30,8 +30,8 @@ mod write_queue;
 use sqlx::Sqlite;
 use sqlx_sqlite::SqliteError;
 
-type Branch = super::branch::Branch<Sqlite>;
-type Statement = super::statement::Statement<Sqlite>;
+type Branch = super::transaction::branch::Branch<Sqlite>;
+type Statement = super::transaction::statement::Statement<Sqlite>;
 type Step = super::dialect::Step<Sqlite>;
 
 /// A pool of connections to one SQLite database whose transactions take part in
@@ -54,7 +54,7 @@ type Step = super::dialect::Step<Sqlite>;
 pub type AtPool = super::pool::AtPool<Sqlite>;
 
 /// Collects the settings of an [`AtPool`] on SQLite.
-pub type AtPoolBuilder = super::builder::AtPoolBuilder<Sqlite>;
+pub type AtPoolBuilder = super::pool::builder::AtPoolBuilder<Sqlite>;
 
 /// A local transaction on a connection of an [`AtPool`].
 pub type AtTransaction = super::transaction::AtTransaction<Sqlite>;
@@ -63,7 +63,7 @@ pub type AtTransaction = super::transaction::AtTransaction<Sqlite>;
 pub type AtConnection = super::transaction::AtConnection<Sqlite>;
 
 /// A part of an [`AtTransaction`] that can be rolled back alone.
-pub type AtSavepoint<'t> = super::savepoint::AtSavepoint<'t, Sqlite>;
+pub type AtSavepoint<'t> = super::transaction::savepoint::AtSavepoint<'t, Sqlite>;
 
 /// SQLite's extended number of an error; `None` if it comes from somewhere else.
 pub(crate) fn error_number(error: &sqlx::Error) -> Option<i32> {
@@ -90,7 +90,7 @@ const CHECK: i32 = 275;
 const CONSTRAINT: i32 = 19;
 
 /// A local transaction on SQLite in which a handler does its work.
-pub type FencedTransaction = super::fence::FencedTransaction<Sqlite>;
+pub type FencedTransaction = super::tables::fence::FencedTransaction<Sqlite>;
 
 #[cfg(test)]
 mod tests;

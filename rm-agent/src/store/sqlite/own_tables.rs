@@ -9,7 +9,7 @@ use sqlx::{AssertSqlSafe, Sqlite, SqlitePool, sqlite::SqliteRow};
 use super::{
     AtPool,
     branch::{commit_error, undo_error, until},
-    connection::Held,
+    connection::PooledConnection,
     phase_two::{self, NOW, failure},
     session,
 };
@@ -17,9 +17,9 @@ use crate::{
     clock,
     error::Error,
     store::{
-        finish::{BranchKey, PhaseTwoError},
-        outcome::NotCommitted,
-        own_tables::{Begun, Opened, OwnTables, hex},
+        phase_two::finish::{BranchKey, PhaseTwoError},
+        tables::own_tables::{Begun, Opened, OwnTables, hex},
+        transaction::outcome::NotCommitted,
     },
 };
 
@@ -122,7 +122,7 @@ impl OwnTables for Sqlite {
 
     fn begin_try<'c>(
         pool: &'c AtPool,
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         _: &'c SqlitePool,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
@@ -149,7 +149,7 @@ impl OwnTables for Sqlite {
     }
 
     fn commit_with<'c>(
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         xid: Xid,
         _: &'c Begun<Self>,
         insert: String,

@@ -14,13 +14,17 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::{Row as _, Sqlite, sqlite::SqliteRow};
 
-use super::{AtPool, CONSTRAINT, connection::Held, error_number, session};
+use super::{AtPool, CONSTRAINT, connection::PooledConnection, error_number, session};
 use crate::{
     clock, limits,
     store::{
-        finish::{BranchKey, DEFENCE, Finishes, PhaseTwoError, UNDOABLE, UNDONE, UndoPolicy},
-        own_tables::OwnTables as _,
-        phase_two::{Verdict, joined::Joined, judge},
+        phase_two::{
+            Verdict,
+            finish::{BranchKey, DEFENCE, PhaseTwo, PhaseTwoError, UNDOABLE, UNDONE, UndoPolicy},
+            joined::Joined,
+            judge,
+        },
+        tables::own_tables::OwnTables as _,
     },
 };
 
@@ -51,13 +55,13 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
 }
 
 /// Opens a transaction that may write.
-pub(super) async fn begin(pool: &AtPool) -> Result<Held, PhaseTwoError> {
+pub(super) async fn begin(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
     let connection = pool
         .phase_two()
         .acquire()
         .await
         .map_err(|error| failure(&error))?;
-    let mut held = Held::new(connection);
+    let mut held = PooledConnection::new(connection);
     let started = clock::now();
     let remaining = move || {
         let waited = clock::now().saturating_duration_since(started);
@@ -72,7 +76,7 @@ pub(super) async fn begin(pool: &AtPool) -> Result<Held, PhaseTwoError> {
 }
 
 /// Ends it: durable when it returns.
-pub(super) async fn commit(mut held: Held) -> Result<(), PhaseTwoError> {
+pub(super) async fn commit(mut held: PooledConnection) -> Result<(), PhaseTwoError> {
     let committed = sqlx::raw_sql("COMMIT").execute(held.get()).await;
     match committed {
         Ok(_) => {
@@ -86,7 +90,7 @@ pub(super) async fn commit(mut held: Held) -> Result<(), PhaseTwoError> {
     }
 }
 
-impl Finishes for Sqlite {
+impl PhaseTwo for Sqlite {
     fn roll_back(
         pool: &AtPool,
         branch: BranchKey,
@@ -109,7 +113,10 @@ impl Finishes for Sqlite {
 }
 
 /// Commits work that went well, and rolls back any other.
-async fn end<T>(mut held: Held, done: Result<T, PhaseTwoError>) -> Result<T, PhaseTwoError> {
+async fn end<T>(
+    mut held: PooledConnection,
+    done: Result<T, PhaseTwoError>,
+) -> Result<T, PhaseTwoError> {
     if done.is_ok() {
         commit(held).await?;
     } else {
@@ -120,7 +127,7 @@ async fn end<T>(mut held: Held, done: Result<T, PhaseTwoError>) -> Result<T, Pha
 
 async fn roll_back_joined(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let records = format!(
@@ -155,7 +162,7 @@ pub(crate) async fn roll_back(
 
 async fn roll_back_inside(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
@@ -189,7 +196,11 @@ async fn roll_back_inside(
 }
 
 /// Leaves a row that holds nothing to undo.
-async fn mark(held: &mut Held, key: BranchKey, status: i16) -> Result<(), PhaseTwoError> {
+async fn mark(
+    held: &mut PooledConnection,
+    key: BranchKey,
+    status: i16,
+) -> Result<(), PhaseTwoError> {
     let sql = format!(
         "INSERT OR REPLACE INTO main.undo_log \
          (xid, branch_id, rollback_info, log_status, log_created) VALUES (?, ?, X'', ?, {NOW})"

@@ -17,7 +17,7 @@ use crate::{
         statement::Unsupported,
     },
     error::Error,
-    store::allowed::Allowed,
+    store::planning::allowed::Allowed,
 };
 
 impl Allowed {

@@ -15,29 +15,29 @@ use super::{
 use crate::{
     context::Kind,
     store::{
-        allowed::Allowed,
         dialect::{Driver as _, Steps},
-        lender::Lender,
+        planning::allowed::Allowed,
+        pool::cache::ConnectionCache,
     },
 };
 
 /// What a pool keeps for SQLite.
-pub(in crate::store) struct Own {
+pub(in crate::store) struct SqlitePoolState {
     /// Lends connections to branches.
-    pub(super) branches: Arc<Lender<Sqlite>>,
+    pub(super) branches: Arc<ConnectionCache<Sqlite>>,
     /// Lends connections to those who may only read.
-    pub(super) reads: Arc<Lender<Sqlite>>,
+    pub(super) reads: Arc<ConnectionCache<Sqlite>>,
     pub(super) allowed: Allowed,
     pub(super) catalog: Mutex<Option<Arc<Catalog>>>,
     pub(super) write_queue: WriteQueue,
 }
 
 impl AtPool {
-    pub(super) fn branches(&self) -> &Arc<Lender<Sqlite>> {
+    pub(super) fn branches(&self) -> &Arc<ConnectionCache<Sqlite>> {
         &self.own().branches
     }
 
-    pub(super) fn reads(&self) -> &Arc<Lender<Sqlite>> {
+    pub(super) fn reads(&self) -> &Arc<ConnectionCache<Sqlite>> {
         &self.own().reads
     }
 

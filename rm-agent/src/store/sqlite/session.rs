@@ -7,7 +7,7 @@ use sqlx::Row as _;
 use super::{
     AtPool,
     capture::{Capture, LOG},
-    connection::Held,
+    connection::PooledConnection,
     is_busy,
     write_queue::Turn,
 };
@@ -44,7 +44,7 @@ pub(super) fn is_locked(error: &sqlx::Error) -> bool {
 /// Takes the database's write lock from users of other pools, waiting for it as long as
 /// `remaining` says.
 pub(super) async fn lock(
-    held: &mut Held,
+    held: &mut PooledConnection,
     turn: Option<Turn>,
     remaining: &(dyn Fn() -> Duration + Sync),
 ) -> Result<(), sqlx::Error> {
@@ -71,7 +71,7 @@ pub(super) async fn lock(
 /// Begins a branch. A connection whose notes are about another version of the schema
 /// is replaced.
 pub(super) async fn begin(
-    held: &mut Held,
+    held: &mut PooledConnection,
     pool: &AtPool,
     remaining: &(dyn Fn() -> Duration + Sync),
 ) -> Result<Session, sqlx::Error> {

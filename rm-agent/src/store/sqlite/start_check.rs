@@ -4,7 +4,7 @@ use sqlx::{Row as _, SqlitePool, sqlite::SqliteRow};
 
 use crate::{
     error::Error,
-    store::start_check::{self, failed, in_time, missing},
+    store::pool::start_check::{self, failed, in_time, missing},
 };
 
 /// The oldest SQLite that has all that is used here: the time with its fractions.
@@ -44,7 +44,7 @@ pub(crate) async fn check_fences(pool: &SqlitePool) -> Result<(), Error> {
     in_time(check_columns(pool, FENCE_COLUMNS)).await
 }
 
-struct Found {
+struct OwnColumn {
     table: String,
     column: String,
     kind: String,
@@ -52,8 +52,8 @@ struct Found {
     not_null: bool,
 }
 
-fn read(row: &SqliteRow) -> Result<Found, sqlx::Error> {
-    Ok(Found {
+fn read(row: &SqliteRow) -> Result<OwnColumn, sqlx::Error> {
+    Ok(OwnColumn {
         table: row.try_get(0)?,
         column: row.try_get(1)?,
         kind: row.try_get(2)?,
@@ -80,7 +80,7 @@ async fn check_columns(
     .fetch_all(pool)
     .await
     .map_err(failed())?;
-    let found: Result<Vec<Found>, sqlx::Error> = rows.iter().map(read).collect();
+    let found: Result<Vec<OwnColumn>, sqlx::Error> = rows.iter().map(read).collect();
     let found = found.map_err(failed())?;
     for (table, column, kind, key, not_null) in columns {
         if !found.iter().any(|row| row.table == *table) {

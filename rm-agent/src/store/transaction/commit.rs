@@ -14,11 +14,8 @@ use crate::{
     limits,
     registrar::{Registration, RowLocks},
     store::{
-        branch::Branch,
         dialect::{Dialect, Joined, Written},
-        lock_check::LockCheck,
-        outcome::Outcome,
-        state::CANCELLED,
+        transaction::{branch::Branch, lock_check::LockCheck, outcome::Outcome, state::CANCELLED},
         xa::Ending,
     },
 };

@@ -3,7 +3,7 @@
 use super::{AtConnection, State};
 use crate::{
     error::Error,
-    store::{lease::name_in_sql, messages::missing, own_tables::OwnTables},
+    store::tables::{lease::name_in_sql, messages::missing, own_tables::OwnTables},
 };
 
 impl<DB: OwnTables> AtConnection<DB> {

@@ -5,8 +5,10 @@ use crate::{
     limits::DEFERRED_MESSAGE_BYTES,
     store::{
         dialect::Dialect,
-        messages::outbox::{self, NewRow},
-        own_tables::OwnTables,
+        tables::{
+            messages::outbox::{self, NewRow},
+            own_tables::OwnTables,
+        },
     },
 };
 

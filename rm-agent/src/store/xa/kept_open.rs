@@ -11,7 +11,7 @@ use accede_proto::Xid;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{clock, limits, store::finish::BranchKey};
+use crate::{clock, limits, store::phase_two::finish::BranchKey};
 
 /// The open branches of a pool. `S` is what is kept of one.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 //! `accede_fence` tells what became of it.
 
 use super::{BARRED, COMMITTED};
-use crate::store::finish::{BranchKey, PhaseTwoError, UndoPolicy};
+use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
 
 /// There is no prepared transaction to commit. `status`: of the branch's row, if there is one.
 ///

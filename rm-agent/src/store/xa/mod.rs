@@ -10,7 +10,7 @@ pub(super) mod pool;
 pub(super) mod statement;
 pub(super) mod transaction;
 
-use super::fence::Status;
+use super::tables::fence::Status;
 
 /// `status` of a branch's row in `accede_fence`. The row is written in the local transaction that
 /// is prepared, so nobody sees it before that is committed: who sees it knows that it happened.

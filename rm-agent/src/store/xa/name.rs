@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::{
     error::Error,
-    store::finish::{BranchKey, Meta},
+    store::phase_two::finish::{BranchKey, Meta},
 };
 
 /// What all names of prepared transactions begin with, whatever the cluster.

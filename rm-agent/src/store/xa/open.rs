@@ -14,7 +14,10 @@ use super::kept_open::{Claim, KeptOpen};
 use crate::{
     clock, limits,
     registrar::{Refused, Registration, RowLocks},
-    store::{finish::BranchKey, outcome::Outcome, watch::Watched},
+    store::{
+        phase_two::finish::BranchKey,
+        transaction::{outcome::Outcome, watch::Watched},
+    },
 };
 
 /// A pool that keeps branches open.

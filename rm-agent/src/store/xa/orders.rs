@@ -8,9 +8,8 @@ use super::{
     open::{End, KeepsOpen, Vote},
 };
 use crate::{
-    agent::Ended,
     limits,
-    store::finish::{BranchKey, PhaseTwoError, UndoPolicy},
+    store::phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
 };
 
 /// A pool in whose database branches are looked for.

@@ -17,14 +17,16 @@ use crate::{
     context::Kind,
     error::Error,
     store::{
-        dialect::Concurrent, finish::BranchKey, newest::Newest, pool::AtPool, retry,
-        transaction::AtTransaction,
+        dialect::Concurrent,
+        phase_two::finish::BranchKey,
+        pool::{AtPool, newest::Newest},
+        transaction::{AtTransaction, retry},
     },
 };
 
 /// What a pool keeps for XA.
 pub(in crate::store) struct XaState<DB: Concurrent> {
-    known: Newest<DB::Known>,
+    known: Newest<DB::XaFacts>,
     kept_open: KeptOpen<Open<DB::Local>>,
 }
 
@@ -45,7 +47,7 @@ impl<DB: Concurrent> AtPool<DB> {
     }
 
     /// What was found out about XA in its database.
-    pub(in crate::store) fn xa_known(&self) -> &DB::Known {
+    pub(in crate::store) fn xa_known(&self) -> &DB::XaFacts {
         DB::xa(self).known.get()
     }
 

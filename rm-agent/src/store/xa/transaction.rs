@@ -16,15 +16,16 @@ use crate::{
     error::{Error, is_retryable},
     registrar::RowLocks,
     store::{
-        branch::Branch,
-        connection::Held,
         dialect::{Concurrent, Step, Steps},
-        pool::AtPool,
-        retry::Repeatable,
-        state::{CANCELLED, State},
-        statement::Statement,
-        transaction::break_by,
-        watch::Watch,
+        pool::{AtPool, connection::PooledConnection},
+        transaction::{
+            branch::Branch,
+            break_by,
+            retry::Repeatable,
+            state::{CANCELLED, State},
+            statement::Statement,
+            watch::Watch,
+        },
     },
 };
 
@@ -94,7 +95,7 @@ impl<DB: Concurrent> Repeatable for XaTransaction<DB> {
 /// What the statements of an [`XaTransaction`] run on: `&mut *tx`.
 pub struct XaConnection<DB: Concurrent> {
     pub(in crate::store) at: AtPool<DB>,
-    pub(in crate::store) held: Held<DB>,
+    pub(in crate::store) held: PooledConnection<DB>,
     state: State,
     /// `None`: it runs outside of any global transaction.
     pub(in crate::store) branch: Option<Branch<DB>>,
@@ -121,7 +122,7 @@ impl<DB: Concurrent> Drop for XaConnection<DB> {
 }
 
 impl<DB: Concurrent> XaConnection<DB> {
-    pub(super) fn new(at: AtPool<DB>, held: Held<DB>, kind: Kind) -> Self {
+    pub(super) fn new(at: AtPool<DB>, held: PooledConnection<DB>, kind: Kind) -> Self {
         let branch = Branch::new(kind, &at, Ending::Prepared);
         Self {
             at,

@@ -8,8 +8,8 @@ use std::{
 use accede_core::*;
 
 use crate::{
-    plot::Plot,
-    stage::{Move, Stage},
+    small_worlds::plot::Plot,
+    small_worlds::stage::{Move, Stage},
     story::{Told, World},
 };
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt};
 use accede_core::*;
 
 use crate::{
-    plot::{Ends, Exception, Plot, SAGA},
+    small_worlds::plot::{Ends, Exception, Plot, SAGA},
     story::{News, World},
 };
 

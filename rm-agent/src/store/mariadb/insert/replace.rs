@@ -23,13 +23,15 @@ use crate::{
         table::Table,
     },
     error::Error,
-    store::fired::INSERT,
-    store::mariadb::{
-        Statement,
-        catalog::{TableInfo, UniqueKey},
-        keys::RowKeys,
-        plan::{consumed, read_sql, refuse},
-        run::{Progress, read_images, row_error},
+    store::{
+        mariadb::{
+            Statement,
+            catalog::{TableInfo, UniqueKey},
+            keys::RowKeys,
+            plan::{consumed, read_sql, refuse},
+            run::{Progress, read_images, row_error},
+        },
+        planning::fired::INSERT,
     },
 };
 

@@ -15,12 +15,14 @@ use crate::{
     },
     error::Error,
     limits,
-    store::fired::UPDATE,
-    store::mariadb::{
-        Statement, Step,
-        catalog::TableInfo,
-        keys::RowKeys,
-        run::{self, row_error},
+    store::{
+        mariadb::{
+            Statement, Step,
+            catalog::TableInfo,
+            keys::RowKeys,
+            run::{self, row_error},
+        },
+        planning::fired::UPDATE,
     },
 };
 

@@ -14,7 +14,7 @@ use super::{
     },
     PhaseTwoError, failure,
     rows::Step,
-    table::{CurrentTable, Found, ROWS_AT_ONCE},
+    table::{CurrentRow, CurrentTable, ROWS_AT_ONCE},
 };
 use crate::at::{
     image::{RowImage, Value},
@@ -127,7 +127,7 @@ fn left_behind(
     Ok(Some(Statement::own(sql, arguments)))
 }
 
-fn is_left(was: &Found, target: Option<&RowImage>, position: usize) -> bool {
+fn is_left(was: &CurrentRow, target: Option<&RowImage>, position: usize) -> bool {
     // Columns that the images do not have stay as they are.
     target.is_none_or(|target| {
         let value = target.values.get(position);

@@ -7,8 +7,8 @@ use crate::{
         mysql::{quote, types::Class},
     },
     store::{
-        own_tables::hex,
         phase_two::report::{LOST, Report, Row, Table, Told},
+        tables::own_tables::hex,
     },
 };
 

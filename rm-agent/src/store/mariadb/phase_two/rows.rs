@@ -12,7 +12,7 @@ use super::{
     PhaseTwoError,
     apply::apply_all,
     failure, report,
-    table::{CurrentTable, Found, Locked},
+    table::{CurrentRow, CurrentTable, Locked},
 };
 use crate::at::{
     codec::{UndoRecord, UndoRow},
@@ -24,13 +24,13 @@ use crate::at::{
 pub(super) struct Step {
     pub(super) table: usize,
     pub(super) row: UndoRow,
-    pub(super) current: Option<Found>,
+    pub(super) current: Option<CurrentRow>,
     /// What it has to be: as before the branch, with what others changed and may.
     pub(super) target: Option<RowImage>,
     /// It left for a moment, and comes back with all that it held.
-    pub(super) parked: Option<Found>,
+    pub(super) parked: Option<CurrentRow>,
     /// The same as [`current`](Self::current) showed it.
-    pub(super) was: Option<Found>,
+    pub(super) was: Option<CurrentRow>,
 }
 
 /// Undoes a record inside the open transaction of `connection`.

@@ -55,13 +55,13 @@ pub(super) struct CurrentTable {
 
 /// A row as it is now.
 #[derive(Clone)]
-pub(super) struct Found {
+pub(super) struct CurrentRow {
     pub(super) image: RowImage,
     /// What the images do not show of it, and others must find as it was.
     pub(super) rest: Vec<Value>,
 }
 
-impl Found {
+impl CurrentRow {
     pub(super) fn value(&self, position: usize) -> &Value {
         let recorded = self.image.values.len();
         match position.checked_sub(recorded) {
@@ -231,7 +231,7 @@ impl CurrentTable {
         connection: &mut MySqlConnection,
         rows: &[&RowImage],
         locked: Locked,
-    ) -> Result<BTreeMap<Vec<Value>, Found>, PhaseTwoError> {
+    ) -> Result<BTreeMap<Vec<Value>, CurrentRow>, PhaseTwoError> {
         self.read(connection, &self.table, rows, locked).await
     }
 
@@ -239,8 +239,8 @@ impl CurrentTable {
     pub(super) async fn read_whole(
         &self,
         connection: &mut MySqlConnection,
-        row: &Found,
-    ) -> Result<Option<Found>, PhaseTwoError> {
+        row: &CurrentRow,
+    ) -> Result<Option<CurrentRow>, PhaseTwoError> {
         let mut found = self
             .read(connection, &self.whole, &[&row.image], Locked::Wait)
             .await?;
@@ -253,7 +253,7 @@ impl CurrentTable {
         table: &Table,
         rows: &[&RowImage],
         locked: Locked,
-    ) -> Result<BTreeMap<Vec<Value>, Found>, PhaseTwoError> {
+    ) -> Result<BTreeMap<Vec<Value>, CurrentRow>, PhaseTwoError> {
         let mut found = BTreeMap::new();
         for rows in rows.chunks(ROWS_AT_ONCE) {
             let keys = RowKeys::of(table, rows);
@@ -269,7 +269,7 @@ impl CurrentTable {
                 .map_err(|error| failure(&error))?;
             for mut image in rows {
                 let rest = image.values.split_off(self.undo.columns.len());
-                found.insert(self.undo.key_of(&image), Found { image, rest });
+                found.insert(self.undo.key_of(&image), CurrentRow { image, rest });
             }
         }
         Ok(found)

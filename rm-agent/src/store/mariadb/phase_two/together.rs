@@ -6,16 +6,18 @@
 use sqlx::{AssertSqlSafe, MySql};
 
 use super::{
-    super::{AtPool, builder::lock_waits, connection::Held, session::send},
+    super::{AtPool, builder::lock_waits, connection::PooledConnection, session::send},
     failure, held, mark, rows,
     table::Locked,
 };
 use crate::{
     limits,
     store::{
-        finish::{BranchKey, PhaseTwoError, UNDOABLE},
-        own_tables::OwnTables as _,
-        phase_two::joined::Joined,
+        phase_two::{
+            finish::{BranchKey, PhaseTwoError, UNDOABLE},
+            joined::Joined,
+        },
+        tables::own_tables::OwnTables as _,
     },
 };
 
@@ -44,7 +46,7 @@ pub(super) async fn roll_back_together(
 
 async fn roll_back_inside(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let begin = format!(

@@ -6,14 +6,14 @@ use sqlx::{MySql, mysql::MySqlArguments};
 
 use super::{
     super::images,
-    table::{CurrentTable, Found},
+    table::{CurrentRow, CurrentTable},
 };
 use crate::{
     at::{
         image::{RowImage, Value},
         mysql::{quote, types::Class},
     },
-    store::own_tables::OwnTables as _,
+    store::tables::own_tables::OwnTables as _,
 };
 
 /// Whether the database looks at foreign keys when a row changes.
@@ -99,7 +99,7 @@ impl CurrentTable {
     /// value from `ON UPDATE CURRENT_TIMESTAMP`.
     pub(super) fn update(
         &self,
-        current: &Found,
+        current: &CurrentRow,
         target: &RowImage,
         values: &mut Values,
     ) -> Result<String, sqlx::Error> {
@@ -126,7 +126,7 @@ impl CurrentTable {
     /// `parked`: what the row was before it left for a moment.
     pub(super) fn insert(
         &self,
-        parked: Option<&Found>,
+        parked: Option<&CurrentRow>,
         target: &RowImage,
         values: &mut Values,
     ) -> Result<String, sqlx::Error> {
@@ -151,7 +151,7 @@ impl CurrentTable {
 
     pub(super) fn delete(
         &self,
-        current: &Found,
+        current: &CurrentRow,
         values: &mut Values,
     ) -> Result<String, sqlx::Error> {
         let condition = self.is_row(&current.image, values)?;

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::{
     super::{
         AtPool, codes,
-        connection::Held,
+        connection::PooledConnection,
         error_number,
         own_tables::enter,
         session::XA_SETTINGS,
@@ -26,12 +26,13 @@ use super::{
     failure,
 };
 use crate::{
-    agent::Ended,
     error::Error,
     limits,
     store::{
-        finish::{BranchKey, PhaseTwoError, PreparedOne, PreparedOnes, Prepares, UndoPolicy},
-        own_tables::OwnTables as _,
+        phase_two::finish::{
+            BranchKey, Ended, PhaseTwoError, PreparedOne, PreparedOnes, UndoPolicy, XaPhaseTwo,
+        },
+        tables::own_tables::OwnTables as _,
         xa::{
             BARRED,
             missing::commit_without,
@@ -40,7 +41,7 @@ use crate::{
     },
 };
 
-impl Prepares for AtPool {
+impl XaPhaseTwo for AtPool {
     fn keep_open(&self, most: usize) {
         AtPool::keep_open(self, most);
     }
@@ -224,7 +225,7 @@ fn held_elsewhere(name: &XaName) -> PhaseTwoError {
     }
 }
 
-async fn lend(pool: &AtPool) -> Result<Held, PhaseTwoError> {
+async fn lend(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
     pool.lend_to_finish().await.map_err(|error| failure(&error))
 }
 
@@ -317,7 +318,7 @@ async fn end(
 
 /// Looks for a branch in the list of what is prepared, then for its row.
 async fn look(
-    held: &mut Held,
+    held: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,
     name: &XaName,
@@ -384,7 +385,11 @@ impl Listed {
 }
 
 /// Whether it is prepared, in whose hands ever.
-async fn is_listed(held: &mut Held, pool: &AtPool, name: &XaName) -> Result<bool, PhaseTwoError> {
+async fn is_listed(
+    held: &mut PooledConnection,
+    pool: &AtPool,
+    name: &XaName,
+) -> Result<bool, PhaseTwoError> {
     let listed = listed(held).await?;
     let names = names(pool).await?;
     let is_it = |row: &Listed| row.name(names).is_some_and(|(_, found)| found == *name);
@@ -392,7 +397,7 @@ async fn is_listed(held: &mut Held, pool: &AtPool, name: &XaName) -> Result<bool
 }
 
 /// All prepared transactions of the server.
-async fn listed(held: &mut Held) -> Result<Vec<Listed>, PhaseTwoError> {
+async fn listed(held: &mut PooledConnection) -> Result<Vec<Listed>, PhaseTwoError> {
     held.soil();
     let rows = sqlx::raw_sql("XA RECOVER")
         .fetch_all(held.get())
@@ -405,7 +410,11 @@ async fn listed(held: &mut Held) -> Result<Vec<Listed>, PhaseTwoError> {
 
 /// Makes sure that a branch which is not prepared never will be. The status of its row; `None` if
 /// an agent prepares it at this moment, or has done so.
-async fn bar(held: &mut Held, pool: &AtPool, key: BranchKey) -> Result<Option<i16>, PhaseTwoError> {
+async fn bar(
+    held: &mut PooledConnection,
+    pool: &AtPool,
+    key: BranchKey,
+) -> Result<Option<i16>, PhaseTwoError> {
     // One that is there is locked at once and exclusively, so that two of us never wait for each
     // other, and left as it is. One whose transaction has not ended is not waited for: whoever
     // waits for a key keeps its neighbours out.

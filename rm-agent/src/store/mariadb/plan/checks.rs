@@ -15,7 +15,7 @@ use crate::{
         table::{ReferentialAction, Table},
     },
     error::Error,
-    store::{
+    store::planning::{
         allowed::{Allowed, check_escrow, table_refusal},
         fired::Events,
     },

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::{AssertSqlSafe, MySqlPool, Row as _};
 
-use crate::{schema::OtherRole, store::own_tables::all_names};
+use crate::{schema::OtherRole, store::tables::own_tables::all_names};
 
 /// Grantee, privilege, database and table; the last two are empty for all.
 fn grants() -> String {

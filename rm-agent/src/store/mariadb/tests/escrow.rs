@@ -1,7 +1,7 @@
 //! Numbers that several transactions add to at the same time, and columns that others change.
 
 use super::{Fixture, phase_two, xid};
-use crate::store::finish::PhaseTwoError;
+use crate::store::phase_two::finish::PhaseTwoError;
 
 const STOCK: &str = "
 CREATE TABLE stock (product INT PRIMARY KEY, count INT NOT NULL, sold BIGINT UNSIGNED DEFAULT 0,

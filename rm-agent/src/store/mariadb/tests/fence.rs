@@ -6,8 +6,8 @@ use sqlx::Row as _;
 
 use super::{BranchKey, Fixture, xid};
 use crate::store::{
-    fence::{Fences, Status, promises},
-    suite::tcc::SETUP,
+    tables::fence::{Fences, Status, promises},
+    tests::tcc::SETUP,
 };
 
 #[tokio::test]

@@ -20,8 +20,8 @@ use super::{
     AtPool, BranchKey, Fixture, PhaseTwoError, UndoPolicy, dump, inside, phase_two,
     registrar::Event, server, xid,
 };
-use crate::store::ledger;
 use crate::store::mariadb::session;
+use crate::store::phase_two::ledger;
 
 const LIBRARY: &str = "/usr/lib/galera/libgalera_smm.so";
 

@@ -25,9 +25,9 @@ use accede_test_servers::mariadb as server;
 
 use super::{AtPool, AtPoolBuilder, phase_two};
 use crate::store::{
-    finish::{BranchKey, PhaseTwoError, UndoPolicy},
-    suite::{
-        self, Tested, inside, proxy,
+    phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy},
+    tests::{
+        self as suite, Tested, inside, proxy,
         registrar::{self, TestRegistrar},
         xid,
     },

@@ -1,7 +1,7 @@
 //! Undo records that hold only what the branch changed, and what that means for changes of others.
 
 use super::{Fixture, server, xid};
-use crate::{at::codec::UndoRecord, store::suite::stuck};
+use crate::{at::codec::UndoRecord, store::tests::stuck};
 
 impl Fixture {
     /// What a query shows in its only column, as texts.

@@ -8,7 +8,7 @@ use accede_test_servers::scripted::{Coordinator, soon};
 use sqlx::Executor as _;
 
 use super::{Fixture, PhaseTwoError, phase_two::failure, server, xid};
-use crate::store::suite::agent::{order, serve};
+use crate::store::tests::agent::{order, serve};
 
 const STOCK: &str = "
 CREATE TABLE stock (product INT PRIMARY KEY, count INT NOT NULL);

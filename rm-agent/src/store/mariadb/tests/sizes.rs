@@ -1,7 +1,7 @@
 //! Large rows, and what MariaDB takes in one message.
 
 use super::{Fixture, xid};
-use crate::{Error, store::suite::large};
+use crate::{Error, store::tests::large};
 
 #[tokio::test]
 async fn a_record_that_mariadb_does_not_take_is_refused_with_its_reason() {

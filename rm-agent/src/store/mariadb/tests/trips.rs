@@ -7,7 +7,8 @@ use super::{
     AtPool, BranchKey, Fixture, UndoPolicy, proxy, server, xid,
 };
 use crate::{
-    at::statement::TableName, limits::PHASE_TWO_LOCK_TIMEOUT, store::finish::Finishes as _,
+    at::statement::TableName, limits::PHASE_TWO_LOCK_TIMEOUT,
+    store::phase_two::finish::PhaseTwo as _,
 };
 
 /// What a transaction of this one statement costs: plainly, and as a branch.

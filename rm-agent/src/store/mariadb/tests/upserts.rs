@@ -9,7 +9,7 @@ use sqlx::mysql::{MySqlArguments, MySqlQueryResult};
 
 use self::stories::{ON_MYSQL, STORIES, Said, Story};
 use super::{AtPoolBuilder, Fixture, server::is_mysql, xid};
-use crate::{Error, is_retryable, store::finish::PhaseTwoError};
+use crate::{Error, is_retryable, store::phase_two::finish::PhaseTwoError};
 
 fn bound((sql, values): Said) -> sqlx::query::Query<'static, sqlx::MySql, MySqlArguments> {
     let query = sqlx::query(sql);

@@ -1,5 +1,5 @@
 use super::{Fixture, xid};
-use crate::store::finish::PhaseTwoError;
+use crate::store::phase_two::finish::PhaseTwoError;
 
 /// Rows that wait for each other go back without foreign keys. Those of others stay, and hold what
 /// they reference.

@@ -7,9 +7,9 @@ use sqlx::{AssertSqlSafe, Connection as _, MySql, MySqlConnection};
 use super::{PhaseTwoError, UndoPolicy, server::is_mysql, xid};
 use crate::{
     Error,
-    agent::Ended,
     store::{
-        suite::{
+        phase_two::finish::Ended,
+        tests::{
             key, own, run, stuck,
             xa::{self, BEFORE, TAKE, TAKEN, ends, open::refused},
         },
@@ -17,21 +17,21 @@ use crate::{
     },
 };
 
-type Ground = xa::Ground<MySql>;
+type XaFixture = xa::XaFixture<MySql>;
 
 const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn an_order_of_another_agents_kind_is_stuck() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     let odd = ends(&g.f.pool).commit_prepared(key(8), b"odd").await;
     let (reason, ..) = stuck(odd);
     assert!(reason.contains("3 bytes"), "{reason}");
 }
 
 /// As on a MariaDB whose probe fails.
-async fn without_detach() -> Ground {
-    let g = Ground::new().await;
+async fn without_detach() -> XaFixture {
+    let g = XaFixture::new().await;
     // MySQL always detaches.
     if !is_mysql() {
         g.f.pool.xa_known().never_detach();
@@ -42,7 +42,7 @@ async fn without_detach() -> Ground {
 /// No session has to end first, so no order can cross with that.
 #[tokio::test]
 async fn another_agent_ends_a_branch_as_soon_as_it_is_prepared() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     let other = g.f.another(&g.f.url, |builder| builder);
     g.prepare(1, TAKE).await.expect("prepared");
     assert_eq!(g.commit_by(&other, 1).await, Ok(()));
@@ -57,7 +57,7 @@ async fn probes_take_turns_and_remove_what_a_killed_one_has_left() {
     if is_mysql() {
         return; // It needs no probe.
     }
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     let id =
         g.f.rows("SELECT REPLACE(database_id, '-', '') FROM accede_meta")
             .await;
@@ -144,7 +144,7 @@ async fn the_server_ends_a_silent_session_that_holds_one() {
 
 #[tokio::test]
 async fn what_a_rollback_would_leave_is_refused_in_xa() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     g.f.execute("CREATE TABLE loose (note INT) ENGINE = MyISAM")
         .await;
     let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
@@ -189,7 +189,7 @@ async fn a_session_that_reads_otherwise_is_refused() {
                 set.await.map(drop)
             })
         });
-        let g = Ground::with(|builder| builder.pool_options(options)).await;
+        let g = XaFixture::with(|builder| builder.pool_options(options)).await;
         let error = g.prepare(1, TAKE).await.expect_err("refused");
         assert!(error.to_string().contains(mode), "{error}");
     }
@@ -200,7 +200,7 @@ async fn a_rollback_that_crosses_with_the_prepare_is_repeated() {
     if is_mysql() {
         return; // Its sessions let go of what they prepare.
     }
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     let name = g.name(1).await;
     let mut agent = MySqlConnection::connect(&g.f.url).await.expect("connects");
     let half = format!(
@@ -236,7 +236,7 @@ async fn a_rollback_that_crosses_with_the_prepare_is_repeated() {
 /// No test can time the server's own race. A transaction without the branch's row looks the same.
 #[tokio::test]
 async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     <MySql as xa::Server>::prepare_foreign(&g.f.url, &g.name(1).await, TAKE).await;
     let (reason, ..) = stuck(g.commit(1).await);
     assert!(reason.contains("restart the database server"), "{reason}");
@@ -249,7 +249,7 @@ async fn a_commit_that_leaves_no_row_in_the_fence_is_stuck() {
 /// A transaction that the server has hidden keeps its row locked, as this other session does.
 #[tokio::test]
 async fn a_rollback_that_leaves_the_row_in_the_fence_locked_is_stuck() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     <MySql as xa::Server>::prepare_foreign(&g.f.url, &g.name(1).await, TAKE).await;
     let mut hidden = MySqlConnection::connect(&g.f.url).await.expect("connects");
     let row = format!(
@@ -275,7 +275,7 @@ async fn a_rollback_that_leaves_the_row_in_the_fence_locked_is_stuck() {
 
 #[tokio::test]
 async fn what_the_database_refuses_in_the_end_is_a_no() {
-    let g = Ground::keeping().await;
+    let g = XaFixture::keeping().await;
     g.f.execute(
         "CREATE TRIGGER full BEFORE INSERT ON accede_fence FOR EACH ROW
          IF NEW.status = 1 THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no room'; END IF",
@@ -298,7 +298,7 @@ async fn what_the_database_refuses_in_the_end_is_a_no() {
 /// What a branch sets for its session does not outlive it.
 #[tokio::test]
 async fn a_session_is_as_before_when_its_branch_has_committed() {
-    let g = Ground::keeping().await;
+    let g = XaFixture::keeping().await;
     let settings = "SELECT CAST(CONCAT(@@innodb_lock_wait_timeout, ' ', @@wait_timeout) AS CHAR)";
     let fresh = g.f.rows(settings).await;
     g.open(1).await;

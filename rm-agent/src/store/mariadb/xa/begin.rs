@@ -6,14 +6,14 @@ use sqlx::mysql::MySqlRow;
 use super::XaName;
 use crate::store::mariadb::{
     AtPool,
-    connection::Held,
+    connection::PooledConnection,
     session::{self, XA_SETTINGS},
 };
 
 /// Opens it by a message that ends in `XA START`; the row that the message shows.
 pub(in crate::store::mariadb) async fn begin(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     xid: Xid,
     message: impl Fn(&XaName) -> String + Send + Sync,
 ) -> Result<Option<MySqlRow>, sqlx::Error> {
@@ -31,7 +31,7 @@ pub(in crate::store::mariadb) async fn begin(
 }
 
 /// The text that ends one that has written nothing.
-pub(in crate::store::mariadb) fn commit_unwritten(held: &mut Held) -> String {
+pub(in crate::store::mariadb) fn commit_unwritten(held: &mut PooledConnection) -> String {
     match held.session().xa.take() {
         Some(name) => format!("XA END {name}; XA COMMIT {name} ONE PHASE; {XA_SETTINGS}"),
         None => held.session().commit_text().to_owned(),

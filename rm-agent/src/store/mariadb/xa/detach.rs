@@ -15,8 +15,8 @@ use crate::{
     error::Error,
     limits,
     store::{
-        ledger::read_meta,
         mariadb::{AtPool, server::Server},
+        phase_two::ledger::read_meta,
         xa::BARRED,
     },
 };

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use sqlx::{MySql, mysql::MySqlQueryResult};
 
 use super::{
-    Known, Local, begin, commit_unwritten, prepare,
+    Local, XaFacts, begin, commit_unwritten, prepare,
     statement::{DIALECT, names_one_of},
 };
 use crate::{
@@ -13,8 +13,8 @@ use crate::{
     registrar::RowLocks,
     store::{
         dialect::Concurrent,
-        finish::BranchKey,
-        mariadb::{AtPool, Branch, XaConnection, connection::Held, session},
+        mariadb::{AtPool, Branch, XaConnection, connection::PooledConnection, session},
+        phase_two::finish::BranchKey,
         xa::{
             open::{End, Vote},
             pool::XaState,
@@ -24,7 +24,7 @@ use crate::{
 };
 
 impl Concurrent for MySql {
-    type Known = Known;
+    type XaFacts = XaFacts;
     type Local = Local;
 
     fn xa(pool: &AtPool) -> &XaState<Self> {
@@ -51,17 +51,17 @@ impl Concurrent for MySql {
     }
 
     /// The database cannot be asked; whatever might have written counts as having done so.
-    fn has_written(_: &mut Held) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
+    fn has_written(_: &mut PooledConnection) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    fn commit_unwritten(held: &mut Held) -> String {
+    fn commit_unwritten(held: &mut PooledConnection) -> String {
         commit_unwritten(held)
     }
 
     fn prepare_xa<'c>(
         pool: &'c AtPool,
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
         locks: RowLocks,

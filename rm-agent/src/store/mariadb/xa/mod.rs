@@ -34,7 +34,7 @@ use crate::{
     clock,
     error::Error,
     limits,
-    store::{ledger::read_meta, xa::name},
+    store::{phase_two::ledger::read_meta, xa::name},
 };
 
 /// The database's name for a prepared transaction, as its statements take it: letters, digits,
@@ -89,7 +89,7 @@ impl Names {
 
 /// What a pool has found out about XA in its database.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Known {
+pub(in crate::store) struct XaFacts {
     /// Set once XA is found usable: whether a session lets go of what it prepares.
     detaches: OnceCell<bool>,
     names: OnceCell<Names>,
@@ -99,7 +99,7 @@ pub(in crate::store) struct Known {
     seen: Mutex<HashMap<String, Instant>>,
 }
 
-impl Known {
+impl XaFacts {
     /// Looks, the first time, whether XA can be used here.
     ///
     /// # Errors
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn an_age_begins_when_it_is_seen_first() {
-        let known = Known::default();
+        let known = XaFacts::default();
         let age = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
             known.ages(&names)

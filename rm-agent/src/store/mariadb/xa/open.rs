@@ -6,14 +6,14 @@ use super::{XaName, prepare::Last};
 use crate::{
     clock, limits,
     store::{
-        branch::left,
-        finish::BranchKey,
         mariadb::{
             AtPool,
             branch::{in_time, not_committed},
-            connection::Held,
+            connection::PooledConnection,
             session::Session,
         },
+        phase_two::finish::BranchKey,
+        transaction::branch::left,
         xa::open::{End, Vote},
     },
 };
@@ -21,7 +21,7 @@ use crate::{
 /// The local transaction of such a branch.
 #[derive(Debug)]
 pub(in crate::store) struct Local {
-    pub(super) held: Held,
+    pub(super) held: PooledConnection,
     pub(super) name: XaName,
     /// What the database said when it began.
     pub(super) session: Session,

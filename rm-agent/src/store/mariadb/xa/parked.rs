@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::{
     clock, limits,
-    store::{finish::BranchKey, mariadb::connection::Held},
+    store::{mariadb::connection::PooledConnection, phase_two::finish::BranchKey},
 };
 
 /// Connections that wait for the order of the branch that is prepared on them. They belong to the
@@ -43,13 +43,13 @@ impl Slots {
 #[derive(Debug)]
 struct Slot {
     /// Not clean: it is closed when it is dropped.
-    held: Held,
+    held: PooledConnection,
     since: Instant,
 }
 
 impl Parked {
     /// Keeps a connection for a branch's order, for a while.
-    pub(in crate::store::mariadb) fn park(&self, key: BranchKey, held: Held) {
+    pub(in crate::store::mariadb) fn park(&self, key: BranchKey, held: PooledConnection) {
         let slot = Slot {
             held,
             since: clock::now(),
@@ -63,7 +63,7 @@ impl Parked {
     }
 
     /// The connection on which the branch is prepared, if it is still here.
-    pub(in crate::store::mariadb) fn take(&self, key: BranchKey) -> Option<Held> {
+    pub(in crate::store::mariadb) fn take(&self, key: BranchKey) -> Option<PooledConnection> {
         let slot = self.0.lock().held.remove(&key);
         slot.map(|slot| slot.held)
     }

@@ -11,15 +11,15 @@ use crate::{
     limits,
     registrar::RowLocks,
     store::{
-        finish::BranchKey,
         mariadb::{
             AtPool, Branch,
             branch::{in_time, not_committed, send_commit},
-            connection::Held,
+            connection::PooledConnection,
             session::XA_SETTINGS,
         },
-        own_tables::OwnTables as _,
-        watch::Watch,
+        phase_two::finish::BranchKey,
+        tables::own_tables::OwnTables as _,
+        transaction::watch::Watch,
         xa::{
             COMMITTED,
             open::{self, End, Joined},
@@ -31,7 +31,7 @@ use crate::{
 /// leaves the coordinator knowing the truth.
 pub(in crate::store::mariadb) async fn prepare(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     xid: Xid,
     branch: &Branch,
     row_locks: RowLocks,
@@ -98,7 +98,7 @@ impl Last<'_> {
     pub(super) async fn send(
         self,
         pool: &AtPool,
-        held: &mut Held,
+        held: &mut PooledConnection,
         end: End,
     ) -> Result<(), (sqlx::Error, bool)> {
         let name = self.name;

@@ -8,11 +8,10 @@
 use sqlx::{Executor as _, PgConnection};
 
 use super::{
-    PhaseTwoError,
+    PhaseTwoError, row_history,
     rows::Step,
     sets::{Change, MAX_PARAMETERS, Part, Restored, Work, run},
     table::CurrentTable,
-    way,
 };
 use crate::{
     at::{image::RowImage, merge::is_undone},
@@ -22,7 +21,7 @@ use crate::{
 
 /// How rows are changed back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(super) enum UndoStrategy {
     /// Each by its net change, the last one first.
     Straight,
     /// Through all states that constraints made the branch go through.
@@ -31,7 +30,7 @@ pub(super) enum Manner {
     Patient,
 }
 
-impl Manner {
+impl UndoStrategy {
     /// In the order in which they are tried.
     pub(super) const ALL: [Self; 3] = [Self::Straight, Self::SameWay, Self::Patient];
 }
@@ -78,12 +77,14 @@ pub(super) async fn apply_all(
     steps: Vec<Step>,
     ends: &[u32],
     forced: bool,
-    manner: Manner,
+    manner: UndoStrategy,
 ) -> Result<(), Failure> {
     match manner {
-        Manner::Straight => apply(connection, tables, &steps, forced).await,
-        Manner::SameWay => way::go_back(connection, tables, &steps, ends, forced).await,
-        Manner::Patient => apply_patiently(connection, tables, steps, forced).await,
+        UndoStrategy::Straight => apply(connection, tables, &steps, forced).await,
+        UndoStrategy::SameWay => {
+            row_history::go_back(connection, tables, &steps, ends, forced).await
+        }
+        UndoStrategy::Patient => apply_patiently(connection, tables, steps, forced).await,
     }
 }
 

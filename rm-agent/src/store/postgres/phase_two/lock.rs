@@ -19,7 +19,7 @@ use crate::{
 
 /// What was found under a row's key.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct LockedRow {
     pub(super) current: Option<RowImage>,
     /// Columns that came after the branch hold values of their own.
     pub(super) has_new_values: bool,
@@ -43,7 +43,7 @@ impl CurrentTable {
         &self,
         connection: &mut PgConnection,
         rows: &[UndoRow],
-    ) -> Result<Vec<Found>, PhaseTwoError> {
+    ) -> Result<Vec<LockedRow>, PhaseTwoError> {
         let images: Option<Vec<&RowImage>> = rows.iter().map(UndoRow::any_image).collect();
         let images =
             images.ok_or_else(|| PhaseTwoError::stuck("the undo record has an empty row"))?;
@@ -57,7 +57,7 @@ impl CurrentTable {
             found.has_new_values &= row.before.is_none();
             found
         };
-        let mut all: Vec<Found> = rows.iter().zip(&images).map(of_row).collect();
+        let mut all: Vec<LockedRow> = rows.iter().zip(&images).map(of_row).collect();
         if !found.is_empty() {
             let missing = all.iter_mut().zip(&images);
             for (place, image) in missing.filter(|(found, _)| found.current.is_none()) {
@@ -76,7 +76,7 @@ impl CurrentTable {
         images: &[&RowImage],
         may_lose: bool,
         locked: Locked,
-    ) -> Result<HashMap<Vec<Value>, Found>, PhaseTwoError> {
+    ) -> Result<HashMap<Vec<Value>, LockedRow>, PhaseTwoError> {
         let later = if may_lose { self.added.as_slice() } else { &[] };
         let mut found = HashMap::with_capacity(images.len());
         for images in images.chunks(UNDO_STATEMENT_ROWS) {
@@ -104,14 +104,14 @@ impl CurrentTable {
             );
             for row in &bound.query(sql).fetch_all(&mut *connection).await? {
                 let (current, rest) = self.restored(row)?;
-                let place = Found {
+                let place = LockedRow {
                     has_new_values: row.try_get(2)?,
                     rest,
-                    ..Found::default()
+                    ..LockedRow::default()
                 };
                 found.insert(
                     self.undo.key_of(&current),
-                    Found {
+                    LockedRow {
                         current: Some(current),
                         ..place
                     },

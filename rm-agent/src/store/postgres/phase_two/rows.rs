@@ -6,8 +6,8 @@
 use sqlx::PgConnection;
 
 use super::{
-    apply::{Failure, Manner, apply_all},
-    lock::Found,
+    apply::{Failure, UndoStrategy, apply_all},
+    lock::LockedRow,
     report::{self, Mismatch},
     sets::Change,
     table::{CurrentTable, describe},
@@ -73,7 +73,7 @@ pub(super) async fn undo(
     connection: &mut PgConnection,
     mut record: UndoRecord,
     forced: bool,
-    manner: Manner,
+    manner: UndoStrategy,
 ) -> Result<(), Failure> {
     record
         .tables
@@ -86,10 +86,10 @@ pub(super) async fn undo(
         let mut table = CurrentTable::new(undo, &now)?;
         let mut rows = std::mem::take(&mut table.undo.rows);
         // One that is as it was only matters to others, for which it made way.
-        rows.retain(|row| row.before != row.after || manner == Manner::SameWay);
+        rows.retain(|row| row.before != row.after || manner == UndoStrategy::SameWay);
         let found = table.lock(connection, &rows).await?;
         for (row, found) in rows.into_iter().zip(found) {
-            let Found {
+            let LockedRow {
                 current,
                 has_new_values,
                 equal,
@@ -114,7 +114,7 @@ pub(super) async fn undo(
                     has_new_values,
                 });
             }
-            if target.is_none() || row.way.is_some() && manner == Manner::SameWay {
+            if target.is_none() || row.way.is_some() && manner == UndoStrategy::SameWay {
                 table.read_cascades(connection).await?;
             }
             steps.push(Step {

@@ -25,8 +25,8 @@ use crate::{
     },
     limits,
     store::{
-        finish::{UNDOABLE, UNDONE},
-        postgres::{AtPool, connection::Held},
+        phase_two::finish::{UNDOABLE, UNDONE},
+        postgres::{AtPool, connection::PooledConnection},
     },
 };
 
@@ -60,7 +60,7 @@ pub(crate) async fn roll_back_together(
 }
 
 async fn roll_back_inside(
-    held: &mut Held,
+    held: &mut PooledConnection,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let mut together = Together::default();

@@ -9,14 +9,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
-use super::super::{AtPool, codes, connection::Held, pooler::TO_FINISH};
+use super::super::{AtPool, codes, connection::PooledConnection, pooler::TO_FINISH};
 use crate::{
-    agent::Ended,
     error::{Error, sql_state},
     limits,
     store::{
-        finish::{BranchKey, PhaseTwoError, PreparedOne, PreparedOnes, Prepares, UndoPolicy},
-        own_tables::OwnTables as _,
+        phase_two::finish::{
+            BranchKey, Ended, PhaseTwoError, PreparedOne, PreparedOnes, UndoPolicy, XaPhaseTwo,
+        },
+        tables::own_tables::OwnTables as _,
         xa::{
             BARRED,
             missing::commit_without,
@@ -26,7 +27,7 @@ use crate::{
     },
 };
 
-impl Prepares for AtPool {
+impl XaPhaseTwo for AtPool {
     fn keep_open(&self, most: usize) {
         AtPool::keep_open(self, most);
     }
@@ -139,7 +140,7 @@ pub(in crate::store) struct InDatabase {
     key: BranchKey,
     /// The database's name for it, once it is prepared.
     name: String,
-    held: Held,
+    held: PooledConnection,
 }
 
 impl Search for InDatabase {
@@ -280,7 +281,7 @@ async fn prefix(pool: &AtPool) -> Result<&str, PhaseTwoError> {
 }
 
 /// Why the database does not let this role end the prepared transaction.
-async fn other_role(held: &mut Held, name: &str) -> Result<String, PhaseTwoError> {
+async fn other_role(held: &mut PooledConnection, name: &str) -> Result<String, PhaseTwoError> {
     let ask = format!(
         "SELECT current_user::text, \
          (SELECT owner::text FROM pg_catalog.pg_prepared_xacts WHERE gid = '{name}')"
@@ -306,7 +307,11 @@ async fn other_role(held: &mut Held, name: &str) -> Result<String, PhaseTwoError
 }
 
 /// Makes sure that a branch which is not prepared never will be; `None` if an agent is in the way.
-async fn bar(held: &mut Held, pool: &AtPool, key: BranchKey) -> Result<Option<i16>, PhaseTwoError> {
+async fn bar(
+    held: &mut PooledConnection,
+    pool: &AtPool,
+    key: BranchKey,
+) -> Result<Option<i16>, PhaseTwoError> {
     // One that is there is left as it is; one whose transaction has not ended is waited for.
     let message = format!(
         "{}; {}; SET LOCAL lock_timeout = {}; \

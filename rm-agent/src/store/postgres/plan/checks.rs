@@ -13,7 +13,7 @@ use crate::{
         table::{ReferentialAction, Table},
     },
     error::Error,
-    store::allowed::{Allowed, check_escrow, table_refusal},
+    store::planning::allowed::{Allowed, check_escrow, table_refusal},
 };
 
 const TRIGGER_ADVICE: &str = "if that function only changes the row itself, name it in AtPool's \

@@ -8,12 +8,12 @@ use sqlx::{AssertSqlSafe, Row as _};
 use super::{super::catalog::TableInfo, Planner, Remembered};
 use crate::{
     at::{
-        settings::{LOCK_TIMEOUT, NAMES},
+        postgres::settings::{LOCK_TIMEOUT, NAMES},
         statement::{Analysis, Uses, WriteKind, WriteStatement},
     },
     error::Error,
     limits,
-    store::allowed::table_refusal,
+    store::planning::allowed::table_refusal,
 };
 
 /// What a statement sets that the agent must know of.

@@ -3,7 +3,7 @@
 
 use sqlx::{AssertSqlSafe, PgPool, Row as _, postgres::PgRow};
 
-use crate::{schema::OtherRole, store::own_tables::all_names};
+use crate::{schema::OtherRole, store::tables::own_tables::all_names};
 
 /// Follows a list `names`. A row for each grantee, and for each member of a role that needs no grant.
 const OTHERS: &str = "

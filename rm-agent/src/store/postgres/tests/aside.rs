@@ -1,7 +1,7 @@
 //! Images that an upsert puts aside before it knows whether it needs them.
 
 use super::{Fixture, xid};
-use crate::store::suite::concurrent::recorded;
+use crate::store::tests::concurrent::recorded;
 
 /// A trigger that keeps DO UPDATE from updating leaves the old row's image to nobody.
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! What stands still in PostgreSQL beside statements that wait for rows.
 
 use super::Fixture;
-use crate::store::suite::blocked::told_while_waiting;
+use crate::store::tests::blocked::told_while_waiting;
 
 const STOCK: &str = "
 CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);

@@ -14,10 +14,10 @@ use super::{
     AtPool, AtPoolBuilder, BranchKey, Fixture, UndoPolicy, inside, phase_two,
     roll_back_as_agents_do, xid,
 };
-use crate::store::ledger;
+use crate::store::phase_two::ledger;
 use crate::{
     Error,
-    store::suite::{tcc, xa::ends},
+    store::tests::{tcc, xa::ends},
 };
 
 const ACCOUNTS: &str = "

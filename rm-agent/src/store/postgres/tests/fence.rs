@@ -6,8 +6,8 @@ use super::{AtPool, Fixture};
 use crate::{
     limits,
     store::{
-        fence::{Fences as _, promises},
-        suite::tcc::SETUP,
+        tables::fence::{Fences as _, promises},
+        tests::tcc::SETUP,
     },
 };
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{AtPool, Fixture, xid};
-use crate::{error::is_retryable, store::fence::Fences};
+use crate::{error::is_retryable, store::tables::fence::Fences};
 
 const STOCK: &str = "
 CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);

@@ -33,8 +33,8 @@ use super::{
     AtPool, AtPoolBuilder,
     phase_two::{self, BranchKey, PhaseTwoError, UndoPolicy},
 };
-use crate::store::suite::{
-    self, inside, proxy,
+use crate::store::tests::{
+    self as suite, inside, proxy,
     registrar::{self, TestRegistrar},
     roll_back_as_agents_do, xid,
 };

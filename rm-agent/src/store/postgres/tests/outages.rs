@@ -11,10 +11,9 @@ use super::{
 };
 use crate::{
     AtPool, Error,
-    agent::Ended,
     store::{
-        ledger,
-        suite::{Tested as _, xa::ends},
+        phase_two::{finish::Ended, ledger},
+        tests::{Tested as _, xa::ends},
         xa::open::KeepsOpen as _,
     },
 };

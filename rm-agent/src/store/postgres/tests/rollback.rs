@@ -1,7 +1,7 @@
 //! Phase two: undo, dirty checks, markers, leftovers, the cluster claim.
 
 use super::{Fixture, xid};
-use crate::store::suite::stuck;
+use crate::store::tests::stuck;
 
 const STOCK: &str = "
 CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL, name text UNIQUE);

@@ -1,7 +1,7 @@
 //! Savepoints as PostgreSQL writes them.
 
 use super::{Fixture, xid};
-use crate::store::suite::run;
+use crate::store::tests::run;
 
 /// A second savepoint hides the first one of its name, which comes back when that is released.
 #[tokio::test]

@@ -4,18 +4,18 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres};
 
 use super::{AtPool, PhaseTwoError, UndoPolicy, registrar::Event, xid};
 use crate::store::{
-    suite::{
+    tests::{
         run,
         xa::{self, BEFORE, TAKE, TAKEN, open::refused, prepare},
     },
     xa::open::End,
 };
 
-type Ground = xa::Ground<Postgres>;
+type XaFixture = xa::XaFixture<Postgres>;
 
 #[tokio::test]
 async fn what_the_database_can_prepare_it_does_and_the_rest_it_refuses() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
     for sql in [
         "INSERT INTO heap VALUES ('a')",
@@ -54,7 +54,7 @@ async fn what_the_database_can_prepare_it_does_and_the_rest_it_refuses() {
 
 #[tokio::test]
 async fn another_role_may_not_end_it() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     let (_, database) = g.f.url.rsplit_once('/').expect("a name");
     let role = |number: u32| format!("{database}_role{number}");
     for number in [1, 2] {
@@ -89,7 +89,7 @@ async fn another_role_may_not_end_it() {
 
 #[tokio::test]
 async fn a_session_without_the_fences_statement_is_no_trouble() {
-    let g = Ground::with(|builder| builder.max_connections(1)).await;
+    let g = XaFixture::with(|builder| builder.max_connections(1)).await;
     let mut number = 0;
     let mut next = async |sql: &'static str| {
         number += 1;
@@ -125,7 +125,7 @@ async fn a_session_without_the_fences_statement_is_no_trouble() {
 
 #[tokio::test]
 async fn a_rollback_that_crosses_with_the_prepare_waits_for_it() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     let fence = |number| {
         format!(
             "BEGIN; {TAKE}; INSERT INTO accede_fence VALUES ({}, 1, 1, 'x', now())",
@@ -173,7 +173,7 @@ async fn a_rollback_that_crosses_with_the_prepare_waits_for_it() {
 /// The table of fences is found although the branch looks elsewhere for its own.
 #[tokio::test]
 async fn a_search_path_of_its_own_ends_before_the_branch_is_prepared() {
-    let g = Ground::new().await;
+    let g = XaFixture::new().await;
     g.f.execute("CREATE SCHEMA own; CREATE TABLE own.t (id int PRIMARY KEY)")
         .await;
     let mut tx = g.xa.begin_beside_at_in(xid(1)).await.expect("begins");
@@ -187,7 +187,7 @@ async fn a_search_path_of_its_own_ends_before_the_branch_is_prepared() {
 
 #[tokio::test]
 async fn what_a_deferred_constraint_refuses_in_the_end_is_a_no() {
-    let g = Ground::keeping().await;
+    let g = XaFixture::keeping().await;
     g.f.execute(
         "CREATE TABLE parent (id bigint PRIMARY KEY);
          CREATE TABLE child (id bigint REFERENCES parent DEFERRABLE INITIALLY DEFERRED)",

@@ -4,7 +4,7 @@ use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _, postgres::PgQueryResult};
 
-use super::{Known, Local, has_written, prepare, statement::DIALECT};
+use super::{Local, XaFacts, has_written, prepare, statement::DIALECT};
 use crate::{
     at::token::Token,
     clock,
@@ -13,11 +13,11 @@ use crate::{
     registrar::RowLocks,
     store::{
         dialect::Concurrent,
-        finish::BranchKey,
+        phase_two::finish::BranchKey,
         postgres::{
             AtPool, Branch, XaConnection,
             branch::FENCE_STATEMENT,
-            connection::{Held, Session, XaSession},
+            connection::{PooledConnection, Session, XaSession},
         },
         xa::{
             open::{End, Vote},
@@ -28,7 +28,7 @@ use crate::{
 };
 
 impl Concurrent for Postgres {
-    type Known = Known;
+    type XaFacts = XaFacts;
     type Local = Local;
 
     fn xa(pool: &AtPool) -> &XaState<Self> {
@@ -54,17 +54,17 @@ impl Concurrent for Postgres {
         done.rows_affected()
     }
 
-    fn has_written(held: &mut Held) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
+    fn has_written(held: &mut PooledConnection) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
         Box::pin(has_written(held))
     }
 
-    fn commit_unwritten(_: &mut Held) -> String {
+    fn commit_unwritten(_: &mut PooledConnection) -> String {
         "COMMIT".to_owned()
     }
 
     fn prepare_xa<'c>(
         pool: &'c AtPool,
-        held: &'c mut Held,
+        held: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
         locks: RowLocks,
@@ -119,7 +119,7 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let begin = at.begins();
     let send = held.first(at.plain(), |connection, session| {
         let message = match session.xa {
-            XaSession::Known { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
+            XaSession::XaState { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
             XaSession::Unknown => format!(
                 "{begin}; SELECT pg_backend_pid(), EXISTS (SELECT FROM \
                  pg_prepared_statements WHERE name = '{FENCE_STATEMENT}'), \
@@ -135,12 +135,12 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
         let backend = i64::from(row.try_get::<i32, _>(0)?);
         branch.backend = Some(backend);
         if at.sessions_stay() && !branch.own.unsure {
-            session.xa = XaSession::Known {
+            session.xa = XaSession::XaState {
                 backend,
                 fence_prepared: row.try_get(1)?,
             };
         }
-    } else if let XaSession::Known { backend, .. } = session.xa {
+    } else if let XaSession::XaState { backend, .. } = session.xa {
         branch.backend = Some(backend);
     }
     Ok(())

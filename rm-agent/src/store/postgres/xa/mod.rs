@@ -16,12 +16,12 @@ use super::{AtPool, start_check};
 use crate::{
     at::table::quote,
     error::Error,
-    store::{ledger::read_meta, xa::name},
+    store::{phase_two::ledger::read_meta, xa::name},
 };
 
 /// What a pool has found out about XA in its database.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Known {
+pub(in crate::store) struct XaFacts {
     /// The table `accede_fence` with its schema, once it is known that XA can be used: a statement
     /// of the application may change the search path.
     fence: OnceCell<String>,
@@ -29,7 +29,7 @@ pub(in crate::store) struct Known {
     prefix: OnceCell<String>,
 }
 
-impl Known {
+impl XaFacts {
     /// Looks, the first time, whether XA can be used here.
     ///
     /// # Errors

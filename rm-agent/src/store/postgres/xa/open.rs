@@ -8,9 +8,9 @@ use super::prepare::{after, write_fence};
 use crate::{
     clock, limits,
     store::{
-        finish::BranchKey,
-        postgres::{AtPool, branch::not_committed, connection::Held},
-        watch::Watch,
+        phase_two::finish::BranchKey,
+        postgres::{AtPool, branch::not_committed, connection::PooledConnection},
+        transaction::watch::Watch,
         xa::{
             name::of_branch,
             open::{End, Vote},
@@ -21,7 +21,7 @@ use crate::{
 /// The local transaction of such a branch.
 #[derive(Debug)]
 pub(in crate::store) struct Local {
-    held: Held,
+    held: PooledConnection,
     /// When the answer to its BEGIN was received, and its process in the database.
     begun: Instant,
     backend: Option<i64>,
@@ -31,7 +31,7 @@ pub(in crate::store) struct Local {
 
 impl Local {
     pub(super) fn new(
-        held: Held,
+        held: PooledConnection,
         (begun, backend): (Instant, Option<i64>),
         left: Duration,
     ) -> Self {

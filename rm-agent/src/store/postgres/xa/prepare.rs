@@ -11,14 +11,14 @@ use crate::{
     error::{Error, sql_state},
     registrar::RowLocks,
     store::{
-        finish::BranchKey,
-        own_tables::OwnTables as _,
+        phase_two::finish::BranchKey,
         postgres::{
             AtPool, Branch,
             branch::{FENCE_STATEMENT, in_time, not_committed, prepare_fence},
-            connection::{Held, Session, XaSession},
+            connection::{PooledConnection, Session, XaSession},
         },
-        watch::Watch,
+        tables::own_tables::OwnTables as _,
+        transaction::watch::Watch,
         xa::{
             COMMITTED,
             name::of_branch,
@@ -28,7 +28,9 @@ use crate::{
 };
 
 /// Asks the database whether anything was written or locked after all, by a function say.
-pub(in crate::store::postgres) async fn has_written(held: &mut Held) -> Result<bool, sqlx::Error> {
+pub(in crate::store::postgres) async fn has_written(
+    held: &mut PooledConnection,
+) -> Result<bool, sqlx::Error> {
     let rows = sqlx::raw_sql("SELECT pg_current_xact_id_if_assigned() IS NOT NULL")
         .fetch_all(held.get())
         .await?;
@@ -39,7 +41,7 @@ pub(in crate::store::postgres) async fn has_written(held: &mut Held) -> Result<b
 /// leaves the coordinator knowing the truth.
 pub(in crate::store::postgres) async fn prepare(
     pool: &AtPool,
-    held: &mut Held,
+    held: &mut PooledConnection,
     xid: Xid,
     branch: &Branch,
     row_locks: RowLocks,
@@ -119,8 +121,8 @@ pub(super) fn write_fence(
                 in_time(left)
             );
         }
-        XaSession::Known { fence_prepared, .. } if fence_prepared => String::new(),
-        XaSession::Known { .. } => prepare_fence(table, COMMITTED),
+        XaSession::XaState { fence_prepared, .. } if fence_prepared => String::new(),
+        XaSession::XaState { .. } => prepare_fence(table, COMMITTED),
     };
     format!(
         "{prepare}EXECUTE {FENCE_STATEMENT}({xid}, {branch}, {resource}, '{} ms')",
@@ -132,7 +134,7 @@ pub(super) fn write_fence(
 pub(super) fn after(session: Session) -> Session {
     let xa = match session.xa {
         XaSession::Unknown => XaSession::Unknown,
-        XaSession::Known { backend, .. } => XaSession::Known {
+        XaSession::XaState { backend, .. } => XaSession::XaState {
             backend,
             fence_prepared: true,
         },

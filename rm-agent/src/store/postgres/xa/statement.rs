@@ -1,7 +1,7 @@
 //! PostgreSQL's words, as far as XA has to know them.
 
 use crate::{
-    at::{lexer::tokenize, token::Token},
+    at::{postgres::lexer::tokenize, token::Token},
     store::xa::statement::Dialect,
 };
 

@@ -20,7 +20,7 @@ use crate::{
         token::LexError,
     },
     limits,
-    store::own_tables,
+    store::tables::own_tables,
 };
 
 /// Names of the row number. A column of the same name hides it.

@@ -9,8 +9,8 @@ use sqlx::{
 
 use super::{AtPool, Fixture};
 use crate::store::{
-    fence::{FencedTransaction, Fences, promises},
-    suite::tcc::SETUP,
+    tables::fence::{FencedTransaction, Fences, promises},
+    tests::tcc::SETUP,
 };
 
 /// What is reported as done survives a crash, also where the application's own connections take

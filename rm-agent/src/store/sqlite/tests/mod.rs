@@ -12,8 +12,8 @@ mod shapes;
 
 use super::{AtPool, phase_two};
 use crate::store::{
-    finish::{BranchKey, PhaseTwoError, UndoPolicy},
-    suite::{self, Tested, inside, registrar, sqlite::folder, xid},
+    phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy},
+    tests::{self as suite, Tested, inside, registrar, sqlite::folder, xid},
 };
 
 type Fixture = suite::Fixture<sqlx::Sqlite>;

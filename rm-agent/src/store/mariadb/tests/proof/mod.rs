@@ -6,7 +6,7 @@ mod statements;
 mod world;
 
 use super::server;
-use crate::store::suite::{proof::prove, random};
+use crate::store::tests::{proof::prove, random};
 
 #[tokio::test]
 async fn what_is_accepted_is_undone_to_the_byte() {

@@ -13,11 +13,11 @@ use super::{
 };
 use crate::{
     Error,
-    at::analysis::RESERVED_PREFIX,
+    at::names::RESERVED_PREFIX,
     error::sql_state,
     store::{
         mariadb::{AtTransaction, error_number},
-        suite::{
+        tests::{
             proof::{self, CONTROL, Did, Effect, Statement, World},
             random::Random,
         },

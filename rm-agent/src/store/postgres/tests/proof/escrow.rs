@@ -13,7 +13,7 @@ use super::{
     random::Random,
     setting,
 };
-use crate::store::ledger;
+use crate::store::phase_two::ledger;
 
 /// Statements of an ordinary test run.
 const STATEMENTS: u64 = 200;

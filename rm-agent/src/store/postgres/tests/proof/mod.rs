@@ -7,7 +7,7 @@ mod statements;
 mod world;
 
 use super::{Fixture, xid};
-use crate::store::suite::{
+use crate::store::tests::{
     proof::{prove, setting},
     random,
 };

@@ -6,7 +6,7 @@ use super::{
     random::Random,
     schema::{Schema, Table},
 };
-use crate::store::suite::proof::Statement;
+use crate::store::tests::proof::Statement;
 use changes::{
     exchange, several, update_from, update_from_join, update_key, update_keys, upsert,
     upsert_select, upsert_where, with_parameters,

@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     Error,
-    at::analysis::RESERVED_PREFIX,
+    at::names::RESERVED_PREFIX,
     error::sql_state,
     store::{
         postgres::AtTransaction,
-        suite::{
+        tests::{
             proof::{self, Did, Effect, Statement, World},
             random::Random,
         },

@@ -4,7 +4,7 @@ use super::{
     random::Random,
     schema::{Key, Schema, Table},
 };
-use crate::store::suite::proof::Statement;
+use crate::store::tests::proof::Statement;
 
 /// The statements of a branch.
 pub(super) fn branch(random: &mut Random, schema: &Schema) -> Vec<Statement> {

@@ -16,7 +16,7 @@ use crate::{
     at::image::Value,
     store::{
         sqlite::{AtTransaction, FOREIGN_KEY, error_number, rows},
-        suite::{
+        tests::{
             proof::{self, Did, Effect, Statement, World},
             random::Random,
         },

@@ -1,0 +1,98 @@
+//! The leader takes new members in, one step at a time. Each step follows from the log and the roll
+//! call, so the next leader goes on where this one stopped.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::Member;
+use super::limits::{ANSWER, LOOK, REPLACE_AFTER};
+use super::probe::Present;
+use super::view::{Change, View, is_majority};
+use super::wire;
+
+impl Member {
+    pub(super) async fn keep_members(self) {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let _one_at_a_time = self.0.changing.lock().await;
+            let (view, present) = (self.view(), self.present());
+            let replacing = self.0.replacing.lock().clone();
+            if view.leads()
+                && let Some(change) = next_change(&view, &present, replacing.as_ref())
+                && let Err(error) = self.change(&view, change).await
+            {
+                tracing::debug!(%error, "could not change the members; it is tried again");
+            }
+        }
+    }
+
+    pub(super) async fn change(&self, view: &View, change: Change) -> io::Result<()> {
+        wire::within(ANSWER, self.replica()?.change(change.clone())).await?;
+        let name = |id: &u64| view.nodes.get(id).map_or("", |node| &node.name);
+        match change {
+            Change::Name(..) => {}
+            Change::AddLearner(_, member) => tracing::info!(member, "a new member gets the log"),
+            Change::RemoveLearner(id) => tracing::info!(member = name(&id), "removed a learner"),
+            Change::Voters(ids) => {
+                let voters: BTreeSet<_> = ids.iter().map(name).collect();
+                tracing::info!(?voters, "the voters have changed");
+            }
+        }
+        Ok(())
+    }
+}
+
+fn next_change(
+    view: &View,
+    present: &Present,
+    replacing: Option<&(u64, String)>,
+) -> Option<Change> {
+    let voters = view.voters.last()?;
+    if view.voters.len() > 1 {
+        return Some(Change::Voters(voters.clone()));
+    }
+    let own = present.get(&view.node)?;
+    if view.nodes.get(&view.node)?.name != own.name {
+        return Some(Change::Name(view.node, own.name.clone()));
+    }
+    let mut strangers = present
+        .values()
+        .filter(|hello| !view.nodes.contains_key(&hello.node));
+    // One that has entries was a member before, and was removed.
+    if let Some(new) = strangers.find(|hello| !hello.has_log) {
+        return Some(match view.called(&new.name).find(|id| !view.votes(*id)) {
+            Some(former) => Change::RemoveLearner(former),
+            None => Change::AddLearner(new.node, new.name.clone()),
+        });
+    }
+    let learners = view.nodes.keys().filter(|id| !view.votes(**id));
+    let ready = learners
+        .filter_map(|id| present.get(id))
+        .filter(|hello| hello.has_caught_up());
+    let (mut next, mut additional) = (voters.clone(), Vec::new());
+    for learner in ready {
+        let is_gone = |id: &u64| {
+            view.nodes[id]
+                .silent
+                .is_none_or(|time| time >= REPLACE_AFTER)
+        };
+        let predecessor = match (replacing, view.voter_called(&learner.name)) {
+            (_, Some(namesake)) => Some(namesake).filter(is_gone),
+            (Some((old, new)), None) if *new == learner.name => Some(*old),
+            (_, None) => {
+                additional.push(learner.node);
+                None
+            }
+        };
+        if predecessor.is_some_and(|old| next.remove(&old)) {
+            next.insert(learner.node);
+        }
+    }
+    // An even number survives no more failures than the odd one below it, and needs more answers.
+    if (next.len() + additional.len()).is_multiple_of(2) {
+        additional.pop();
+    }
+    next.extend(additional);
+    let can_decide = is_majority(&next, |id| present.contains_key(&id));
+    (next != *voters && can_decide).then_some(Change::Voters(next))
+}

@@ -1,0 +1,134 @@
+//! Requests of the log to one other node, answered in order.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::Member;
+use super::limits::{ANSWER, DECISION_WAIT, HEARTBEAT, INSTALL, MESSAGE_BYTES, REQUESTS_AT_ONCE};
+use super::probe::greet;
+use super::wire::{self, Answer, Ask, Request};
+
+type Call = (Request, oneshot::Sender<Answer>);
+
+/// Connects when it is used. A task owns the connection, so that callers can give up at any moment.
+pub(crate) struct PeerConnection {
+    member: Member,
+    node: u64,
+    name: String,
+    calls: Option<mpsc::Sender<Call>>,
+}
+
+impl PeerConnection {
+    pub(crate) fn new(member: Member, node: u64, name: String) -> Self {
+        Self {
+            member,
+            node,
+            name,
+            calls: None,
+        }
+    }
+
+    /// Sends at once; the future is for the answer.
+    pub(crate) fn ask(
+        &mut self,
+        request: Request,
+    ) -> impl Future<Output = io::Result<Answer>> + use<> {
+        let (caller, answer) = oneshot::channel();
+        // If it is not sent, or there is no room, the caller hears that the node does not answer.
+        if !self.member.abstains_from(&request) {
+            let calls = self.calls.take().filter(|calls| !calls.is_closed());
+            let calls = calls.unwrap_or_else(|| self.open());
+            let _ = self.calls.insert(calls).try_send((request, caller));
+        }
+        async move { answer.await.map_err(|_| io::ErrorKind::NotConnected.into()) }
+    }
+
+    fn open(&self) -> mpsc::Sender<Call> {
+        let (calls, queue) = mpsc::channel(2 * REQUESTS_AT_ONCE);
+        let (member, node, name) = (self.member.clone(), self.node, self.name.clone());
+        self.member.spawn(async move {
+            let ends = async {
+                while member.may_send_to(node) {
+                    sleep(HEARTBEAT).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = ends => {}
+                carried = member.carry(node, &name, queue) => if let Err(error) = carried {
+                    tracing::debug!(member = name, %error, "a connection to a member ended");
+                },
+            }
+        });
+        calls
+    }
+}
+
+impl Member {
+    /// A leader that hears no majority falls silent. Otherwise its heartbeats would keep those that
+    /// they still reach from electing another leader, for ever.
+    fn may_send_to(&self, node: u64) -> bool {
+        let (view, present) = (self.view(), self.present());
+        // A learner whose admission is lost with its leader must not have entries: it would look
+        // like a member that was removed.
+        let is_member = view.votes(node) || view.decided.contains(&node);
+        let has_majority = view.leads() || view.is_majority(|id| present.contains_key(&id));
+        is_member && present.contains_key(&node) && has_majority
+    }
+
+    async fn carry(
+        &self,
+        node: u64,
+        name: &str,
+        mut queue: mpsc::Receiver<Call>,
+    ) -> io::Result<()> {
+        let (mut frames, own) = (self.connect(name).await?, self.hello());
+        let hello = greet(&mut frames, &own, name).await?;
+        if hello.node != node || !hello.is_with(&own) {
+            return Err(io::Error::other("another node has its name now"));
+        }
+        frames.codec_mut().set_max_frame_length(MESSAGE_BYTES);
+        let (mut requests, mut answers) = frames.split();
+        let (sent, mut waiting) = mpsc::channel(REQUESTS_AT_ONCE);
+        let write = async {
+            let (mut next, mut follows_entries) = (queue.recv().await, false);
+            while let Some((request, caller)) = next {
+                let installs = matches!(request.ask, Some(Ask::Install(())));
+                let limit = if installs { INSTALL } else { ANSWER };
+                sent.send((caller, limit)).await.map_err(io::Error::other)?;
+                self.0.requests.fetch_add(1, Relaxed);
+                requests.feed(wire::frame(&request)).await?;
+                // Entries are followed by the news that they are decided. Nobody waits for that, so
+                // it shares a write with the next ones.
+                let has_entries =
+                    matches!(&request.ask, Some(Ask::Append(append)) if !append.entries.is_empty());
+                let can_wait = std::mem::replace(&mut follows_entries, has_entries) && !has_entries;
+                next = match can_wait && sent.capacity() > 0 {
+                    true => timeout(DECISION_WAIT, queue.recv()).await.ok().flatten(),
+                    false => None,
+                };
+                if next.is_none() {
+                    requests.flush().await?;
+                    next = queue.recv().await;
+                }
+            }
+            Ok(())
+        };
+        let read = async {
+            while let Some((caller, limit)) = waiting.recv().await {
+                let answer: Answer = wire::read(&mut answers, limit).await?;
+                // The caller may have given up.
+                let _ = caller.send(answer.accepted()?);
+            }
+            Ok(())
+        };
+        tokio::select! {
+            ended = write => ended,
+            ended = read => ended,
+        }
+    }
+}

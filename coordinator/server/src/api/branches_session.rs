@@ -1,0 +1,382 @@
+//! One resource manager's session.
+
+use std::sync::Arc;
+
+use accede_core::{BranchId, Command, ProcessId, Resource, State, Xid};
+use accede_proto::v1::{
+    Attached, Backlog, BranchEvent, BranchRequest, Empty, MessagesSeen, OpenBranchSession, Refusal,
+    UndoMissing, branch_event, branch_request::Body, refusal::Code,
+};
+use tonic::Streaming;
+
+use super::{Incoming, first, read_chunk, registry::Listed, while_valid};
+use crate::{
+    access::Caller,
+    api::names,
+    context::ServerContext,
+    dispatch::{
+        orders::Promises,
+        sessions::{BranchAsk, BranchCall, BranchSession},
+    },
+    limits::{ASK_ENDED, RESOURCES_PER_AGENT},
+    pipeline::{queue::Job, reply_to::ReplyTo},
+    wire::{convert, output::Output, refusal, submit_error::SubmitError},
+};
+
+/// Reads a session until it ends.
+pub(super) async fn run(
+    hub: Arc<ServerContext>,
+    caller: Caller,
+    mut requests: Streaming<BranchRequest>,
+    output: Arc<Output<BranchEvent>>,
+) {
+    let opening = match first(&hub, &mut requests).await {
+        Ok(opening) => opening,
+        Err(status) => return output.fail(status),
+    };
+    hub.metrics.branch_sessions.increment(1);
+    if let Some((session, resources)) = open(&hub, &caller, opening, &output).await {
+        let mut reader = Reader {
+            session: Arc::clone(&session),
+            resources,
+            caller: caller.clone(),
+            listed: Listed::new(&hub, caller.clone()),
+        };
+        while_valid(&hub, &caller, &output, reader.read(&hub, &mut requests)).await;
+        hub.orders.detach(&session);
+        tracing::info!(agent = session.agent.0, "an agent disconnected");
+    }
+    hub.metrics.branch_sessions.decrement(1);
+    output.finish();
+}
+
+async fn open(
+    hub: &ServerContext,
+    caller: &Caller,
+    opening: BranchRequest,
+    output: &Arc<Output<BranchEvent>>,
+) -> Option<(Arc<BranchSession>, Vec<Resource>)> {
+    let tag = opening.tag;
+    let mut session = BranchSession {
+        number: hub.next_session(),
+        agent: ProcessId(0),
+        output: Arc::clone(output),
+        orders: Arc::clone(&hub.orders),
+        metrics: Arc::clone(&hub.metrics),
+    };
+    let Some(Body::Open(open)) = opening.body else {
+        let text = "the first request of a session must be its opening frame";
+        session.refuse(tag, refusal::invalid(text));
+        return None;
+    };
+    let _names = hub.names.lock().await;
+    let (agent, name, resources) = match attach(hub, caller, open).await {
+        Ok(attached) => attached,
+        Err(refusal) => {
+            if refusal.code() != Code::NotLeader {
+                tracing::warn!(reason = %refusal.message, "refused an agent");
+            }
+            session.refuse(tag, *refusal);
+            return None;
+        }
+    };
+    session.agent = agent;
+    let Some(epoch) = hub.office() else {
+        session.refuse(tag, refusal::of_trouble(&SubmitError::NotLeader));
+        return None;
+    };
+    let attached = Attached {
+        cluster_id: hub.cluster.clone(),
+        epoch: epoch.0,
+    };
+    session.push(tag, branch_event::Body::Attached(attached));
+    let session = Arc::new(session);
+    let names: Vec<&str> = resources.iter().map(|resource| &**resource).collect();
+    tracing::info!(name, agent = agent.0, resources = ?names, "an agent attached");
+    // After the answer is queued: what waits for the agent comes behind it.
+    hub.orders.attach(&session, name, None, &resources);
+    Some((session, resources))
+}
+
+/// Checks what the agent shows, ties databases to their names and makes the other names actions.
+async fn attach(
+    hub: &ServerContext,
+    caller: &Caller,
+    open: OpenBranchSession,
+) -> Result<(ProcessId, String, Vec<Resource>), Box<Refusal>> {
+    convert::cluster(&open.cluster_id, &hub.cluster)?;
+    let agent = convert::process(open.agent)?;
+    let name = convert::name("agent's name", open.agent_name)?;
+    convert::at_most(
+        "the list of resources",
+        open.resources.len(),
+        RESOURCES_PER_AGENT,
+    )?;
+    let mut resources: Vec<Resource> = Vec::new();
+    for shown in open.resources {
+        let resource = convert::resource(&shown.name)?;
+        caller.serves(&resource)?;
+        let database = convert::database_id(&shown.database_id, &resource)?;
+        if resources.contains(&resource) {
+            return Err(Box::new(refusal::invalid(format!(
+                "resource {resource:?} is shown twice"
+            ))));
+        }
+        names::know(hub, (agent, &name), &resource, database).await?;
+        resources.push(resource);
+    }
+    for shown in open.subscriptions {
+        let subscribe = convert::messages::subscribe(shown)?;
+        if !resources.contains(&subscribe.name) {
+            return Err(Box::new(refusal::invalid(format!(
+                "subscription {:?} is not among the agent's resources, so it would get no message; \
+                 show it there as an action",
+                subscribe.name
+            ))));
+        }
+        names::subscribe(hub, subscribe).await?;
+    }
+    Ok((agent, name, resources))
+}
+
+struct Reader {
+    session: Arc<BranchSession>,
+    /// The agent's resources: requests share these names.
+    resources: Vec<Resource>,
+    caller: Caller,
+    listed: Listed,
+}
+
+impl Reader {
+    async fn read(&mut self, hub: &ServerContext, requests: &mut Streaming<BranchRequest>) {
+        let mut buffer = Vec::new();
+        let mut jobs = Vec::new();
+        loop {
+            hub.intake.room().await;
+            let output = &self.session.output;
+            let Incoming::Requests(mut chunk) =
+                read_chunk(hub, requests, output, std::mem::take(&mut buffer)).await
+            else {
+                return;
+            };
+            for request in chunk.drain(..) {
+                let tag = request.tag;
+                match self.job(hub, request) {
+                    Ok(job) => jobs.extend(job),
+                    Err(refusal) if tag == 0 => {
+                        tracing::warn!(
+                            agent = self.session.agent.0,
+                            reason = %refusal.message,
+                            "ignored a message from an agent"
+                        );
+                        self.session.metrics.refused(refusal.code());
+                    }
+                    Err(refusal) => self.session.refuse(tag, *refusal),
+                }
+            }
+            hub.intake.submit(jobs.drain(..));
+            buffer = chunk;
+        }
+    }
+
+    fn resource(&self, name: &str) -> Result<Resource, Box<Refusal>> {
+        match self.resources.iter().find(|known| &***known == name) {
+            Some(known) => Ok(Arc::clone(known)),
+            None => self
+                .caller
+                .serves(name)
+                .and_then(|()| convert::resource(name)),
+        }
+    }
+
+    /// What the driver has to do for a request; `None` if there is nothing.
+    fn job(
+        &mut self,
+        hub: &ServerContext,
+        request: BranchRequest,
+    ) -> Result<Option<Job>, Box<Refusal>> {
+        let tag = request.tag;
+        let job = |command, ask| {
+            let call = BranchCall {
+                session: Arc::clone(&self.session),
+                tag,
+                ask,
+            };
+            Ok(Some(hub.job(command, ReplyTo::Branches(call))))
+        };
+        match request.body {
+            Some(Body::Register(wire)) => {
+                let resource = self.resource(&wire.resource)?;
+                let join = convert::register(&wire, self.session.agent, Arc::clone(&resource))?;
+                let ask = BranchAsk::Join(join.xid, resource);
+                job(Command::RegisterBranch(join), ask)
+            }
+            Some(Body::CheckLocks(wire)) => {
+                let resource = self.resource(&wire.resource)?;
+                let check = convert::check_locks(&wire, Arc::clone(&resource))?;
+                let ask = BranchAsk::Join(check.xid, resource);
+                job(Command::CheckLocks(check), ask)
+            }
+            Some(Body::Done(wire)) => {
+                let done = convert::done(wire)?;
+                self.caller
+                    .serves_branch(&hub.state, done.xid, done.branch)?;
+                let ask = BranchAsk::Note(done.xid);
+                job(Command::BranchDone(done), ask)
+            }
+            Some(Body::Withdrawn(wire)) => {
+                let withdraw = convert::withdrawn(&wire)?;
+                self.caller.serves(&wire.resource)?;
+                let ask = BranchAsk::Note(withdraw.xid);
+                job(Command::WithdrawBranch(withdraw), ask)
+            }
+            Some(Body::Doomed(wire)) => {
+                let doom = convert::doomed(wire)?;
+                let ask = BranchAsk::Note(doom.xid);
+                job(Command::DoomBranch(doom), ask)
+            }
+            Some(Body::Finished(wire)) => {
+                let (finish, in_progress) = convert::finished(wire)?;
+                self.caller
+                    .serves_branch(&hub.state, finish.xid, finish.branch)?;
+                if in_progress {
+                    let agent = self.session.agent;
+                    self.session
+                        .orders
+                        .in_progress(agent, finish.xid, finish.branch);
+                    return Ok(None);
+                }
+                let ask = BranchAsk::Finish {
+                    xid: finish.xid,
+                    branch: finish.branch,
+                    attempt: finish.attempt,
+                    epoch: finish.epoch,
+                    finished: finish.outcome == accede_core::Outcome::Finished,
+                };
+                job(Command::FinishBranch(finish), ask)
+            }
+            Some(Body::Blocked(wire)) => {
+                let blocked = convert::blocked(wire)?;
+                if !hub.concerns_anyone(blocked) {
+                    if tag != 0 {
+                        self.session
+                            .push(tag, branch_event::Body::Accepted(Empty {}));
+                    }
+                    return Ok(None);
+                }
+                let ask = BranchAsk::Note(blocked.xid);
+                job(Command::Blocked(blocked), ask)
+            }
+            Some(Body::AskEnded(wire)) => {
+                let ended = |state: &State, xids: &[Xid]| {
+                    branch_event::Body::Ended(convert::ended(state, xids))
+                };
+                self.ask_about(tag, &wire.xids, ended).map(Some)
+            }
+            Some(Body::AskStanding(wire)) => {
+                let standing = |state: &State, xids: &[Xid]| {
+                    branch_event::Body::Standing(convert::standing(state, xids))
+                };
+                self.ask_about(tag, &wire.xids, standing).map(Some)
+            }
+            Some(Body::PromisesSeen(wire)) => {
+                let resource = self.resource(&wire.resource)?;
+                let seen = Promises {
+                    waiting: wire.waiting.into(),
+                    oldest_ms: wire.oldest_ms,
+                    impossible: wire.impossible.into(),
+                };
+                let agent = self.session.agent;
+                self.session.orders.promises_seen(agent, &resource, seen);
+                self.session.metrics.went_alone(wire.alone.into());
+                Ok(None)
+            }
+            Some(Body::AskName(wire)) => {
+                let name = self.resource(&wire.name)?;
+                let database = convert::database_id(&wire.database_id, &name)?;
+                names::is_free(hub, self.session.agent, name, database)?;
+                self.session
+                    .push(tag, branch_event::Body::Accepted(Empty {}));
+                Ok(None)
+            }
+            Some(Body::Publish(wire)) => {
+                let (publish, refused) = convert::messages::publish(wire)?;
+                job(Command::Publish(publish), BranchAsk::Publish(refused))
+            }
+            Some(Body::PrepareMessage(wire)) => {
+                let half = convert::messages::prepare(wire)?;
+                job(Command::PrepareMessage(half), BranchAsk::PrepareMessage)
+            }
+            Some(Body::MessagesSeen(seen)) => self.messages_seen(hub, tag, seen).map(|()| None),
+            Some(Body::UndoMissing(missing)) => {
+                self.undo_missing(tag, missing);
+                Ok(None)
+            }
+            Some(Body::Announce(announce)) => self.listed.announce(announce).map(|()| None),
+            Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
+                "the session is open already; open another stream to show other resources",
+            ))),
+            None => Err(Box::new(refusal::invalid(
+                "the request is empty or of a kind that this coordinator does not know",
+            ))),
+        }
+    }
+
+    fn undo_missing(&self, tag: u64, mut missing: UndoMissing) {
+        let session = &self.session;
+        missing.branches.retain(|one| {
+            let Some(xid) = Xid::new(one.xid) else {
+                return false;
+            };
+            let Some(resource) = session.orders.first_sent_to(session.agent, (xid, BranchId(one.branch))) else {
+                return false;
+            };
+            session.metrics.undo_missing();
+            tracing::warn!(
+                %xid,
+                branch = one.branch,
+                ?resource,
+                "the first commit order of a branch found no undo record: its database has probably lost \
+                 the branch, although the transaction has committed; check its rows"
+            );
+            true
+        });
+        session.push(tag, branch_event::Body::UndoMissing(missing));
+    }
+
+    fn messages_seen(
+        &self,
+        hub: &ServerContext,
+        tag: u64,
+        seen: MessagesSeen,
+    ) -> Result<(), Box<Refusal>> {
+        self.resource(&seen.database)?;
+        hub.outboxes.note(seen);
+        if tag != 0 {
+            let oldest_ms = hub
+                .outboxes
+                .oldest_anywhere_ms(&hub.state.read(), hub.clock.moment());
+            self.session
+                .push(tag, branch_event::Body::Backlog(Backlog { oldest_ms }));
+        }
+        Ok(())
+    }
+
+    /// A question about transactions, answered once the state is known to be current: by a leader
+    /// that a majority has confirmed, after its own first entry.
+    fn ask_about(
+        &self,
+        tag: u64,
+        xids: &[u64],
+        answer: fn(&State, &[Xid]) -> branch_event::Body,
+    ) -> Result<Job, Box<Refusal>> {
+        convert::at_most("the list of transactions", xids.len(), ASK_ENDED)?;
+        let xids: Result<Vec<_>, _> = xids.iter().map(|bits| convert::xid(*bits)).collect();
+        let xids = xids?;
+        let session = Arc::clone(&self.session);
+        Ok(Job::Read(Box::new(move |state| match state {
+            Ok(state) => session.push(tag, answer(state, &xids)),
+            Err(trouble) => session.refuse(tag, refusal::of_trouble(&trouble)),
+        })))
+    }
+}

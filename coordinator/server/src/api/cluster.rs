@@ -1,0 +1,144 @@
+//! The service for members and backups.
+
+use std::sync::Arc;
+
+use accede_log::cluster::{Member, MemberStatus, Role, limits::PIECE_BYTES};
+use accede_proto::v1::{
+    self, BackupPiece, ClusterMember, ClusterMembers, Empty, ReplaceMemberRequest, cluster_member,
+    cluster_server::Cluster,
+};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    MemberName,
+    clock::millis,
+    context::ServerContext,
+    wire::{refusal, submit_error::SubmitError},
+};
+
+/// The `Cluster` service.
+pub(crate) struct ClusterDoor(pub(crate) Arc<ServerContext>);
+
+impl ClusterDoor {
+    fn member(&self) -> Result<&Member, Status> {
+        let alone = || {
+            Status::failed_precondition("this coordinator runs alone: its setting members is empty")
+        };
+        self.0.member.as_ref().ok_or_else(alone)
+    }
+
+    /// The leader, for a change that takes this member out. It does not take itself out: its process
+    /// would end before the operator has the answer.
+    async fn leader_without(&self, name: &str) -> Result<&Member, Status> {
+        let member = self.member()?;
+        if member.name() != name {
+            return Ok(member);
+        }
+        member
+            .hand_over(None)
+            .await
+            .map_err(Status::failed_precondition)?;
+        Err(refusal::status(&refusal::of_trouble(
+            &SubmitError::NotLeader,
+        )))
+    }
+}
+
+fn name(given: &str) -> Result<String, Status> {
+    let name: MemberName = given.parse().map_err(Status::invalid_argument)?;
+    Ok(name.to_string())
+}
+
+fn on_wire(member: MemberStatus) -> ClusterMember {
+    let role = match member.role {
+        Role::Leader => cluster_member::Role::Leader,
+        Role::Follower => cluster_member::Role::Follower,
+        Role::Learner => cluster_member::Role::Learner,
+        Role::Outside => cluster_member::Role::Outside,
+    };
+    ClusterMember {
+        name: member.name,
+        role: role.into(),
+        present: member.is_present,
+        address: member.address,
+        version: member.version,
+        applied_index: member.applied,
+        behind_ms: member.behind.map(millis),
+        problem: member.problem,
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for ClusterDoor {
+    type BackupStream = BoxStream<'static, Result<BackupPiece, Status>>;
+
+    async fn list_members(&self, _: Request<Empty>) -> Result<Response<ClusterMembers>, Status> {
+        let members = self.0.member.iter().flat_map(Member::status);
+        Ok(Response::new(ClusterMembers {
+            requests_sent: self.0.member.as_ref().map_or(0, Member::requests_sent),
+            seen_by: self
+                .0
+                .member
+                .as_ref()
+                .map_or(&*self.0.config.name, Member::name)
+                .to_owned(),
+            members: members.map(on_wire).collect(),
+        }))
+    }
+
+    async fn transfer(
+        &self,
+        request: Request<v1::MemberName>,
+    ) -> Result<Response<v1::MemberName>, Status> {
+        let to = Some(request.get_ref().name.as_str()).filter(|to| !to.is_empty());
+        let to = to.map(name).transpose()?;
+        tracing::info!(to, "an operator asks for another leader");
+        let leader = self.member()?.hand_over(to.as_deref()).await;
+        Ok(Response::new(v1::MemberName {
+            name: leader.map_err(Status::failed_precondition)?,
+        }))
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<v1::MemberName>,
+    ) -> Result<Response<Empty>, Status> {
+        let member = name(&request.get_ref().name)?;
+        tracing::info!(member, "an operator asks to remove a member");
+        let removed = self.leader_without(&member).await?.remove(&member).await;
+        removed.map_err(Status::failed_precondition)?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn replace_member(
+        &self,
+        request: Request<ReplaceMemberRequest>,
+    ) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        let (member, successor) = (name(&request.name)?, name(&request.successor)?);
+        tracing::info!(member, successor, "an operator asks to replace a member");
+        let leader = self.leader_without(&member).await?;
+        leader
+            .replace(&member, &successor)
+            .await
+            .map_err(Status::failed_precondition)?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn backup(&self, _: Request<Empty>) -> Result<Response<Self::BackupStream>, Status> {
+        if self.0.log.stats().applied_index == 0 {
+            return Err(Status::failed_precondition(
+                "this member has no data yet; ask another one",
+            ));
+        }
+        let failed = |error| Status::internal(format!("cannot take a snapshot: {error}"));
+        let mut rest = Bytes::from(self.0.log.backup().await.map_err(failed)?);
+        let pieces = std::iter::from_fn(move || {
+            let content = rest.split_to(PIECE_BYTES.min(rest.len()));
+            (!content.is_empty()).then_some(Ok(BackupPiece { content }))
+        });
+        Ok(Response::new(Box::pin(stream::iter(pieces))))
+    }
+}

@@ -1,0 +1,170 @@
+//! Everything behind the one port: gRPC with health and reflection, and the HTTP pages.
+
+use std::{net::IpAddr, sync::Arc};
+
+use accede_log::cluster::Member;
+use accede_proto::v1::{
+    FILE_DESCRIPTORS, branches_server::BranchesServer, cluster_server::ClusterServer,
+    insight_server::InsightServer, locks_server::LocksServer, operator_server::OperatorServer,
+    refusal::Code, registry_server::RegistryServer, sequences_server::SequencesServer,
+    transactions_server::TransactionsServer,
+};
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    middleware::{from_fn, from_fn_with_state},
+    response::IntoResponse as _,
+    routing::get,
+};
+use tonic::{server::NamedService as _, service::Routes};
+use tonic_health::{ServingStatus, server::HealthReporter};
+
+use crate::{
+    Error, access,
+    api::{
+        branches::BranchesDoor, cluster::ClusterDoor, json, locks::LocksDoor,
+        operator::OperatorDoor, own_worker::OwnWorker, registry::RegistryDoor,
+        transactions::TransactionsDoor,
+    },
+    cluster::route,
+    context::ServerContext,
+    limits::{MESSAGE_BYTES, READY_BEHIND},
+    net::guard,
+    wire::refusal,
+};
+
+type TransactionsService = TransactionsServer<TransactionsDoor>;
+type BranchesService = BranchesServer<BranchesDoor>;
+type OperatorService = OperatorServer<OperatorDoor>;
+
+/// All routes, and what tells health checks how it goes.
+pub(crate) async fn routes(
+    hub: &Arc<ServerContext>,
+    worker: Arc<OwnWorker>,
+    console: impl FnOnce(Router) -> Router,
+) -> Result<(Router, HealthReporter), Error> {
+    let (health, health_service) = tonic_health::server::health_reporter();
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(FILE_DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .build_v1()
+        .map_err(|error| {
+            tracing::error!(%error, "cannot read the compiled protobuf descriptors");
+            Error::Ended { part: "reflection" }
+        })?;
+    let transactions =
+        TransactionsServer::new(TransactionsDoor::new(Arc::clone(hub), Arc::clone(&worker)));
+    let locks = LocksDoor {
+        hub: Arc::clone(hub),
+        worker,
+    };
+    let branches = BranchesServer::new(BranchesDoor::new(Arc::clone(hub)));
+    let operator = OperatorServer::new(OperatorDoor::new(Arc::clone(hub)));
+    let grpc = Routes::new(health_service)
+        .add_service(reflection)
+        .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES))
+        .add_service(branches.max_decoding_message_size(MESSAGE_BYTES))
+        .add_service(operator.max_decoding_message_size(MESSAGE_BYTES))
+        .add_service(ClusterServer::new(ClusterDoor(Arc::clone(hub))))
+        .add_service(InsightServer::new(OperatorDoor::new(Arc::clone(hub))))
+        .add_service(LocksServer::new(locks.clone()))
+        .add_service(SequencesServer::new(locks))
+        .add_service(RegistryServer::new(RegistryDoor(Arc::clone(hub))))
+        .prepare()
+        .into_axum_router();
+    let pages = Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .route("/leaderz", get(leads))
+        .route("/metrics", get(metrics))
+        .with_state(Arc::clone(hub));
+    set_serving(&health, false).await;
+    let grpc = grpc
+        .route_layer(from_fn_with_state(route::Router::new(hub), route::route))
+        .route_layer(from_fn(guard::only_grpc))
+        .route_layer(from_fn(json::as_grpc));
+    let mut all = pages
+        .merge(grpc.reset_fallback())
+        .fallback(guard::unknown_path)
+        .layer(from_fn_with_state(Arc::clone(hub), access::check));
+    if hub.config.has_console() {
+        all = console(all.clone().with_state(())).merge(all);
+    }
+    Ok((guard::guarded(all, hub.config.listen.ip()), health))
+}
+
+/// An empty member may wait long for the others. It lives meanwhile, and says what it waits for.
+pub(crate) fn while_starting(member: &Member, listen: IpAddr) -> Router {
+    let refuse = async |State(member): State<Member>, headers: HeaderMap| {
+        let reason = member.waits_for().unwrap_or("it opens its log".to_owned());
+        let text = format!("{} is starting: {reason}", member.name());
+        match guard::is_grpc(&headers) {
+            true => refusal::status(&refusal::new(Code::NotLeader, text)).into_http(),
+            false => (StatusCode::SERVICE_UNAVAILABLE, text + "\n").into_response(),
+        }
+    };
+    let routes = Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .fallback(refuse)
+        .with_state(member.clone());
+    guard::guarded(routes, listen)
+}
+
+/// The services whose health is told, and by the empty name that of the whole.
+const SERVICES: [&str; 4] = [
+    "",
+    TransactionsService::NAME,
+    BranchesService::NAME,
+    OperatorService::NAME,
+];
+
+/// Tells gRPC health checks whether requests are served.
+pub(crate) async fn set_serving(health: &HealthReporter, serving: bool) {
+    let status = match serving {
+        true => ServingStatus::Serving,
+        false => ServingStatus::NotServing,
+    };
+    for service in SERVICES {
+        health.set_service_status(service, status).await;
+    }
+}
+
+/// A follower is ready, too: it passes calls on, and a roll-out must get past it.
+async fn ready(State(hub): State<Arc<ServerContext>>) -> (StatusCode, &'static str) {
+    let follows = hub.member.as_ref().is_some_and(|member| {
+        member.leader_address().is_some()
+            && member.behind().is_some_and(|behind| behind < READY_BEHIND)
+    });
+    probe(&hub, follows)
+}
+
+async fn leads(State(hub): State<Arc<ServerContext>>) -> (StatusCode, &'static str) {
+    probe(&hub, false)
+}
+
+fn probe(hub: &ServerContext, may_follow: bool) -> (StatusCode, &'static str) {
+    if hub.log.failure().is_some() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the log has failed\n");
+    }
+    if hub.end_sessions.is_cancelled() || hub.intake.gate() != crate::pipeline::queue::Gate::Open {
+        return (StatusCode::SERVICE_UNAVAILABLE, "shutting down\n");
+    }
+    if hub.office().is_none() && !may_follow {
+        return (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "this coordinator does not lead\n",
+        );
+    }
+    (StatusCode::OK, "ok\n")
+}
+
+async fn metrics(
+    State(hub): State<Arc<ServerContext>>,
+) -> ([(axum::http::HeaderName, &'static str); 1], String) {
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    (
+        [(axum::http::header::CONTENT_TYPE, content_type)],
+        hub.render_metrics(),
+    )
+}

@@ -1,0 +1,160 @@
+//! Named locks and sequences for callers without a session.
+
+use std::sync::Arc;
+
+use accede_core::{
+    Command, Commit, Decision, Rejection, RenewLock, Reply, RollBack, Transaction, Xid,
+    limits::MAX_TIMEOUT_MS,
+};
+use accede_proto::v1::{
+    BeginResponse, BeginUnderLockRequest, Empty, HeldLock, LockRequest, Numbers, TakeLock,
+    TakeLockRequest, TakeNumbers, locks_server::Locks, sequences_server::Sequences,
+};
+use tonic::{Request, Response, Status};
+
+use super::{own_worker::OwnWorker, refused};
+use crate::{
+    context::ServerContext,
+    limits::AWAIT_TAKE_MS,
+    pipeline::{queue::Job, reply_to::ReplyTo},
+    wire::convert::{self, services},
+};
+
+type Answered<T> = Result<Response<T>, Status>;
+
+#[derive(Clone)]
+pub(crate) struct LocksDoor {
+    pub(crate) hub: Arc<ServerContext>,
+    pub(crate) worker: Arc<OwnWorker>,
+}
+
+/// Ends a lock whose caller is refused, or goes away while it waits.
+struct Untaken<'a>(&'a ServerContext, Option<Xid>);
+
+impl Drop for Untaken<'_> {
+    fn drop(&mut self) {
+        let give_up = |xid| {
+            Command::RollBack(RollBack {
+                xid,
+                detail: "the lock was not taken".to_owned(),
+            })
+        };
+        self.0.intake.submit(
+            self.1
+                .map(|xid| Job::Command(give_up(xid), ReplyTo::Nobody)),
+        );
+    }
+}
+
+impl LocksDoor {
+    async fn begin_under(
+        &self,
+        lock: Option<u64>,
+        name: String,
+        timeout_ms: u32,
+    ) -> Result<Xid, Status> {
+        let begin = |process, xid| {
+            services::begin_under(
+                convert::begin_parts(xid, name, timeout_ms, 0, process)?,
+                lock,
+            )
+        };
+        self.worker.begin_by(begin).await.map_err(refused)
+    }
+
+    async fn hold(&self, xid: Xid, command: Command) -> Answered<HeldLock> {
+        match self.hub.ask(command).await {
+            Ok(Reply::LockHeld { token }) => Ok(Response::new(HeldLock {
+                lock: xid.get(),
+                token,
+            })),
+            other => Err(refused(services::refused(Some(xid), other))),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Locks for LocksDoor {
+    async fn take(&self, request: Request<TakeLockRequest>) -> Answered<HeldLock> {
+        let TakeLockRequest {
+            name,
+            term_ms,
+            wait_ms,
+            shared,
+            permits,
+            under,
+        } = request.into_inner();
+        if !(1..=MAX_TIMEOUT_MS).contains(&term_ms) {
+            return Err(Status::invalid_argument(format!(
+                "term_ms is {term_ms}; say for how many milliseconds the lock lasts without a renewal, from 1 to {MAX_TIMEOUT_MS}"
+            )));
+        }
+        let xid = self
+            .begin_under((under != 0).then_some(under), name, AWAIT_TAKE_MS)
+            .await?;
+        let mut untaken = Untaken(&self.hub, Some(xid));
+        let take = services::take_lock(
+            TakeLock {
+                xid: xid.get(),
+                wait_ms,
+                shared,
+                permits,
+            },
+            term_ms,
+        );
+        let held = self.hold(xid, take.map_err(refused)?).await?;
+        untaken.1 = None;
+        Ok(held)
+    }
+
+    async fn renew(&self, request: Request<LockRequest>) -> Answered<HeldLock> {
+        let xid = convert::xid(request.get_ref().lock).map_err(refused)?;
+        self.hold(xid, Command::RenewLock(RenewLock { xid })).await
+    }
+
+    async fn release(&self, request: Request<LockRequest>) -> Answered<Empty> {
+        let xid = convert::xid(request.get_ref().lock).map_err(refused)?;
+        // Whoever has the number of a lock has been told it after it was logged.
+        let is_other = |known: &Transaction| known.token().is_none();
+        if self.hub.state.read().transaction(xid).is_some_and(is_other) {
+            return Err(Status::invalid_argument(format!(
+                "{xid} is a transaction and not a lock that was taken; release the lock that Take has answered, or end the transaction with Commit or RollBack"
+            )));
+        }
+        let answer = match self.hub.ask(Command::Commit(Commit { xid })).await {
+            // A lock that was released is forgotten at once.
+            Ok(Reply::Decided(Decision::Commit, _) | Reply::Refused(Rejection::Forgotten)) => {
+                return Ok(Response::new(Empty {}));
+            }
+            Ok(Reply::Decided(lost, _)) => Ok(Reply::Refused(Rejection::AlreadyDecided(lost))),
+            other => other,
+        };
+        Err(refused(services::refused(Some(xid), answer)))
+    }
+
+    async fn begin(&self, request: Request<BeginUnderLockRequest>) -> Answered<BeginResponse> {
+        let BeginUnderLockRequest {
+            lock,
+            name,
+            timeout_ms,
+        } = request.into_inner();
+        let xid = self.begin_under(Some(lock), name, timeout_ms).await?.get();
+        Ok(Response::new(BeginResponse { xid }))
+    }
+}
+
+#[tonic::async_trait]
+impl Sequences for LocksDoor {
+    async fn take(&self, request: Request<TakeNumbers>) -> Answered<Numbers> {
+        let command = services::take_numbers(request.into_inner()).map_err(refused)?;
+        let take = |reply| match reply {
+            Reply::Numbers { last } => Ok(Numbers { last }),
+            other => Err(other),
+        };
+        self.hub
+            .ask_for(command, (None, None), take)
+            .await
+            .map(Response::new)
+            .map_err(refused)
+    }
+}

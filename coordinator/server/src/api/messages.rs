@@ -1,0 +1,127 @@
+//! What operators ask about single messages.
+
+use std::ops::ControlFlow;
+
+use accede_core::{Branch, BranchStatus, Command, Mode, Reply, State, Status, Transaction, Walk};
+use accede_proto::{
+    message::QUESTIONS,
+    v1::{
+        DropMessageRequest, ListMessagesRequest, ListMessagesResponse, MessageDelivery,
+        WaitingMessage, waiting_message::For,
+    },
+};
+
+use super::{
+    operator::{OperatorDoor, limit},
+    scan::{Among, scan},
+};
+use crate::wire::convert::{self, Checked, messages::delivery};
+
+impl OperatorDoor {
+    /// The deliveries that are not over.
+    pub(super) async fn messages(&self, wanted: &ListMessagesRequest) -> ListMessagesResponse {
+        let mut found = ListMessagesResponse::default();
+        scan(
+            &self.hub,
+            Among::Statuses(&[Status::Committing, Status::STUCK]),
+            Walk::Up(None),
+            |state, transaction| {
+                for branch in transaction.branches() {
+                    if wanted.stuck && !self.needs_person(transaction, branch) {
+                        continue;
+                    }
+                    let Some(message) = matching(wanted, branch) else {
+                        continue;
+                    };
+                    if found.messages.len() == limit(wanted.limit) {
+                        found.more = true;
+                        return ControlFlow::Break(());
+                    }
+                    found.messages.push(WaitingMessage {
+                        body_bytes: message.body.len() as u64,
+                        message: Some(message.listed(wanted)),
+                        ..self.waiting(state, transaction, branch)
+                    });
+                }
+                ControlFlow::Continue(())
+            },
+        )
+        .await;
+        found
+    }
+
+    /// A question about a half message that nobody is there for needs one, too: to start the service.
+    fn needs_person(&self, transaction: &Transaction, branch: &Branch) -> bool {
+        let is_asked = transaction.name().starts_with(QUESTIONS) && branch.attempt().0 > 0;
+        branch.status() == BranchStatus::Stuck
+            || (is_asked && self.hub.orders.of_resource(branch.resource()).0 == 0)
+    }
+
+    fn waiting(&self, state: &State, transaction: &Transaction, branch: &Branch) -> WaitingMessage {
+        let (name, half) = (branch.resource(), transaction.name().starts_with(QUESTIONS));
+        let earlier = state
+            .held_back_by(transaction, branch)
+            .and_then(|xid| state.transaction(xid));
+        let earlier =
+            earlier.and_then(|first| first.branches().iter().find(|b| b.resource() == name));
+        let is_served = state.url_of(name).is_some() || self.hub.orders.of_resource(name).0 > 0;
+        let waits_for = match branch.status() {
+            BranchStatus::Stuck => For::Person,
+            _ if earlier.is_some() => For::EarlierOfKey,
+            _ if !is_served => For::Agent,
+            _ if half => For::Confirmation,
+            _ => For::Handler,
+        };
+        WaitingMessage {
+            age_ms: self.hub.clock.moment().age(transaction),
+            subscription: name.to_string(),
+            waits_for: waits_for.into(),
+            problem: branch
+                .problem()
+                .map(|problem| problem.reason.clone())
+                .unwrap_or_default(),
+            attempts: branch.attempt().0,
+            waits_on: earlier
+                .map(|first| delivery(first).id())
+                .unwrap_or_default(),
+            xid: transaction.xid().get(),
+            branch: branch.id().0,
+            half,
+            ..WaitingMessage::default()
+        }
+    }
+
+    /// Ends a delivery that is stuck.
+    pub(super) async fn drop_delivery(&self, wire: DropMessageRequest) -> Checked<()> {
+        let drop = convert::messages::drop(&self.hub.state.read(), wire)?;
+        let xid = drop.xid;
+        tracing::info!(%xid, by = drop.by, reason = drop.reason, "an operator asks to drop a message");
+        let take = |reply| match reply {
+            Reply::Repaired(_) => Ok(()),
+            other => Err(other),
+        };
+        self.hub
+            .ask_for(Command::DropMessage(drop), (Some(xid), None), take)
+            .await
+    }
+}
+
+fn matching(wanted: &ListMessagesRequest, branch: &Branch) -> Option<MessageDelivery> {
+    let is_open = branch.mode() == Mode::Message && !branch.status().is_over();
+    let may_match = is_open
+        && wanted
+            .subscription
+            .as_deref()
+            .is_none_or(|name| name == &**branch.resource());
+    may_match.then(|| delivery(branch)).filter(|message| {
+        wanted
+            .message_id
+            .as_ref()
+            .is_none_or(|id| *id == message.id())
+            && wanted
+                .topic
+                .as_ref()
+                .is_none_or(|topic| *topic == message.topic)
+            && (wanted.key.is_none() || wanted.key == message.key)
+    })
+}

@@ -1,0 +1,145 @@
+//! The gRPC services. Sessions and unary calls share the checks of [`crate::wire::convert`] and the
+//! queue in front of the driver.
+
+pub(crate) mod branches;
+mod branches_session;
+pub(crate) mod cluster;
+pub(crate) mod http;
+mod insight;
+pub(crate) mod json;
+pub(crate) mod locks;
+mod messages;
+pub(crate) mod names;
+pub(crate) mod operator;
+pub(crate) mod own_worker;
+pub(crate) mod registry;
+mod resources;
+mod scan;
+mod situation;
+mod subscriptions;
+pub(crate) mod transactions;
+mod transactions_session;
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use accede_proto::v1::Refusal;
+use tokio_stream::Stream;
+use tonic::{Status, Streaming};
+
+use crate::{
+    access::Caller,
+    context::ServerContext,
+    limits::{OPENING, READ_CHUNK},
+    wire::{output::Output, refusal},
+};
+
+/// A refusal as a unary call's answer.
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "handed to map_err, which gives the error away"
+)]
+pub(crate) fn refused(refusal: Box<Refusal>) -> Status {
+    refusal::status(&refusal)
+}
+
+/// Reads an open session until it ends, the office ends, or the client's entry in the file of clients
+/// changes. The client then connects anew, and is sent on or checked again.
+async fn while_valid<E>(
+    hub: &ServerContext,
+    caller: &Caller,
+    output: &Output<E>,
+    read: impl Future<Output = ()>,
+) {
+    let why = tokio::select! {
+        biased;
+        () = hub.office_ended() => "this coordinator does not lead any more",
+        () = caller.revoked() => "what this client may do has changed",
+        () = read => return,
+    };
+    output.fail(Status::unavailable(why));
+}
+
+/// What a session's reader finds.
+enum Incoming<T> {
+    /// At least one request.
+    Requests(Vec<T>),
+    /// The client has nothing more to say, or the session is over.
+    End,
+}
+
+/// Reads what has arrived, up to a chunk.
+async fn read_chunk<T, E>(
+    hub: &ServerContext,
+    requests: &mut Streaming<T>,
+    output: &Output<E>,
+    into: Vec<T>,
+) -> Incoming<T> {
+    let chunk = Chunk {
+        requests,
+        taken: into,
+    };
+    tokio::select! {
+        biased;
+        () = output.closed().cancelled() => Incoming::End,
+        () = hub.end_sessions.cancelled() => Incoming::End,
+        found = chunk => found,
+    }
+}
+
+/// The opening frame, if it comes in time.
+async fn first<T>(hub: &ServerContext, requests: &mut Streaming<T>) -> Result<T, Status> {
+    let in_time = tokio::time::timeout(OPENING, requests.message());
+    let read = tokio::select! {
+        () = hub.end_sessions.cancelled() => {
+            return Err(Status::unavailable("the coordinator is shutting down"));
+        }
+        read = in_time => read,
+    };
+    match read {
+        Ok(Ok(Some(request))) => Ok(request),
+        Ok(Ok(None)) => Err(Status::invalid_argument(
+            "the stream ended without an opening frame; send one first",
+        )),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "no opening frame came within {OPENING:?}; send one first"
+        ))),
+    }
+}
+
+/// Collects the requests that are ready.
+struct Chunk<'a, T> {
+    requests: &'a mut Streaming<T>,
+    taken: Vec<T>,
+}
+
+impl<T> Unpin for Chunk<'_, T> {}
+
+impl<T> Future for Chunk<'_, T> {
+    type Output = Incoming<T>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Incoming<T>> {
+        let this = &mut *self;
+        while this.taken.len() < READ_CHUNK {
+            match Pin::new(&mut *this.requests).poll_next(cx) {
+                Poll::Ready(Some(Ok(request))) => this.taken.push(request),
+                // What was read before is not lost: the end is found again.
+                Poll::Ready(None) if this.taken.is_empty() => return Poll::Ready(Incoming::End),
+                Poll::Ready(Some(Err(status))) => {
+                    tracing::debug!(%status, "the stream of a session failed");
+                    if this.taken.is_empty() {
+                        return Poll::Ready(Incoming::End);
+                    }
+                    break;
+                }
+                Poll::Ready(None) => break,
+                Poll::Pending if this.taken.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
+            }
+        }
+        Poll::Ready(Incoming::Requests(std::mem::take(&mut this.taken)))
+    }
+}

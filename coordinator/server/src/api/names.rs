@@ -1,0 +1,255 @@
+//! What names stand for, and when one may stand for something else.
+//!
+//! Databases are thrown away and made anew, above all while people develop. A name goes over by
+//! itself to the database that an agent shows now if nothing can still come of the former one: no
+//! transaction needs it, and no agent has served it for [`NAME_IDLE`]. An agent that shows a wrong database is
+//! refused as long as the right one is served, and gives the name back when it has ended.
+
+use std::sync::Arc;
+
+use accede_core::{
+    BindResource, Command, DatabaseId, ForgetResource, NameAction, ProcessId, Reply, Resource,
+    State, Subscribe,
+};
+use accede_proto::v1::{Refusal, refusal::Code};
+use uuid::Uuid;
+
+use crate::{
+    clock::millis,
+    context::ServerContext,
+    dispatch::orders::Service,
+    limits::NAME_IDLE,
+    wire::{
+        convert::{self, Checked},
+        refusal,
+        submit_error::SubmitError,
+    },
+};
+
+/// A name and what it stands for; `None`: an action.
+type Binding = (Resource, Option<DatabaseId>);
+
+/// Makes a name known as what an agent shows. Whoever calls holds [`ServerContext::names`].
+pub(crate) async fn know(
+    hub: &ServerContext,
+    agent: (ProcessId, &str),
+    name: &Resource,
+    shown: Option<DatabaseId>,
+) -> Checked<()> {
+    let shown = (Arc::clone(name), shown);
+    // What stands needs no entry.
+    let Some(in_the_way) = in_the_way(&hub.state.read(), &shown) else {
+        return Ok(());
+    };
+    for known in in_the_way {
+        may_go_over(hub, agent.0, &known, &shown)?;
+        hand_over(hub, agent.1, &known, &shown).await?;
+    }
+    let (resource, database) = shown;
+    let command = match database {
+        Some(database) => Command::BindResource(BindResource { resource, database }),
+        None => Command::NameAction(NameAction { action: resource }),
+    };
+    hub.ask_for(command, (None, Some(name)), done).await
+}
+
+/// Whether an agent could have a name now. Changes nothing.
+pub(crate) fn is_free(
+    hub: &ServerContext,
+    agent: ProcessId,
+    name: Resource,
+    shown: Option<DatabaseId>,
+) -> Checked<()> {
+    let shown = (name, shown);
+    let in_the_way = in_the_way(&hub.state.read(), &shown);
+    let mut in_the_way = in_the_way.into_iter().flatten();
+    in_the_way.try_for_each(|known| may_go_over(hub, agent, &known, &shown))
+}
+
+/// Frees a name because an operator says so, and tells what it stood for.
+pub(crate) async fn forget(
+    hub: &ServerContext,
+    forget: ForgetResource,
+) -> Checked<Option<DatabaseId>> {
+    leads(hub)?;
+    let _names = hub.names.lock().await;
+    let name = Arc::clone(&forget.resource);
+    let Some((_, stood_for)) = stands_for(&hub.state.read(), &name) else {
+        return Err(Box::new(refusal::new(
+            Code::ResourceUnknown,
+            format!("nothing has the name {name:?} here; `accede resource list` shows all names"),
+        )));
+    };
+    is_unserved(hub, &name)?;
+    let command = Command::ForgetResource(forget);
+    hub.ask_for(command, (None, Some(&name)), done).await?;
+    Ok(stood_for)
+}
+
+/// Refuses as long as an agent serves a name that an operator wants gone.
+pub(crate) fn is_unserved(hub: &ServerContext, name: &Resource) -> Checked<()> {
+    match hub.orders.service(name, None) {
+        Service::Idle(_) => Ok(()),
+        Service::By(agents) => Err(Box::new(refusal::new(
+            Code::ResourceMismatch,
+            format!(
+                "{name:?} is served by {}; stop what serves it first",
+                agents.join(", ")
+            ),
+        ))),
+    }
+}
+
+/// Makes a subscription of an agent that shows it, unless it is there. Whoever calls holds
+/// [`ServerContext::names`].
+pub(crate) async fn subscribe(hub: &ServerContext, subscribe: Subscribe) -> Checked<()> {
+    if convert::messages::is_known(&hub.state.read(), &subscribe) {
+        return Ok(());
+    }
+    let name = Arc::clone(&subscribe.name);
+    let command = Command::Subscribe(subscribe);
+    let made = hub.ask_for(command, (None, Some(&name)), done).await;
+    made.map_err(|refusal| {
+        Box::new(Refusal {
+            resource: (*name).to_owned(),
+            ..*refusal
+        })
+    })
+}
+
+/// Only a leader knows who serves what.
+pub(crate) fn leads(hub: &ServerContext) -> Checked<()> {
+    let office = hub.office().map(drop);
+    office.ok_or_else(|| Box::new(refusal::of_trouble(&SubmitError::NotLeader)))
+}
+
+pub(crate) fn done(reply: Reply) -> Result<(), Reply> {
+    match reply {
+        Reply::Ok => Ok(()),
+        other => Err(other),
+    }
+}
+
+fn stands_for(state: &State, name: &Resource) -> Option<Binding> {
+    let mut databases = state.resources();
+    let database = databases.find(|(known, _)| *known == name);
+    let action = || state.is_action(name).then(|| (Arc::clone(name), None));
+    database
+        .map(|(name, id)| (Arc::clone(name), Some(*id)))
+        .or_else(action)
+}
+
+/// What has to go before a name stands for what is shown; `None` if it does already. Two names of
+/// one database would split its row locks.
+fn in_the_way(state: &State, shown: &Binding) -> Option<Vec<Binding>> {
+    let (name, database) = shown;
+    let known = stands_for(state, name);
+    if known.as_ref() == Some(shown) {
+        return None;
+    }
+    let same = |(other, id): &(&Resource, &DatabaseId)| *other != name && Some(**id) == *database;
+    let other_name = state.resources().find(same);
+    let other_name = other_name.map(|(name, id)| (Arc::clone(name), Some(*id)));
+    Some(known.into_iter().chain(other_name).collect())
+}
+
+/// Whether nothing can come any more of what is in the way of `shown`.
+fn may_go_over(
+    hub: &ServerContext,
+    agent: ProcessId,
+    known: &Binding,
+    shown: &Binding,
+) -> Checked<()> {
+    leads(hub)?;
+    let (name, _) = known;
+    let refuse = |why: &str| Box::new(mismatch(known, shown, why));
+    let kind = match shown {
+        (_, Some(_)) => "database",
+        (_, None) => "action",
+    };
+    match hub.orders.service(name, Some(agent)) {
+        Service::By(agents) => {
+            return Err(refuse(&format!(
+                "{} serves it; give the {kind} another name, the same in all services, or stop \
+                 that agent if this {kind} takes its place",
+                agents.join(", ")
+            )));
+        }
+        // Nobody makes a database anew as an action: that is a mistake, or somebody's decision.
+        Service::Idle(_) if known.1.is_some() != shown.1.is_some() => {
+            return Err(refuse(&format!(
+                "it does not become another thing by itself; give the {kind} another name, the same \
+                 in all services, or free this one: `accede resource forget {name}`"
+            )));
+        }
+        Service::Idle(idle) if idle < NAME_IDLE => {
+            let left = NAME_IDLE - idle;
+            let mut refusal = refuse(&format!(
+                "no agent serves it now; it goes over within {} s unless one comes back",
+                left.as_secs() + 1
+            ));
+            refusal.retry_after_ms = u32::try_from(millis(left)).unwrap_or(u32::MAX).max(1);
+            return Err(refusal);
+        }
+        Service::Idle(_) => {}
+    }
+    // Looked at before it is logged: an entry that would be refused is spared.
+    let needs = hub.state.read().needs(name);
+    match needs {
+        None => Ok(()),
+        Some(xid) => Err(refuse(&format!(
+            "transaction {xid} still needs it; `accede tx why {xid}` says how that ends, also \
+             without a database that is gone for good, and `accede resource list` what else is open"
+        ))),
+    }
+}
+
+/// Frees a name for what an agent shows.
+async fn hand_over(
+    hub: &ServerContext,
+    agent: &str,
+    known: &Binding,
+    shown: &Binding,
+) -> Checked<()> {
+    let (name, _) = known;
+    tracing::info!(
+        %name,
+        agent,
+        from = what(known),
+        to = what(shown),
+        "freeing a name, because an agent needs it or its database"
+    );
+    let forget = ForgetResource {
+        resource: Arc::clone(name),
+        by: "accede".to_owned(),
+        reason: format!("agent {agent} shows {} as {:?}", what(shown), shown.0),
+    };
+    let command = Command::ForgetResource(forget);
+    hub.ask_for(command, (None, Some(name)), done).await
+}
+
+fn what((_, database): &Binding) -> String {
+    match database {
+        Some(id) => format!("database {}", Uuid::from_bytes(*id)),
+        None => "an action".to_owned(),
+    }
+}
+
+/// Says what the agent shows, what is in its way, and why that stays there.
+fn mismatch(known: &Binding, shown: &Binding, why: &str) -> Refusal {
+    let (name, _) = shown;
+    let held = match (known, shown) {
+        ((other, _), _) if other != name => format!("that database has the name {other:?}"),
+        ((_, None), _) => format!("{name:?} is the name of an action"),
+        ((_, Some(_)), (_, None)) => format!("{name:?} is the name of a database"),
+        ((_, Some(_)), (_, Some(_))) => format!("the name {name:?} belongs to {}", what(known)),
+    };
+    let shown = what(shown);
+    Refusal {
+        resource: (**name).to_owned(),
+        ..refusal::new(
+            Code::ResourceMismatch,
+            format!("the agent shows {shown} as resource {name:?}: {held}, and {why}"),
+        )
+    }
+}

@@ -1,0 +1,234 @@
+//! The daemon as a worker of its own: makes the XIDs of transactions that are begun by a unary
+//! call.
+
+use std::{sync::Arc, time::Duration};
+
+use accede_core::{
+    Command, Epoch, Lease, LeaseWorker, ProcessId, Reply, WallTime, Xid, limits::LEASE_TTL_MS,
+};
+use accede_proto::v1::{BeginRequest, Refusal};
+use parking_lot::Mutex;
+use tokio::{sync::oneshot, time::Instant};
+
+use crate::{
+    clock,
+    context::{ServerContext, gone},
+    pipeline::{queue::Job, reply_to::ReplyTo},
+    wire::{
+        convert::{self, Checked},
+        refusal,
+        submit_error::SubmitError,
+    },
+};
+
+/// A lease is renewed when this part of its life has passed.
+const RENEW_AFTER: Duration = Duration::from_millis(LEASE_TTL_MS as u64 / 3);
+/// A lease is not used in the last part of its life: its begins must arrive before it ends.
+const USABLE: Duration = Duration::from_millis(LEASE_TTL_MS as u64 * 2 / 3);
+
+/// The same for every leader, so that the next one finds the lease, and the open transactions go on.
+const PROCESS: ProcessId = ProcessId(0xacce_deac_cede_acce);
+
+/// The lease and the last id made under it.
+pub(crate) struct OwnWorker {
+    hub: Arc<ServerContext>,
+    held: Mutex<Held>,
+    /// One renewal at a time.
+    renewing: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Held {
+    lease: Option<(Lease, Instant)>,
+    maker: Maker,
+    /// In which the lease was last renewed.
+    office: Option<Epoch>,
+}
+
+impl Held {
+    /// `None`: a lease is needed first.
+    fn next_xid(&mut self, office: Option<Epoch>) -> Option<Xid> {
+        let (lease, _) = self
+            .lease_in(office)
+            .filter(|(_, since)| clock::now() - *since < USABLE)?;
+        self.maker.make(&lease, clock::wall())
+    }
+
+    /// Between two offices of this daemon, another leader may have made ids under the lease.
+    fn lease_in(&self, office: Option<Epoch>) -> Option<(Lease, Instant)> {
+        self.lease.clone().filter(|_| self.office == office)
+    }
+}
+
+impl OwnWorker {
+    pub(crate) fn new(hub: Arc<ServerContext>) -> Arc<Self> {
+        let worker = Arc::new(Self {
+            hub,
+            held: Mutex::default(),
+            renewing: tokio::sync::Mutex::new(()),
+        });
+        tokio::spawn(Arc::clone(&worker).keep_alive());
+        worker
+    }
+
+    /// Begins a transaction and waits until that is logged.
+    pub(crate) async fn begin(self: &Arc<Self>, wire: BeginRequest) -> Result<Xid, Box<Refusal>> {
+        let begin = |process, xid| {
+            convert::begin_parts(xid, wire.name, wire.timeout_ms, wire.parent, process)
+                .map(Command::Begin)
+        };
+        self.begin_by(begin).await
+    }
+
+    /// The same by any command that begins one.
+    pub(crate) async fn begin_by(
+        self: &Arc<Self>,
+        command: impl FnOnce(ProcessId, Xid) -> Checked<Command>,
+    ) -> Checked<Xid> {
+        let ((once, answer), mut is_renewed) = (oneshot::channel(), false);
+        let xid = loop {
+            {
+                // The id is made and its begin queued in one step: begins stand in the order of their ids.
+                let mut held = self.held.lock();
+                if let Some(xid) = held.next_xid(self.hub.office()) {
+                    self.hub
+                        .intake
+                        .submit([Job::Command(command(PROCESS, xid)?, ReplyTo::Once(once))]);
+                    break xid;
+                }
+            }
+            if std::mem::replace(&mut is_renewed, true) {
+                return Err(refusal::of_trouble(&SubmitError::Overloaded).into());
+            }
+            self.renew().await?;
+        };
+        let answer = answer.await.unwrap_or_else(|_| Err(gone()));
+        match answer {
+            Ok(Reply::Ok) => {
+                self.hub.metrics.begun.increment(1);
+                Ok(xid)
+            }
+            other => {
+                let refusal = refusal::of_answer(other, Some(xid), None);
+                self.hub.metrics.refused(refusal.code());
+                Err(Box::new(refusal))
+            }
+        }
+    }
+
+    /// Takes a lease or renews it.
+    async fn renew(self: &Arc<Self>) -> Result<(), Box<Refusal>> {
+        let _one = self.renewing.lock().await;
+        let asked = clock::now();
+        let office = self.hub.office();
+        let is_fresh = |since: Instant| asked.duration_since(since) < Duration::from_millis(50);
+        if self
+            .held
+            .lock()
+            .lease_in(office)
+            .is_some_and(|(_, since)| is_fresh(since))
+        {
+            // Another call has just renewed it.
+            return Ok(());
+        }
+        let command = Command::LeaseWorker(LeaseWorker {
+            process: PROCESS,
+            name: format!("unary calls of {}", self.hub.config.name),
+            worker: None,
+        });
+        let take = |reply| match reply {
+            Reply::Leased(lease) => Ok(lease),
+            other => Err(other),
+        };
+        let lease = self.hub.ask_for(command, (None, None), take).await?;
+        let mut held = self.held.lock();
+        (held.lease, held.office) = (Some((lease, asked)), office.or(self.hub.office()));
+        Ok(())
+    }
+
+    /// Renews the lease whenever this daemon leads: its end would roll back what is open.
+    async fn keep_alive(self: Arc<Self>) {
+        let mut office = self.hub.office_changes();
+        loop {
+            let is_ours = self.hub.office().is_some() && self.hub.state.read().has_lease(PROCESS);
+            if is_ours && let Err(refusal) = self.renew().await {
+                tracing::debug!(reason = %refusal.message, "could not renew the lease for unary calls");
+            }
+            tokio::select! {
+                () = self.hub.end_sessions.cancelled() => return,
+                () = tokio::time::sleep(RENEW_AFTER) => {}
+                Ok(()) = office.changed() => {}
+            }
+        }
+    }
+}
+
+/// Makes ids under a lease, strictly increasing.
+#[derive(Debug, Default)]
+struct Maker {
+    last: u64,
+}
+
+impl Maker {
+    const WORKER_BITS: u32 = 13;
+    const SEQUENCE_BITS: u32 = 9;
+
+    /// `None` when the lease's range is used up.
+    fn make(&mut self, lease: &Lease, wall: WallTime) -> Option<Xid> {
+        let shift = Self::WORKER_BITS + Self::SEQUENCE_BITS;
+        // The parts above the worker, counted as one number.
+        let from_time = wall.since_xid_epoch().max(lease.floor_ms) << Self::SEQUENCE_BITS;
+        let begun = lease.begun_through.map_or(0, Xid::get);
+        let after = self.last.max(begun) >> Self::WORKER_BITS;
+        let next = from_time.max(after + 1);
+        if next >> Self::SEQUENCE_BITS >= lease.ceiling_ms {
+            return None;
+        }
+        let bits = (next << Self::WORKER_BITS) | u64::from(lease.worker.0);
+        debug_assert!(bits >> shift < lease.ceiling_ms);
+        let xid = Xid::new(bits)?;
+        self.last = bits;
+        Some(xid)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use accede_core::WorkerId;
+
+    fn lease() -> Lease {
+        Lease {
+            worker: WorkerId(77),
+            floor_ms: 1000,
+            ceiling_ms: 1003,
+            ttl_ms: LEASE_TTL_MS,
+            begun_through: None,
+        }
+    }
+
+    fn at(ms: u64) -> WallTime {
+        WallTime(WallTime::XID_EPOCH.0 + ms)
+    }
+
+    #[test]
+    fn ids_grow_inside_the_range_whatever_the_clock_says() {
+        let mut maker = Maker::default();
+        let mut last = 0;
+        for wall in [at(0), at(1001), at(5), at(1001)] {
+            let xid = maker.make(&lease(), wall).expect("in range");
+            assert!(xid.get() > last);
+            assert_eq!(xid.worker(), WorkerId(77));
+            assert!((1000..1003).contains(&xid.time_ms()));
+            last = xid.get();
+        }
+        assert_eq!(maker.make(&lease(), at(1003)), None);
+    }
+
+    #[test]
+    fn a_range_can_be_used_up() {
+        let mut maker = Maker::default();
+        let made = std::iter::from_fn(|| maker.make(&lease(), at(0))).count();
+        assert_eq!(made, 3 << Maker::SEQUENCE_BITS);
+    }
+}

@@ -1,0 +1,110 @@
+//! What operators ask about names: who needs them, and that one be forgotten.
+
+use std::{collections::HashMap, ops::ControlFlow, sync::Arc};
+
+use accede_core::{BranchStatus, DatabaseId, Repair, RepairVerb, Resource, Walk};
+use accede_proto::v1::{
+    ForgetResourceRequest, ForgetResourceResponse, ListResourcesResponse, ResourceUse,
+};
+use bytes::Bytes;
+
+use super::{
+    operator::OperatorDoor,
+    scan::{Among, scan},
+};
+use crate::{
+    api::names,
+    dispatch::orders::{Service, Whereabouts},
+    wire::{
+        convert::{self, Checked},
+        refusal,
+    },
+};
+
+impl OperatorDoor {
+    /// All names with what is open there.
+    pub(super) async fn resources(&self) -> ListResourcesResponse {
+        let names: Vec<(Resource, Option<DatabaseId>)> = {
+            let state = self.hub.state.read();
+            let databases = state.resources();
+            let databases = databases.map(|(name, id)| (Arc::clone(name), Some(*id)));
+            let actions = state.actions().map(|name| (Arc::clone(name), None));
+            databases.chain(actions).collect()
+        };
+        let mut open: HashMap<Resource, (u64, u64)> = HashMap::new();
+        scan(&self.hub, Among::OPEN, Walk::Up(None), |_, transaction| {
+            let mut places: Vec<&Resource> = transaction.open_places().collect();
+            places.sort_unstable();
+            for same in places.chunk_by(|a, b| a == b) {
+                let (transactions, branches) = open.entry(Arc::clone(same[0])).or_default();
+                *transactions += 1;
+                *branches += same.len() as u64;
+            }
+            ControlFlow::Continue(())
+        })
+        .await;
+        let resources = names.into_iter().map(|(name, database)| {
+            let (_, waiting) = self.hub.orders.of_resource(&name);
+            let (open_transactions, open_branches) = open.remove(&name).unwrap_or_default();
+            ResourceUse {
+                database_id: id_on_wire(database),
+                agents: match self.hub.orders.service(&name, None) {
+                    Service::By(agents) => agents,
+                    Service::Idle(_) => Vec::new(),
+                },
+                open_transactions,
+                open_branches,
+                waiting_orders: u32::try_from(waiting).unwrap_or(u32::MAX),
+                name: (*name).to_owned(),
+            }
+        });
+        ListResourcesResponse {
+            resources: resources.collect(),
+        }
+    }
+
+    /// Frees a name.
+    pub(super) async fn forget(
+        &self,
+        wire: ForgetResourceRequest,
+    ) -> Checked<ForgetResourceResponse> {
+        let forget = convert::forget(wire)?;
+        tracing::info!(
+            name = %forget.resource,
+            by = %forget.by,
+            reason = %forget.reason,
+            "an operator asks to free a name"
+        );
+        let database_id = names::forget(&self.hub, forget).await.map(id_on_wire)?;
+        Ok(ForgetResourceResponse { database_id })
+    }
+
+    /// A branch that is not stuck can be skipped as long as nobody is there to finish it.
+    pub(super) fn check_skip(&self, repair: &Repair) -> Checked<()> {
+        let Some(id) = repair.branch.filter(|_| repair.verb == RepairVerb::Skip) else {
+            return Ok(());
+        };
+        let state = self.hub.state.read();
+        let branches = state.transaction(repair.xid).into_iter();
+        let mut branches = branches.flat_map(|transaction| transaction.branches());
+        let is_stuck = |branch: &accede_core::Branch| branch.status() == BranchStatus::Stuck;
+        if branches.find(|b| b.id() == id).is_some_and(is_stuck) {
+            return Ok(());
+        }
+        match self.hub.orders.whereabouts(repair.xid, id) {
+            Whereabouts::Sent(agent) => Err(Box::new(refusal::new(
+                accede_proto::v1::refusal::Code::BranchState,
+                format!(
+                    "agent {agent} is finishing branch {}; only a branch that is stuck, or that no \
+                     agent can finish, is skipped",
+                    id.0
+                ),
+            ))),
+            Whereabouts::Waits | Whereabouts::None => Ok(()),
+        }
+    }
+}
+
+fn id_on_wire(database: Option<DatabaseId>) -> Bytes {
+    database.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id))
+}

@@ -1,0 +1,58 @@
+//! Goes through transactions in portions, so that others get at the state in between.
+
+use std::ops::ControlFlow;
+
+use accede_core::{State, Status, Transaction, Walk};
+
+use crate::{context::ServerContext, limits::SCAN_CHUNK, wire::convert};
+
+/// Which transactions are looked at. The others cost nothing.
+#[derive(Clone, Copy)]
+pub(super) enum Among<'a> {
+    Statuses(&'a [Status]),
+    WaitingForRows,
+}
+
+impl Among<'_> {
+    pub(super) const STUCK: Self = Self::Statuses(&[Status::STUCK]);
+    pub(super) const OPEN: Self = Self::Statuses(&[
+        Status::Active,
+        Status::Delegated,
+        Status::PreCommitted,
+        Status::Committing,
+        Status::RollingBack,
+        Status::STUCK,
+    ]);
+}
+
+/// Those that a request names; all if it names none.
+pub(super) fn statuses(wire: &[i32]) -> Vec<Status> {
+    let is_named =
+        |status: &Status| wire.is_empty() || wire.contains(&convert::status(*status).into());
+    Status::ALL.into_iter().filter(is_named).collect()
+}
+
+/// Shows transactions until `see` breaks off.
+pub(super) async fn scan(
+    hub: &ServerContext,
+    among: Among<'_>,
+    mut walk: Walk,
+    mut see: impl FnMut(&State, &Transaction) -> ControlFlow<()>,
+) {
+    loop {
+        {
+            let state = hub.state.read();
+            let mut rest: Box<dyn Iterator<Item = &Transaction>> = match among {
+                Among::Statuses(statuses) => Box::new(state.transactions_in(statuses, walk)),
+                Among::WaitingForRows => Box::new(state.transactions_waiting(walk)),
+            };
+            for _ in 0..SCAN_CHUNK {
+                match rest.next() {
+                    Some(next) if see(&state, next).is_continue() => walk = walk.behind(next.xid()),
+                    _ => return,
+                }
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}

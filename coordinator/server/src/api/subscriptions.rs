@@ -1,0 +1,106 @@
+//! What operators ask about subscriptions.
+
+use std::{collections::HashMap, ops::ControlFlow, sync::Arc};
+
+use accede_core::{BranchStatus, Command, Reply, Resource, SubscribeUrl, Walk};
+use accede_proto::v1::{
+    AddSubscriptionRequest, ListSubscriptionsResponse, RemoveSubscriptionRequest,
+    RemoveSubscriptionResponse, SubscriptionUse,
+};
+
+use super::{
+    operator::OperatorDoor,
+    scan::{Among, scan},
+};
+use crate::{
+    api::names,
+    dispatch::orders::Service,
+    telemetry::backlog,
+    wire::{
+        convert::{self, Checked},
+        refusal,
+    },
+};
+
+impl OperatorDoor {
+    /// All subscriptions, and what waits for them.
+    pub(super) async fn subscriptions(&self) -> ListSubscriptionsResponse {
+        let mut stuck: HashMap<Resource, u64> = HashMap::new();
+        scan(&self.hub, Among::STUCK, Walk::Up(None), |_, transaction| {
+            let branches = transaction.branches().iter();
+            let needs_person = branches.filter(|b| b.status() == BranchStatus::Stuck);
+            for branch in needs_person.filter(|_| transaction.is_message()) {
+                *stuck.entry(Arc::clone(branch.resource())).or_default() += 1;
+            }
+            ControlFlow::Continue(())
+        })
+        .await;
+        let now = self.hub.clock.moment();
+        let state = self.hub.state.read();
+        let subscriptions =
+            state
+                .subscriptions()
+                .map(|(topic, name, subscription)| SubscriptionUse {
+                    name: (**name).to_owned(),
+                    topic: (**topic).to_owned(),
+                    agents: match self.hub.orders.service(name, None) {
+                        Service::By(agents) => agents,
+                        Service::Idle(_) => Vec::new(),
+                    },
+                    waiting: subscription.waiting() as u64,
+                    waiting_bytes: subscription.waiting_bytes(),
+                    oldest_ms: backlog::oldest_ms(&state, subscription, now),
+                    stuck: stuck.get(name).copied().unwrap_or_default(),
+                    delivered: subscription.delivered(),
+                    dropped: subscription.dropped(),
+                    url: state
+                        .url_of(name)
+                        .map(ToString::to_string)
+                        .unwrap_or_default(),
+                });
+        ListSubscriptionsResponse {
+            subscriptions: subscriptions.collect(),
+        }
+    }
+
+    /// Makes a subscription that is served at a URL, or changes its URL.
+    pub(super) async fn add(&self, wire: AddSubscriptionRequest) -> Checked<()> {
+        let subscribe = convert::messages::subscribe(wire.subscription.unwrap_or_default())?;
+        let name = Arc::clone(&subscribe.name);
+        let allowed = self.hub.callbacks.check(&wire.url);
+        allowed.map_err(|why| refusal::invalid(format!("subscription {name:?} {why}")))?;
+        tracing::info!(%name, topic = %subscribe.topic, "an operator asks to add a subscription");
+        let _names = self.hub.names.lock().await;
+        let command = Command::SubscribeUrl(SubscribeUrl {
+            subscribe,
+            url: wire.url.into(),
+        });
+        self.hub
+            .ask_for(command, (None, Some(&name)), names::done)
+            .await
+    }
+
+    /// Ends a subscription that no agent serves: one that does would make it anew.
+    pub(super) async fn remove(
+        &self,
+        wire: RemoveSubscriptionRequest,
+    ) -> Checked<RemoveSubscriptionResponse> {
+        let remove = convert::messages::remove_subscription(wire)?;
+        tracing::info!(
+            name = %remove.name,
+            by = %remove.by,
+            reason = %remove.reason,
+            "an operator asks to remove a subscription"
+        );
+        names::leads(&self.hub)?;
+        let _names = self.hub.names.lock().await;
+        let name = Arc::clone(&remove.name);
+        names::is_unserved(&self.hub, &name)?;
+        let take = |reply| match reply {
+            Reply::SubscriptionRemoved { dropped } => Ok(RemoveSubscriptionResponse { dropped }),
+            other => Err(other),
+        };
+        let command = Command::RemoveSubscription(remove);
+        self.hub.ask_for(command, (None, Some(&name)), take).await
+    }
+}

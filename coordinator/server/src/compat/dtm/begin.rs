@@ -1,0 +1,116 @@
+//! A request becomes a transaction with its branches and its plan.
+
+use accede_core::{
+    BeginKeyed, CalledBranch, Command, Keyed, Mode, OnTrouble, StepPlan, Xid,
+    limits::{MAX_STEP_ATTEMPTS, MAX_TIMEOUT_MS, NO_TIMEOUT_MS},
+};
+use accede_dtm::{Global, Kind, kept::Branch};
+use prost::Message as _;
+
+use super::{Door, Result, error, transaction};
+
+impl Door {
+    /// Begins it, unless its gid is known. A message with a `question` waits for its submit.
+    pub(super) async fn begin(&self, global: &Global, question: Option<&Branch>) -> Result<Xid> {
+        let (gid, kind, content) = (&*global.gid, global.kind, global.content());
+        if self.hub.state.read().transaction_by_key(gid).is_none() {
+            let branches = if kind == Kind::Message {
+                self.deliveries(&global.steps)?
+            } else {
+                Vec::new()
+            };
+            let plan = self.plan(global, question)?;
+            let keyed = Keyed {
+                key: gid.into(),
+                content,
+                options: global.options.encode_to_vec()[..].into(),
+                in_turn: kind == Kind::Message && !global.concurrent,
+            };
+            let (name, timeout_ms) = (
+                transaction::name(kind, gid).into(),
+                global.timeout_ms.unwrap_or(NO_TIMEOUT_MS),
+            );
+            let command = |process, xid| {
+                let begin = BeginKeyed {
+                    process,
+                    xid,
+                    name,
+                    timeout_ms,
+                    keyed,
+                    branches,
+                    plan,
+                };
+                Ok(Command::BeginKeyed(begin.into()))
+            };
+            let xid = self
+                .worker
+                .begin_by(command)
+                .await
+                .map_err(|refusal| error(*refusal))?;
+            // Another request with this gid may have been first.
+            if self.hub.state.read().transaction(xid).is_some() {
+                tracing::debug!(%xid, gid, "a client of DTM has begun a transaction");
+                return Ok(xid);
+            }
+        }
+        self.look(gid, |known| known.is_same(kind, Some(content)))
+    }
+
+    fn plan(&self, global: &Global, question: Option<&Branch>) -> Result<Option<Vec<StepPlan>>> {
+        let step = |name: &str, branch, after: &[u16]| {
+            let CalledBranch {
+                resource, payload, ..
+            } = self.called(global.kind, branch)?;
+            Ok(StepPlan {
+                name: name.into(),
+                resource,
+                callback: true,
+                input: payload,
+                after: after.to_vec(),
+                // The call has a time-out of its own, which begins when it is its turn.
+                attempt_timeout_ms: MAX_TIMEOUT_MS,
+                on_trouble: match global.options.retry_limit {
+                    0 => OnTrouble::Forward,
+                    limit => OnTrouble::Backward {
+                        attempts: limit.saturating_add(1).min(MAX_STEP_ATTEMPTS),
+                    },
+                },
+            })
+        };
+        let steps: Result<_> = match global.kind {
+            Kind::Tcc | Kind::Xa => return Ok(None),
+            Kind::Saga => global
+                .steps
+                .iter()
+                .map(|one| step(&one.branch.id, &one.branch, &one.after))
+                .collect(),
+            Kind::Message => question
+                .into_iter()
+                .map(|one| step("check-back", one, &[]))
+                .collect(),
+            Kind::Workflow => question
+                .into_iter()
+                .map(|one| step("resume", one, &[]))
+                .collect(),
+        };
+        steps.map(Some)
+    }
+
+    /// Refuses a branch that could not be called, or not be taken back.
+    pub(super) fn called(&self, kind: Kind, branch: &Branch) -> Result<CalledBranch> {
+        let urls = [&branch.forward, &branch.backward];
+        for url in urls.into_iter().filter(|url| !url.is_empty()) {
+            self.hub.callbacks.dtm_target(url)?;
+        }
+        let mode = match kind {
+            Kind::Tcc => Mode::Tcc,
+            Kind::Xa => Mode::Xa,
+            Kind::Saga | Kind::Message | Kind::Workflow => Mode::Saga,
+        };
+        Ok(CalledBranch {
+            resource: transaction::resource(branch),
+            mode,
+            payload: branch.encode_to_vec()[..].into(),
+        })
+    }
+}

@@ -1,0 +1,317 @@
+//! Calls of services that were written for DTM.
+
+use std::{sync::Arc, time::Duration};
+
+use accede_core::{Action, Order, Outcome, Payload, Transaction, limits::MAX_URL_BYTES};
+use accede_dtm::{
+    Error, Kind, Target, Verdict,
+    kept::{Branch, Options},
+};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request,
+    header::{CONTENT_TYPE, USER_AGENT},
+};
+use http_body_util::{BodyExt as _, Full, Limited};
+use prost::Message as _;
+use tokio::time::{sleep, timeout};
+use tower::BoxError;
+use url::Url;
+
+use crate::dispatch::callbacks::{Callbacks, problem, raw_grpc, trust::reason};
+use crate::{
+    clock,
+    compat::dtm::transaction::DtmTransaction,
+    context::ServerContext,
+    limits::{DTM_BYTES, DTM_URLS_KNOWN, DTM_XA_AGAIN},
+};
+
+/// One order, in DTM's words.
+#[derive(Clone)]
+struct Call {
+    gid: String,
+    kind: Kind,
+    action: Action,
+    branch: Branch,
+    options: Options,
+    /// The wall time before which it is not made.
+    not_before_ms: u64,
+    /// For the first commit of XA: the branches behind it. See [`Callbacks::commit_xa`].
+    xa_behind: Option<Vec<Branch>>,
+}
+
+/// What it means, and the same for people.
+type Answer = (Verdict, String);
+
+impl Call {
+    /// `None`: its transaction has ended, or what was kept of it cannot be read.
+    fn of(transaction: &Transaction, order: &Order) -> Option<Self> {
+        let known = DtmTransaction::of(transaction)?;
+        let options = known.options()?;
+        let wait_ms = match (known.kind, order.action) {
+            (Kind::Message | Kind::Workflow, Action::Run) => options.ask_after_ms,
+            (Kind::Message, Action::Commit) => {
+                options.delay_ms.max(u64::decode(known.result()).ok()?)
+            }
+            _ => 0,
+        };
+        let begins_xa_commit =
+            (known.kind, order.action, order.branch.0) == (Kind::Xa, Action::Commit, 1);
+        let behind = transaction.branches().iter().skip(1);
+        let behind = behind.filter_map(|branch| Branch::decode(branch.payload()).ok());
+        Some(Self {
+            xa_behind: begins_xa_commit.then(|| behind.collect()),
+            gid: known.gid.to_owned(),
+            kind: known.kind,
+            action: order.action,
+            branch: Branch::decode(&order.payload[..]).ok()?,
+            options,
+            // Without a wait, a clock that was set back must not matter.
+            not_before_ms: if wait_ms == 0 {
+                0
+            } else {
+                transaction.began_wall().0.saturating_add(wait_ms)
+            },
+        })
+    }
+
+    fn url_and_op(&self) -> (&str, &str) {
+        match (self.action, self.kind.backward()) {
+            (Action::Run | Action::Commit, _) => (&self.branch.forward, &self.branch.op),
+            (Action::RollBack | Action::RollBackForced, Some(op)) => (&self.branch.backward, op),
+            _ => ("", ""),
+        }
+    }
+
+    /// What the barrier goes by.
+    fn parameters(&self) -> [(&str, &str); 4] {
+        [
+            ("gid", &self.gid),
+            ("trans_type", self.kind.as_str()),
+            ("branch_id", &self.branch.id),
+            ("op", self.url_and_op().1),
+        ]
+    }
+
+    fn outcome(&self, (verdict, said): Answer) -> Outcome {
+        let pause = self
+            .options
+            .retry_interval_ms
+            .try_into()
+            .unwrap_or(u32::MAX);
+        match (self.action, self.kind, verdict) {
+            // Only its own submit ends a workflow.
+            (Action::Run, Kind::Workflow, _) => Outcome::Later(problem(said), pause),
+            (Action::Run, _, Verdict::Success) => Outcome::Ran(Payload::default()),
+            (Action::Run, _, Verdict::Failure) => Outcome::Refused(problem(said)),
+            // It does not count against the limit.
+            (Action::Run, _, Verdict::Ongoing) if self.options.retry_limit > 0 => {
+                Outcome::Unavailable(problem(said))
+            }
+            (Action::Run, ..) => Outcome::Later(problem(said), pause),
+            (.., Verdict::Success) => Outcome::Finished,
+            // These services count on being called until they succeed.
+            _ => Outcome::Unavailable(problem(said)),
+        }
+    }
+}
+
+impl Callbacks {
+    /// Where a URL leads, if it may be called. gRPC goes by TLS if its host is allowed only so.
+    pub(crate) fn dtm_target<'a>(&self, url: &'a str) -> Result<(Target<'a>, Arc<Url>), Error> {
+        let target = Target::of(url)?;
+        let allowed = match target {
+            Target::Http { base, .. } => self.checked(base),
+            Target::Grpc { place, .. } => {
+                let with = |scheme| self.checked(&format!("{scheme}://{place}"));
+                with("grpc").or_else(|why| with("grpcs").or(Err(why)))
+            }
+        };
+        Ok((
+            target,
+            allowed.map_err(|why| Error::Invalid(format!("a branch {why}")))?,
+        ))
+    }
+
+    /// The same few URLs come with every transaction, so they are read once.
+    fn checked(&self, text: &str) -> Result<Arc<Url>, String> {
+        let mut known = self.dtm_urls.lock();
+        if let Some(url) = known.get(text) {
+            return Ok(Arc::clone(url));
+        }
+        let url = Arc::new(self.allowed.check(text)?);
+        if known.len() >= DTM_URLS_KNOWN {
+            known.clear();
+        }
+        if text.len() <= MAX_URL_BYTES {
+            known.insert(text.to_owned(), Arc::clone(&url));
+        }
+        Ok(url)
+    }
+
+    /// As [`Callbacks::open`], for a transaction of DTM.
+    pub(crate) fn open_dtm(&self, hub: &Arc<ServerContext>, order: Order) {
+        let call = hub
+            .state
+            .read()
+            .transaction(order.xid)
+            .and_then(|known| Call::of(known, &order));
+        let shown = call
+            .as_ref()
+            .map(|call| Target::shown(call.url_and_op().0).to_owned());
+        self.start(hub, order, shown.unwrap_or_default(), |hub, _| async move {
+            match call {
+                Some(call) => call.outcome(hub.callbacks.carry_out(&call).await),
+                None => Outcome::Unavailable(problem(
+                    "what the log holds of this branch cannot be read".to_owned(),
+                )),
+            }
+        });
+    }
+
+    async fn carry_out(&self, call: &Call) -> Answer {
+        if let Some(ms) = call.not_before_ms.checked_sub(clock::wall().0) {
+            sleep(Duration::from_millis(ms)).await;
+        }
+        let (url, op) = call.url_and_op();
+        if url.is_empty() {
+            return (Verdict::Success, "there is no URL to call".to_owned());
+        }
+        // Boxed, so that the many calls that wait for their time stay small.
+        let mut answer = Box::pin(self.ask(call, url)).await;
+        if let (Some(behind), Ok((Verdict::Success, _))) = (&call.xa_behind, &answer) {
+            answer = Box::pin(self.commit_xa(call, behind)).await;
+        }
+        let (verdict, said) = answer.unwrap_or_else(|error| {
+            (
+                Verdict::Unknown,
+                format!("did not answer: {}", reason(&*error)),
+            )
+        });
+        // Nobody reads of a success, unless it does not end the calls.
+        match verdict {
+            Verdict::Success if call.kind != Kind::Workflow => (verdict, said),
+            _ => (verdict, format!("{} ({op}) {said}", Target::shown(url))),
+        }
+    }
+
+    /// Each commit of XA is sent twice, because the first one can come too early:
+    ///
+    /// 1. A service prepares its branch in MySQL, closes that connection, and answers.
+    /// 2. The commit comes before the database has seen the end of the connection.
+    /// 3. The database says that it knows no such branch, which the SDK reports as a success.
+    ///
+    /// The first branch has had its first call. The others get theirs now, so that they do not keep their
+    /// locks during the delay, and their second one when it is their turn.
+    async fn commit_xa(&self, first: &Call, behind: &[Branch]) -> Result<Answer, BoxError> {
+        let mut early = first.clone();
+        for branch in behind.iter().filter(|branch| !branch.forward.is_empty()) {
+            early.branch = branch.clone();
+            if !matches!(
+                self.ask(&early, &branch.forward).await,
+                Ok((Verdict::Success, _))
+            ) {
+                break;
+            }
+        }
+        sleep(DTM_XA_AGAIN).await;
+        self.ask(first, &first.branch.forward).await
+    }
+
+    async fn ask(&self, call: &Call, url: &str) -> Result<Answer, BoxError> {
+        let (target, url) = self.dtm_target(url)?;
+        let mut headers = HeaderMap::new();
+        for (name, value) in &call.options.headers {
+            headers.insert(name.parse::<HeaderName>()?, value.parse()?);
+        }
+        let (_turn, limit) = (self.turn(&url).await, call.options.request_timeout());
+        let answered = match target {
+            Target::Http { query, .. } => {
+                let mut url = Url::clone(&url);
+                url.set_query(query);
+                timeout(limit, self.ask_by_http(call, url, headers)).await
+            }
+            Target::Grpc { method, .. } => {
+                // Boxed, because it is several times as large as a call by HTTP.
+                timeout(
+                    limit,
+                    Box::pin(self.ask_by_grpc(call, &url, method, headers)),
+                )
+                .await
+            }
+        };
+        answered.map_err(|_| format!("the request_timeout of {limit:?} has passed"))?
+    }
+
+    async fn ask_by_http(
+        &self,
+        call: &Call,
+        mut url: Url,
+        mut headers: HeaderMap,
+    ) -> Result<Answer, BoxError> {
+        url.query_pairs_mut().extend_pairs(call.parameters());
+        for (name, value) in [(CONTENT_TYPE, "application/json"), (USER_AGENT, "accede")] {
+            headers
+                .entry(name)
+                .or_insert(HeaderValue::from_static(value));
+        }
+        let payload = call.branch.payload.clone();
+        let method = if payload.is_empty() && call.kind != Kind::Xa {
+            Method::GET
+        } else {
+            Method::POST
+        };
+        if method == Method::POST {
+            // Some servers refuse an empty POST without it.
+            headers.insert(http::header::CONTENT_LENGTH, payload.len().into());
+        }
+        let mut request = Request::builder()
+            .method(method)
+            .uri(String::from(url))
+            .body(Full::new(payload))?;
+        *request.headers_mut() = headers;
+        let (head, body) = self.http.request(request).await?.into_parts();
+        let body = Limited::new(body, DTM_BYTES).collect().await?.to_bytes();
+        let words = String::from_utf8_lossy(&body);
+        let verdict = Verdict::of_http(head.status, &words);
+        if matches!(verdict, Verdict::Success) {
+            return Ok((verdict, "answered 200 OK".to_owned()));
+        }
+        let hint = match head.status.as_u16() {
+            201..300 => ", but only 200 counts as a success",
+            300..400 => ", but redirects are not followed",
+            _ => "",
+        };
+        Ok((
+            verdict,
+            format!("answered {}{hint}: {:.900}", head.status, words.trim()),
+        ))
+    }
+
+    async fn ask_by_grpc(
+        &self,
+        call: &Call,
+        url: &Url,
+        method: &str,
+        mut headers: HeaderMap,
+    ) -> Result<Answer, BoxError> {
+        for (name, value) in call.parameters() {
+            headers.insert(HeaderName::try_from(format!("dtm-{name}"))?, value.parse()?);
+        }
+        Ok(
+            match raw_grpc::call(
+                self.channel(url)?,
+                method,
+                headers,
+                call.branch.payload.clone(),
+            )
+            .await?
+            {
+                Ok(()) => (Verdict::Success, "answered OK".to_owned()),
+                Err(status) => (
+                    Verdict::of_grpc(&status),
+                    format!("answered {:?}: {}", status.code(), status.message()),
+                ),
+            },
+        )
+    }
+}

@@ -1,0 +1,141 @@
+//! The ports for DTM's SDKs. A gid is the key of a transaction:
+//!
+//! | DTM | here |
+//! |---|---|
+//! | saga | a plan |
+//! | TCC, XA | called branches, added one by one; submit and abort decide, and they are finished in turn |
+//! | message | called branches that commit in turn |
+//! | check-back | a plan of one step, the question. A submit answers it in place of the service |
+//! | workflow | the question resumes it and keeps its result; its progress is branches without URLs |
+
+mod begin;
+pub(crate) mod callbacks;
+mod grpc;
+mod http;
+mod query;
+mod topics;
+pub(crate) mod transaction;
+mod verbs;
+
+use std::{net::IpAddr, sync::Arc};
+
+use accede_core::{Command, Reply, Transaction, Xid};
+use accede_dtm::{Error, wire::dtm_server::DtmServer};
+use accede_proto::v1::{Refusal, refusal::Code};
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    middleware::from_fn,
+    response::{IntoResponse as _, Response},
+};
+use hyper::body::Incoming;
+use tonic::service::Routes;
+use tower::ServiceExt as _;
+
+use self::{http::Verb, transaction::DtmTransaction};
+use crate::api::own_worker::OwnWorker;
+use crate::{context::ServerContext, limits::DTM_BYTES, net::guard};
+
+type Result<T = ()> = std::result::Result<T, Error>;
+
+/// A gid, and the XID that it stands for.
+type XidAndGid<'a> = (Xid, &'a str);
+
+#[derive(Clone)]
+struct Door {
+    hub: Arc<ServerContext>,
+    worker: Arc<OwnWorker>,
+}
+
+/// Answers what comes to a port. Either port has both HTTP and gRPC.
+pub(crate) struct Requests {
+    door: Door,
+    listen: IpAddr,
+    others: Router,
+}
+
+impl Requests {
+    pub(crate) fn new(
+        hub: Arc<ServerContext>,
+        worker: Arc<OwnWorker>,
+        listen: IpAddr,
+    ) -> Arc<Self> {
+        let door = Door { hub, worker };
+        let grpc = Routes::new(DtmServer::new(door.clone()).max_decoding_message_size(DTM_BYTES));
+        let grpc = grpc
+            .into_axum_router()
+            .route_layer(from_fn(guard::only_grpc))
+            .reset_fallback();
+        let others = http::routes(door.clone()).merge(grpc).with_state(());
+        Arc::new(Self {
+            door,
+            listen,
+            others,
+        })
+    }
+
+    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response {
+        let request = request.map(Body::new);
+        if let Some(refusal) = guard::refusal(self.listen, &request) {
+            return refusal;
+        }
+        match Verb::of(&request) {
+            Some(verb) => verb.answer(&self.door, request).await,
+            None => Box::pin(self.others.clone().oneshot(request))
+                .await
+                .into_response(),
+        }
+    }
+}
+
+impl Door {
+    /// The state holds only what is durable, and no decision is ever taken back: this needs no barrier.
+    fn look<T>(&self, gid: &str, look: impl FnOnce(&DtmTransaction<'_>) -> Result<T>) -> Result<T> {
+        let state = self.hub.state.read();
+        look(&known(state.transaction_by_key(gid), gid)?)
+    }
+
+    /// The same where the XID is known, which is the shorter way.
+    fn look_at<T>(
+        &self,
+        (xid, gid): XidAndGid<'_>,
+        look: impl FnOnce(&DtmTransaction<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let state = self.hub.state.read();
+        look(&known(state.transaction(xid), gid)?)
+    }
+
+    async fn log(&self, command: Command) -> Result {
+        let xid = command.xid();
+        let take = |reply| match reply {
+            Reply::Refused(_) => Err(reply),
+            _ => Ok(()),
+        };
+        self.hub
+            .ask_for(command, (xid, None), take)
+            .await
+            .map_err(|refusal| error(*refusal))
+    }
+}
+
+fn known<'a>(transaction: Option<&'a Transaction>, gid: &str) -> Result<DtmTransaction<'a>> {
+    transaction.and_then(DtmTransaction::of).ok_or_else(|| {
+        Error::Unknown(format!(
+            "gid {gid} was never prepared here, or has ended and is forgotten; see the setting retention"
+        ))
+    })
+}
+
+fn error(refusal: Refusal) -> Error {
+    match refusal.code() {
+        Code::AlreadyDecided => Error::Failure(refusal.message),
+        Code::DifferentContent => Error::Invalid("this branch_id was registered before with other URLs or data; give each branch an id of its own".to_owned()),
+        Code::Invalid | Code::TooLarge => Error::Invalid(refusal.message),
+        _ => Error::Unknown(refusal.message),
+    }
+}
+
+fn new_gid() -> String {
+    uuid::Uuid::new_v4().simple().to_string()
+}

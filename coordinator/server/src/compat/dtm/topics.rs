@@ -1,0 +1,113 @@
+//! DTM's topics. Subscriptions at URLs keep their subscribers; a message gets a branch for each.
+
+use accede_core::{
+    CalledBranch, Command, RemoveSubscription, Resource, Subscribe, SubscribeUrl,
+    limits::MAX_PLAN_BYTES,
+};
+use accede_dtm::{Error, Kind, Step, TOPIC, digest, kept::Branch};
+
+use super::{Door, Result, error};
+use crate::wire::refusal;
+
+/// Apart from Accede's own topics, whose subscribers are called in another way.
+fn own_name(topic: &str) -> String {
+    format!("dtm:{topic}")
+}
+
+impl Door {
+    pub(super) async fn subscribe(&self, topic: &str, url: &str) -> Result {
+        if topic.is_empty() {
+            return Err(Error::Invalid("the topic is empty; name one".to_owned()));
+        }
+        self.hub.callbacks.dtm_target(url)?;
+        let subscribe = Subscribe {
+            topic: own_name(topic).into(),
+            name: format!("dtm:{:016x}", digest([topic, url])).into(),
+        };
+        self.log(Command::SubscribeUrl(SubscribeUrl {
+            subscribe,
+            url: url.into(),
+        }))
+        .await
+    }
+
+    /// Without a URL: all subscribers.
+    pub(super) async fn unsubscribe(&self, topic: &str, url: Option<&str>) -> Result {
+        let mut leaving = self.subscribers(topic)?;
+        leaving.retain(|(_, known)| url.is_none_or(|url| url == known));
+        if leaving.is_empty() {
+            return Err(Error::Invalid(format!(
+                "topic {topic} has no such subscriber; see `accede subscription list`"
+            )));
+        }
+        for (name, _) in leaving {
+            let (by, reason) = (
+                "a client of DTM".to_owned(),
+                "it has unsubscribed".to_owned(),
+            );
+            self.log(Command::RemoveSubscription(RemoveSubscription {
+                name,
+                by,
+                reason,
+            }))
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Names and URLs; at least one.
+    fn subscribers(&self, topic: &str) -> Result<Vec<(Resource, String)>> {
+        let (state, own) = (self.hub.state.read(), own_name(topic));
+        let of_topic = state.subscriptions().filter(|(topic, ..)| ***topic == own);
+        let all: Vec<_> = of_topic
+            .filter_map(|(_, name, _)| Some((name.clone(), state.url_of(name)?.to_string())))
+            .collect();
+        match all.is_empty() {
+            true => Err(Error::Invalid(format!(
+                "topic {topic:.128} has no subscriber; subscribe first"
+            ))),
+            false => Ok(all),
+        }
+    }
+
+    /// The branches of a message.
+    pub(super) fn deliveries(&self, steps: &[Step]) -> Result<Vec<CalledBranch>> {
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for Step { branch, .. } in steps {
+            let urls = match branch.forward.strip_prefix(TOPIC) {
+                Some(topic) => self
+                    .subscribers(topic)?
+                    .into_iter()
+                    .map(|(_, url)| url)
+                    .collect(),
+                None => vec![branch.forward.clone()],
+            };
+            for (number, url) in (1..).zip(&urls) {
+                let id = if urls.len() == 1 {
+                    branch.id.clone()
+                } else {
+                    format!("{}-{number:02}", branch.id)
+                };
+                let called = self.called(
+                    Kind::Message,
+                    &Branch {
+                        id,
+                        forward: url.clone(),
+                        ..branch.clone()
+                    },
+                )?;
+                // Here already, because each subscriber multiplies what the request has brought.
+                bytes += called.payload.len();
+                if bytes > MAX_PLAN_BYTES {
+                    return Err(error(refusal::too_large(
+                        "the message for all its receivers (in bytes)",
+                        bytes,
+                        MAX_PLAN_BYTES,
+                    )));
+                }
+                all.push(called);
+            }
+        }
+        Ok(all)
+    }
+}

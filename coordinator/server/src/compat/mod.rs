@@ -1,0 +1,6 @@
+//! The listeners for Seata's and DTM's clients.
+
+pub(crate) mod dtm;
+pub(crate) mod port;
+pub(crate) mod seata;
+pub(crate) mod side_thread;

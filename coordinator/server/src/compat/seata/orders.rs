@@ -1,0 +1,243 @@
+//! Phase two: orders become Seata's requests, and its answers their outcomes.
+
+use std::{collections::HashMap, sync::Arc};
+
+use accede_core::{After, Attempt, BranchId, Command, Epoch, FinishBranch, Outcome, Xid};
+use accede_proto::v1::{Action, Mode, Order};
+use accede_seata::{self as seata, BranchStatus, BranchType, Finished, Outgoing, names};
+use tokio::time::Instant;
+
+use super::{
+    Peer,
+    branches::{XA_FAILED, XA_READ_ONLY, find},
+    xid, xid_text,
+};
+use crate::{
+    clock::{self, millis},
+    dispatch::sessions::{BranchAsk, BranchCall},
+    limits::{SEATA_ORDERS, SEATA_SILENCE, SEATA_XA_DOUBT},
+    pipeline::{queue::Job, reply_to::ReplyTo},
+    wire::convert::{self, saga::problem},
+};
+
+/// The ids of orders begin here: Go's library mixes them up with those of its own requests.
+const FIRST_ID: u32 = 1 << 30;
+
+/// The orders that a connection has not answered, by the ids of their frames.
+pub(super) struct InHand<'a> {
+    peer: &'a Peer,
+    sent: HashMap<u32, (Order, Instant)>,
+    last_id: u32,
+}
+
+impl<'a> InHand<'a> {
+    pub(super) fn new(peer: &'a Peer) -> Self {
+        // At random, because Go's library may answer on another connection.
+        Self {
+            peer,
+            sent: HashMap::new(),
+            last_id: rand::random_range(0..FIRST_ID),
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.sent.len() < SEATA_ORDERS
+    }
+
+    /// The frame for an order, if it needs one.
+    pub(super) fn send(&mut self, order: Order) -> Option<(u32, Outgoing)> {
+        let (peer, branch) = (self.peer, names::branch_id(order.xid, order.branch));
+        // One that waited long for room may have been repeated meanwhile.
+        find(&peer.hub.state.read(), Xid::new(order.xid)?, branch)
+            .filter(|branch| !branch.status().is_over())?;
+        let kind = match kind(&order) {
+            Ok(kind) => kind,
+            Err(outcome) => {
+                peer.tell(&order, outcome);
+                return None;
+            }
+        };
+        let frame = Outgoing::Order(seata::Order {
+            commits: commits(&order),
+            xid: xid_text(order.xid),
+            branch,
+            kind,
+            resource: peer.resources.lock().get(&*order.resource)?.clone(),
+            data: if kind == BranchType::Xa {
+                Vec::new()
+            } else {
+                order.payload.to_vec()
+            },
+        });
+        self.last_id = FIRST_ID + (self.last_id + 1) % FIRST_ID;
+        self.sent.insert(self.last_id, (order, clock::now()));
+        Some((self.last_id, frame))
+    }
+
+    pub(super) fn finished(&mut self, id: u32, answer: &Finished) {
+        let sent = self.sent.remove(&id);
+        // A success counts whenever and wherever it comes, a failure only for its own attempt.
+        if let Some(order) = self
+            .peer
+            .order_of(answer)
+            .filter(|order| is_success(order, answer))
+        {
+            self.peer.tell(&order, Outcome::Finished);
+        } else if let Some((order, _)) = sent {
+            self.peer.tell(&order, self.peer.failure(&order, answer));
+        }
+    }
+
+    /// Go's library says nothing when an order fails.
+    pub(super) fn give_up_silent(&mut self) {
+        for (_, (order, _)) in self
+            .sent
+            .extract_if(|_, (_, at)| clock::now() - *at > SEATA_SILENCE)
+        {
+            let reason = format!(
+                "{} did not answer within {SEATA_SILENCE:?}; see its log",
+                self.peer.name
+            );
+            self.peer.tell(&order, Outcome::Failed(problem(reason)));
+        }
+    }
+
+    /// When phase two throws an unchecked exception, Java's 1.x clients send half a frame.
+    pub(super) fn give_up_all(&mut self) {
+        for (_, (order, _)) in self.sent.drain() {
+            let reason = format!(
+                "{} sent a damaged frame, as it does when phase two throws an exception; see its log",
+                self.peer.name
+            );
+            self.peer.tell(&order, Outcome::Failed(problem(reason)));
+        }
+    }
+}
+
+/// The outcome instead, if no message of Seata's stands for the order.
+fn kind(order: &Order) -> Result<BranchType, Outcome> {
+    let stuck = |reason: &str| Err(Outcome::Stuck(problem(reason.to_owned())));
+    match (order.mode(), order.action()) {
+        (Mode::At, Action::RollBackForced) => stuck(
+            "a Seata client cannot overwrite rows; correct them by hand, then retry or accept",
+        ),
+        (Mode::At, _) => Ok(BranchType::At),
+        (_, Action::Accept) => Err(Outcome::Finished),
+        (Mode::Xa, _) if order.payload == XA_READ_ONLY => Err(Outcome::Finished),
+        (Mode::Xa, Action::Commit | Action::RollBack | Action::RollBackForced) => {
+            Ok(BranchType::Xa)
+        }
+        (Mode::Tcc, _) => Ok(BranchType::Tcc),
+        (Mode::Saga, _) if order.step.is_none() => Ok(BranchType::Saga),
+        _ => stuck("a Seata client finishes only branches that it has registered"),
+    }
+}
+
+/// To accept the rows of AT, the client drops the undo record as in a commit.
+fn commits(order: &Order) -> bool {
+    matches!(order.action(), Action::Commit | Action::Accept)
+}
+
+fn is_success(order: &Order, answer: &Finished) -> bool {
+    let wanted = if commits(order) {
+        BranchStatus::Committed
+    } else {
+        BranchStatus::RolledBack
+    };
+    answer.failure.is_none() && answer.status == wanted
+}
+
+impl Peer {
+    /// The newest order for the branch that an answer names.
+    fn order_of(&self, answer: &Finished) -> Option<Order> {
+        let (state, xid) = (self.hub.state.read(), xid(&answer.xid).ok()?);
+        let branch = find(&state, xid, answer.branch).filter(|branch| branch.attempt().0 > 0)?;
+        Some(convert::order(
+            &state.transaction(xid)?.order(branch, state.epoch()),
+        ))
+    }
+
+    fn failure(&self, order: &Order, answer: &Finished) -> Outcome {
+        let said = |what: &str| problem(format!("{} {what}", self.name));
+        let has_failed = order.mode() == Mode::Xa && order.payload == XA_FAILED && !commits(order);
+        match (answer.status, &answer.failure) {
+            (BranchStatus::NotPrepared, _) if has_failed => Outcome::Finished,
+            _ if has_failed && !self.client.reports_not_prepared() => Outcome::Finished,
+            (_, Some(text)) => {
+                let given = self.resources.lock().get(&*order.resource).cloned();
+                Outcome::Failed(said(&format!(
+                    "has failed: {}",
+                    text.replace(given.as_ref().unwrap_or(&order.resource), &order.resource)
+                )))
+            }
+            (BranchStatus::NotPrepared, _) => self.not_prepared(order).unwrap_or(Outcome::Finished),
+            (BranchStatus::Never, _) => Outcome::Stuck(said(
+                "cannot finish the branch, in AT because others have changed its rows; see its log",
+            )),
+            _ => Outcome::Failed(said("could not finish the branch; see its log")),
+        }
+    }
+
+    /// The database knows no such branch of XA. An earlier order may have finished it. But its prepare may
+    /// also still come, or, in MySQL, a connection of another process may still hold it. `None`: it has
+    /// been too long for that.
+    fn not_prepared(&self, order: &Order) -> Option<Outcome> {
+        let (state, xid) = (self.hub.state.read(), Xid::new(order.xid)?);
+        let (transaction, branch) = (
+            state.transaction(xid)?,
+            find(&state, xid, names::branch_id(order.xid, order.branch))?,
+        );
+        if commits(order) && order.attempt == 1 && branch.agent() == self.session.agent {
+            let reason = "the database has not prepared the branch, or has lost it; \
+                          do its work by hand, then skip it";
+            return Some(Outcome::Stuck(problem(reason.to_owned())));
+        }
+        let since = if commits(order) {
+            transaction.decided()
+        } else {
+            Some(transaction.after(transaction.deadline()))
+        };
+        let until = since.map_or(0, After::ms) + millis(SEATA_XA_DOUBT);
+        (transaction.after(self.hub.clock.at()).ms() < until).then(|| {
+            Outcome::Unavailable(problem(
+                "the database knows nothing of the branch; it counts as finished if that stays so"
+                    .to_owned(),
+            ))
+        })
+    }
+
+    fn tell(&self, order: &Order, outcome: Outcome) {
+        let Some(xid) = Xid::new(order.xid) else {
+            return;
+        };
+        let (branch, attempt, epoch) = (
+            BranchId(order.branch),
+            Attempt(order.attempt),
+            Epoch(order.epoch),
+        );
+        let ask = BranchAsk::Finish {
+            xid,
+            branch,
+            attempt,
+            epoch,
+            finished: outcome == Outcome::Finished,
+        };
+        let to = ReplyTo::Branches(BranchCall {
+            session: Arc::clone(&self.session),
+            tag: 0,
+            ask,
+        });
+        let command = Command::FinishBranch(FinishBranch {
+            xid,
+            branch,
+            attempt,
+            epoch,
+            outcome,
+        });
+        self.hub.intake.submit([match order.mode() {
+            Mode::At => self.hub.job(command, to),
+            // The answer to the commit waits for it.
+            _ => Job::Command(command, to),
+        }]);
+    }
+}

@@ -1,0 +1,134 @@
+//! Which resources a connection serves, and which application must finish a branch.
+//!
+//! Through Dubbo, SOFA RPC and HSF, clients before 2.1 register a TCC branch in the caller, while only the
+//! provider has announced the action. So a registration does not prove that a connection can finish it.
+
+use std::sync::Arc;
+
+use accede_core::{Branch, Resource, limits::MAX_NAME_BYTES};
+use accede_seata::{
+    Client,
+    names::{self, ANY_APPLICATION},
+};
+
+use super::Peer;
+use crate::{
+    limits::SEATA_RESOURCES,
+    wire::{convert::Checked, refusal},
+};
+
+/// Where a branch is finished.
+pub(super) struct Owner {
+    pub(super) resource: Resource,
+    pub(super) application: Arc<str>,
+}
+
+fn named(application: &str, given: &str) -> names::Resource {
+    names::Resource::of(application, given, MAX_NAME_BYTES)
+}
+
+pub(super) fn application_name(given: &str) -> Arc<str> {
+    names::shortened(given.to_owned(), MAX_NAME_BYTES).into()
+}
+
+impl Peer {
+    /// Notes an announcement immediately: the registration of a branch may be the next frame.
+    pub(super) fn announce(&self, given: &str) {
+        let mut announced = self.announced.lock();
+        // Beyond the limit, `serve` ends the connection.
+        if announced.len() <= SEATA_RESOURCES {
+            announced.insert(named(&self.application, given).name);
+        }
+    }
+
+    /// From now on, the orders of this resource may come here.
+    pub(super) async fn serve(&self, given: &str) -> Checked<Resource> {
+        let names::Resource { name, database } = named(&self.application, given);
+        let (hub, name) = (&self.hub, Resource::from(name));
+        match self.resources.lock() {
+            known if known.contains_key(&name) => return Ok(name),
+            known if known.len() >= SEATA_RESOURCES => {
+                let what = "the list of resources";
+                return Err(refusal::too_large(what, known.len() + 1, SEATA_RESOURCES).into());
+            }
+            _ => {}
+        }
+        let _names = hub.names.lock().await;
+        crate::api::names::know(hub, (self.session.agent, &self.name), &name, database).await?;
+        self.take_orders(&name, given);
+        let of_anybody = Resource::from(named(ANY_APPLICATION, given).name);
+        if hub.state.read().is_action(&of_anybody) {
+            self.take_orders(&of_anybody, given);
+        }
+        Ok(name)
+    }
+
+    fn take_orders(&self, name: &Resource, given: &str) {
+        let (orders, mut known) = (&self.hub.orders, self.resources.lock());
+        if known.is_empty() {
+            let application = Some(Arc::clone(&self.owner));
+            orders.attach(&self.session, self.name.clone(), application, &[]);
+        }
+        if known.insert(Arc::clone(name), given.to_owned()).is_none() {
+            orders.serve(self.session.agent, name);
+        }
+    }
+
+    /// Who finishes a branch that this connection registers.
+    pub(super) async fn owner_of(&self, given: &str) -> Checked<Owner> {
+        let own = named(&self.application, given);
+        // Go's library announces nothing after a reconnect.
+        let is_own = own.database.is_some()
+            || self.client == Client::Go
+            || self.announced.lock().contains(&own.name);
+        if is_own {
+            return Ok(Owner {
+                resource: self.serve(given).await?,
+                application: Arc::clone(&self.owner),
+            });
+        }
+        let application = match self.hub.orders.of_resource(&own.name) {
+            (0, _) => self.provider_of(given).await?,
+            _ => self.application.clone(),
+        };
+        Ok(Owner {
+            resource: named(&application, given).name.into(),
+            application: application_name(&application),
+        })
+    }
+
+    /// The one application that has ever announced an action, or else whichever does so first.
+    async fn provider_of(&self, given: &str) -> Checked<String> {
+        let hub = &self.hub;
+        let _names = hub.names.lock().await;
+        let mut providers: Vec<String> = {
+            let state = hub.state.read();
+            let known = state
+                .actions()
+                .filter_map(|name| names::provider(name, given));
+            known.map(str::to_owned).collect()
+        };
+        if providers.len() > 1 {
+            return Err(refusal::invalid(format!(
+                "the applications {providers:?} have all announced the action {given:?}, so it is not \
+                 known which of them gets this try; give each action a name of its own, and free a former \
+                 name with `accede resource forget {}APPLICATION/{given}`",
+                names::PREFIX
+            ))
+            .into());
+        }
+        if let Some(provider) = providers.pop() {
+            return Ok(provider);
+        }
+        let name = named(ANY_APPLICATION, given).name.into();
+        crate::api::names::know(hub, (self.session.agent, &self.name), &name, None).await?;
+        Ok(ANY_APPLICATION.to_owned())
+    }
+}
+
+/// The application whose connections alone get the orders of a branch.
+pub(crate) fn bound_application(branch: &Branch) -> Option<&Arc<str>> {
+    branch
+        .application()
+        .filter(|name| ***name != *ANY_APPLICATION)
+}

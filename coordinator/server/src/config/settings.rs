@@ -1,0 +1,419 @@
+//! What a daemon is started with.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use accede_core::{Retention, limits as core_limits};
+
+use accede_log::{ClusterId, LogConfig, SnapshotEvery, fs::Fs};
+use accede_proto::v1::EffectiveSettings;
+
+use crate::{
+    Error,
+    access::Access,
+    compat::port::Protocol,
+    dispatch::callbacks::{Allowed, Trust},
+    limits,
+    telemetry::{archive::ArchiveConfig, traces::Collector},
+};
+
+/// The port unless configured.
+pub const DEFAULT_PORT: u16 = 7700;
+
+/// What stands for the id of a trace in the setting `trace_url`.
+pub(crate) const TRACE_ID: &str = "{trace_id}";
+
+/// The cluster of all coordinators that keep nothing.
+const TRIALS: ClusterId = ClusterId(0xacce_deac_cede_acce_deac_cede_acce_deac);
+
+/// Everything that can be set. Start from [`ServerConfig::new`] and change what must differ.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerConfig {
+    /// The directory that holds the log; created if absent.
+    pub data_dir: PathBuf,
+    /// Where to listen; port 0 takes a free one.
+    pub listen: SocketAddr,
+    /// Listen also off loopback without TLS or a file of clients.
+    pub insecure: bool,
+    /// Shown to operators. In a cluster, one of `members`.
+    pub name: String,
+    /// The members of the cluster, this one included.
+    pub members: Vec<String>,
+    /// The address on which a member listens for the others.
+    pub peer_listen: Option<SocketAddr>,
+    /// Where clients are sent when this member leads.
+    pub advertise: Option<String>,
+    /// The certificate of the coordinator, for clients and other members.
+    pub tls_certificate: Option<PathBuf>,
+    /// The key of that certificate.
+    pub tls_key: Option<PathBuf>,
+    /// The authorities that sign the certificates of members and clients.
+    pub tls_ca: Option<PathBuf>,
+    /// The file that says who may do what.
+    pub clients_file: Option<PathBuf>,
+    /// The cluster the directory must belong to; `None`: the one on disk, or a new one.
+    pub cluster_id: Option<ClusterId>,
+    /// Bytes of one log segment; at least [`limits::MIN_SEGMENT_BYTES`].
+    pub segment_bytes: u64,
+    /// A snapshot is taken after this many log entries …
+    pub snapshot_entries: u64,
+    /// … or this many bytes of them.
+    pub snapshot_bytes: u64,
+    /// How long an ended transaction stays known …
+    pub retention: Duration,
+    /// … and how many are known at most, the oldest forgotten first.
+    pub retention_transactions: u64,
+    /// The directory of the archive of ended transactions; `None`: there is none.
+    pub archive: Option<PathBuf>,
+    /// Bytes of the archive at most; its oldest file goes first.
+    pub archive_bytes: u64,
+    /// Prefixes of the URLs that the coordinator may call for steps of sagas; none: it calls none.
+    pub saga_callbacks: Vec<String>,
+    /// Those among them whose services keep strictly to the rules of `Idempotency-Key`.
+    pub saga_callbacks_strict: Vec<String>,
+    /// A file with certificates, in PEM, of authorities that are trusted beside the system's when
+    /// URLs are called by TLS.
+    pub saga_callback_ca: Option<PathBuf>,
+    /// Where to listen for clients of Seata; `None`: nowhere.
+    pub seata_listen: Option<SocketAddr>,
+    /// Where to listen for DTM's SDKs by HTTP; `None`: nowhere. Choose a long `retention` with it.
+    pub dtm_listen: Option<SocketAddr>,
+    /// The same by gRPC.
+    pub dtm_grpc_listen: Option<SocketAddr>,
+    /// Whether the console is served; `None`: on loopback, and with TLS and a file of clients.
+    pub console: Option<bool>,
+    /// The collector that spans are sent to; `None`: nothing is traced.
+    pub trace_endpoint: Option<String>,
+    /// Where the console links to for a trace, with `{trace_id}` in it.
+    pub trace_url: Option<String>,
+    /// The file system below the log; crash tests put a simulated one here.
+    pub fs: Arc<dyn Fs>,
+    /// Variables that look like settings and are not; said at the start.
+    pub(crate) ignored: Vec<String>,
+    /// For the console.
+    pub(crate) effective: EffectiveSettings,
+}
+
+impl ServerConfig {
+    /// The defaults: loopback, port 7700.
+    #[must_use]
+    pub fn new(data_dir: impl Into<PathBuf>) -> Self {
+        let log = LogConfig::new("");
+        Self {
+            data_dir: data_dir.into(),
+            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
+            insecure: false,
+            name: "accede".to_owned(),
+            members: Vec::new(),
+            peer_listen: None,
+            advertise: None,
+            tls_certificate: None,
+            tls_key: None,
+            tls_ca: None,
+            clients_file: None,
+            cluster_id: None,
+            segment_bytes: log.segment_bytes,
+            snapshot_entries: log.snapshot_every.entries,
+            snapshot_bytes: log.snapshot_every.bytes,
+            retention: Duration::from_millis(core_limits::RETENTION_MS),
+            retention_transactions: core_limits::RETENTION_TRANSACTIONS,
+            archive: None,
+            archive_bytes: limits::ARCHIVE_BYTES,
+            saga_callbacks: Vec::new(),
+            saga_callbacks_strict: Vec::new(),
+            saga_callback_ca: None,
+            seata_listen: None,
+            dtm_listen: None,
+            dtm_grpc_listen: None,
+            console: None,
+            trace_endpoint: None,
+            trace_url: None,
+            effective: EffectiveSettings::default(),
+            fs: log.fs,
+            ignored: Vec::new(),
+        }
+    }
+
+    /// For a data directory that is thrown away in the end: unless another one is set, the cluster id
+    /// that all such coordinators have. Databases that were used with one accept the next; what was
+    /// open there then is never finished.
+    pub fn for_trials(&mut self) {
+        self.cluster_id.get_or_insert(TRIALS);
+    }
+
+    /// Refuses what cannot work, before anything is touched.
+    ///
+    /// # Errors
+    /// [`Error::OffLoopback`] and [`Error::Setting`].
+    pub fn check(&self) -> Result<(), Error> {
+        if !self.insecure && !self.is_protected() {
+            return Err(Error::OffLoopback {
+                address: self.listen,
+            });
+        }
+        let range = limits::MIN_SEGMENT_BYTES..=accede_log::MAX_SEGMENT_BYTES;
+        if !range.contains(&self.segment_bytes) {
+            return Err(setting(
+                "segment_bytes",
+                &self.segment_bytes,
+                format!("it must lie between {} and {}", range.start(), range.end()),
+            ));
+        }
+        for (name, value) in [
+            ("snapshot_entries", self.snapshot_entries),
+            ("snapshot_bytes", self.snapshot_bytes),
+        ] {
+            if value == 0 {
+                return Err(setting(name, &value, "it must be at least 1".into()));
+            }
+        }
+        let most = Duration::from_millis(core_limits::MAX_RETENTION_MS);
+        let range = Duration::from_millis(core_limits::MIN_RETENTION_MS)..=most;
+        if !range.contains(&self.retention) {
+            let reason = format!("it must lie between {:?} and {most:?}", range.start());
+            return Err(setting(
+                "retention",
+                &format!("{:?}", self.retention),
+                reason,
+            ));
+        }
+        let range =
+            core_limits::MIN_RETENTION_TRANSACTIONS..=core_limits::MAX_RETENTION_TRANSACTIONS;
+        if !range.contains(&self.retention_transactions) {
+            return Err(setting(
+                "retention_transactions",
+                &self.retention_transactions,
+                format!("it must lie between {} and {}", range.start(), range.end()),
+            ));
+        }
+        if self.archive_bytes < limits::MIN_ARCHIVE_BYTES {
+            let reason = format!("it must be at least {}", limits::MIN_ARCHIVE_BYTES);
+            return Err(setting("archive_bytes", &self.archive_bytes, reason));
+        }
+        if let Some(archive) = &self.archive
+            && archive.starts_with(&self.data_dir)
+        {
+            let reason = "it must have a directory of its own, outside of data_dir".to_owned();
+            return Err(setting("archive", &archive.display(), reason));
+        }
+        self.trust()?;
+        self.collector()?;
+        self.check_doors()?;
+        self.check_cluster()?;
+        Access::read(self)?;
+        if self.name.is_empty() || self.name.len() > accede_core::limits::MAX_NAME_BYTES {
+            let most = accede_core::limits::MAX_NAME_BYTES;
+            let reason = format!("it must have 1 to {most} bytes");
+            return Err(setting("name", &format!("{:?}", self.name), reason));
+        }
+        Ok(())
+    }
+
+    /// The ports for clients of other coordinators, with their settings.
+    pub(crate) fn doors(&self) -> impl Iterator<Item = (&'static str, Protocol, SocketAddr)> {
+        let all = [
+            ("seata_listen", Protocol::Seata, self.seata_listen),
+            ("dtm_listen", Protocol::Dtm, self.dtm_listen),
+            ("dtm_grpc_listen", Protocol::Dtm, self.dtm_grpc_listen),
+        ];
+        all.into_iter()
+            .filter_map(|(key, protocol, at)| Some((key, protocol, at?)))
+    }
+
+    fn check_doors(&self) -> Result<(), Error> {
+        let reason = "its clients have neither TLS nor logins; keep others away from the port, and set insecure";
+        match self
+            .doors()
+            .find(|(.., at)| !self.insecure && !at.ip().is_loopback())
+        {
+            Some((key, _, at)) => Err(setting(key, &at, reason.to_owned())),
+            None => Ok(()),
+        }
+    }
+
+    fn is_protected(&self) -> bool {
+        self.listen.ip().is_loopback()
+            || (self.tls_certificate.is_some() && self.clients_file.is_some())
+    }
+
+    /// Whether the setting `console` allows the console.
+    pub(crate) fn has_console(&self) -> bool {
+        self.console.unwrap_or(self.is_protected())
+    }
+
+    /// Where spans go, if anywhere.
+    pub(crate) fn collector(&self) -> Result<Option<(Collector, Trust)>, Error> {
+        if let Some(url) = &self.trace_url
+            && !(url.contains(TRACE_ID)
+                && (url.starts_with("http://") || url.starts_with("https://")))
+        {
+            return Err(setting(
+                "trace_url",
+                url,
+                format!("it must begin with http:// or https://, and contain {TRACE_ID}"),
+            ));
+        }
+        let Some(url) = &self.trace_endpoint else {
+            return Ok(None);
+        };
+        let refuse = |reason| {
+            setting(
+                "trace_endpoint",
+                &url.rsplit('@').next().unwrap_or_default(),
+                reason,
+            )
+        };
+        let collector = Collector::at(url).map_err(|reason| refuse(reason.to_owned()))?;
+        let trust = Trust::read(url.contains("s://"), self.saga_callback_ca.as_deref());
+        Ok(Some((collector, trust.map_err(refuse)?)))
+    }
+
+    /// The URLs that may be called.
+    pub(crate) fn callbacks(&self) -> Result<Allowed, Error> {
+        let allowed = prefixes("saga_callbacks", &self.saga_callbacks, |given| {
+            Allowed::read(given.iter().map(String::as_str))
+        })?;
+        prefixes(
+            "saga_callbacks_strict",
+            &self.saga_callbacks_strict,
+            |given| allowed.with_strict(given.iter().map(String::as_str)),
+        )
+    }
+
+    /// Who is believed to be the service behind a URL.
+    pub(crate) fn trust(&self) -> Result<Trust, Error> {
+        let uses_tls = self.callbacks()?.uses_tls();
+        let file = self.saga_callback_ca.as_deref();
+        Trust::read(uses_tls, file).map_err(|reason| {
+            let value = file.map_or("none".to_owned(), |file| file.display().to_string());
+            setting("saga_callback_ca", &value, reason)
+        })
+    }
+
+    pub(crate) fn archive(&self) -> Option<ArchiveConfig> {
+        Some(ArchiveConfig {
+            directory: self.archive.clone()?,
+            bytes: self.archive_bytes,
+        })
+    }
+
+    pub(crate) fn retention(&self) -> Retention {
+        Retention {
+            ms: u64::try_from(self.retention.as_millis()).unwrap_or(u64::MAX),
+            transactions: self.retention_transactions,
+        }
+    }
+
+    pub(crate) fn log(&self) -> LogConfig {
+        let mut log = LogConfig::new(&self.data_dir);
+        log.cluster_id = self.cluster_id;
+        log.segment_bytes = self.segment_bytes;
+        log.fs = Arc::clone(&self.fs);
+        log.snapshot_every = SnapshotEvery {
+            entries: self.snapshot_entries,
+            bytes: self.snapshot_bytes,
+        };
+        log
+    }
+}
+
+fn prefixes(
+    name: &'static str,
+    given: &[String],
+    read: impl FnOnce(&[String]) -> Result<Allowed, String>,
+) -> Result<Allowed, Error> {
+    if given.len() > limits::CALLBACK_PREFIXES {
+        let reason = format!("at most {} are allowed", limits::CALLBACK_PREFIXES);
+        return Err(setting(name, &format!("{} prefixes", given.len()), reason));
+    }
+    read(given).map_err(|why| setting(name, &given.join(" "), why))
+}
+
+pub(crate) fn setting(setting: &'static str, value: &dyn ToString, reason: String) -> Error {
+    Error::Setting {
+        setting,
+        value: value.to_string(),
+        reason,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(change: impl FnOnce(&mut ServerConfig)) -> String {
+        let mut config = ServerConfig::new("/d");
+        change(&mut config);
+        config.check().expect_err("refused").to_string()
+    }
+
+    #[test]
+    fn defaults_can_work() {
+        ServerConfig::new("/d").check().expect("sound");
+        let mut open = ServerConfig::new("/d");
+        open.listen.set_ip([0, 0, 0, 0].into());
+        open.insecure = true;
+        open.check().expect("the operator said so");
+    }
+
+    #[test]
+    fn members_that_cannot_work_are_named() {
+        for (name, members, why) in [
+            ("a", "a b", "3 or 5"),
+            ("a", "a b A:7701", "a is named twice"),
+            ("accede", "a b c", "one of the members: a, b, c"),
+            ("a", "a http://b c", "is not a host name"),
+            ("a:7700", "a:7700 b:7700 c:7700", "the port for clients"),
+            ("open", "open b c", "accede tls create"),
+        ] {
+            let text = refused(|config| {
+                config.name = name.to_owned();
+                config.members = members.split(' ').map(str::to_owned).collect();
+                config.peer_listen = (name == "open").then(|| ([0, 0, 0, 0], 7701).into());
+            });
+            assert!(text.contains(why), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_work_is_named() {
+        let text = refused(|config| config.listen.set_ip([0, 0, 0, 0].into()));
+        assert!(text.contains("0.0.0.0:7700") && text.contains("--insecure"));
+        assert!(refused(|config| config.segment_bytes = 1).contains("segment_bytes"));
+        assert!(refused(|config| config.snapshot_entries = 0).contains("snapshot_entries"));
+        assert!(refused(|config| config.snapshot_bytes = 0).contains("snapshot_bytes"));
+        let short = refused(|config| config.retention = Duration::from_millis(9_999));
+        assert!(
+            short.contains("retention") && short.contains("10s"),
+            "{short}"
+        );
+        assert!(refused(|config| config.retention = Duration::MAX).contains("retention"));
+        for count in [999, 1_048_577] {
+            let text = refused(|config| config.retention_transactions = count);
+            assert!(text.contains("retention_transactions"), "{text}");
+        }
+        assert!(refused(|config| config.archive_bytes = 1).contains("archive_bytes"));
+        let same = refused(|config| config.archive = Some("/d/history".into()));
+        assert!(
+            same.contains("archive") && same.contains("data_dir"),
+            "{same}"
+        );
+        let elsewhere = refused(|config| config.saga_callbacks_strict = vec!["http://h/".into()]);
+        assert!(
+            elsewhere.contains("saga_callbacks_strict cannot be http://h/"),
+            "{elsewhere}"
+        );
+        let none = refused(|config| config.saga_callback_ca = Some("/nowhere/ca.pem".into()));
+        assert!(
+            none.contains("saga_callback_ca cannot be /nowhere/ca.pem"),
+            "{none}"
+        );
+        assert!(refused(|config| config.name.clear()).contains("name"));
+        assert!(refused(|config| config.name = "x".repeat(1000)).contains("name"));
+    }
+}

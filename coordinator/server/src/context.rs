@@ -1,0 +1,269 @@
+//! State shared by all request handlers.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use accede_core::{Blocked, Command, Epoch, Reply, State, Whereabouts};
+use accede_log::{Log, cluster::Member};
+use accede_proto::v1::{Refusal, StartSagaRequest};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Error, ServerConfig,
+    access::Access,
+    clock::{self, Clock},
+    cluster,
+    dispatch::{callbacks::Callbacks, orders::Orders},
+    pipeline::{
+        endings::Endings,
+        machine::{Machine, SharedState},
+        queue::{CommandQueue, Job},
+        reply_to::ReplyTo,
+    },
+    registry::Registry,
+    telemetry::{
+        archive::Archive,
+        backlog::Outboxes,
+        metrics::{History, MessageReading, Metrics, Reading},
+        traces::Exporter,
+    },
+    wire::{
+        convert::{self, Checked},
+        refusal,
+        submit_error::{Answer, SubmitError},
+    },
+};
+
+/// A time in which this daemon leads without a break.
+#[derive(Clone)]
+pub(crate) struct LeaderEpoch {
+    pub(crate) epoch: Epoch,
+    pub(crate) began: Instant,
+    pub(crate) ended: CancellationToken,
+}
+
+/// The daemon's parts, as the doors, the driver and the HTTP pages see them.
+pub(crate) struct ServerContext {
+    pub(crate) config: ServerConfig,
+    pub(crate) cluster: Bytes,
+    pub(crate) log: Log<Machine>,
+    /// `None`: it runs alone.
+    pub(crate) member: Option<Member>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) state: SharedState,
+    pub(crate) clock: Clock,
+    pub(crate) intake: CommandQueue,
+    pub(crate) orders: Arc<Orders>,
+    pub(crate) callbacks: Callbacks,
+    pub(crate) endings: Endings,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) outboxes: Outboxes,
+    pub(crate) archive: Option<Archive>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) history: Mutex<History>,
+    pub(crate) traces: Option<Exporter>,
+    pub(crate) started: Instant,
+    /// Ends all sessions.
+    pub(crate) end_sessions: CancellationToken,
+    office: watch::Sender<Option<LeaderEpoch>>,
+    session_numbers: AtomicU64,
+    /// Held from the look at what a name stands for until the agent that shows it is attached: no
+    /// name goes over to another database in between.
+    pub(crate) names: tokio::sync::Mutex<()>,
+}
+
+impl ServerContext {
+    pub(crate) fn new(
+        config: ServerConfig,
+        log: Log<Machine>,
+        state: SharedState,
+        member: Option<Member>,
+        access: Arc<Access>,
+    ) -> Result<Self, Error> {
+        let metrics = Arc::new(Metrics::new());
+        let callbacks = Callbacks::new(config.callbacks()?, config.trust()?);
+        let traces = config.collector()?.map(|(collector, trust)| {
+            Exporter::start(collector, &trust, &config.name, Arc::clone(&metrics))
+        });
+        let archive = config
+            .archive()
+            .map(|archive| Archive::start(&archive, Arc::clone(&state), Arc::clone(&metrics)))
+            .transpose()?;
+        Ok(Self {
+            config,
+            cluster: Bytes::copy_from_slice(&log.cluster_id().0.to_be_bytes()),
+            log,
+            member,
+            access,
+            state,
+            clock: Clock::new(),
+            intake: CommandQueue::new(),
+            orders: Orders::new(),
+            callbacks,
+            endings: Endings::default(),
+            registry: Arc::default(),
+            outboxes: Outboxes::default(),
+            metrics,
+            archive,
+            history: Mutex::default(),
+            traces,
+            started: clock::now(),
+            end_sessions: CancellationToken::new(),
+            office: watch::Sender::new(None),
+            session_numbers: AtomicU64::new(0),
+            names: tokio::sync::Mutex::new(()),
+        })
+    }
+
+    pub(crate) fn set_office(&self, epoch: Option<Epoch>) {
+        let ended = CancellationToken::new();
+        let office = epoch.map(|epoch| LeaderEpoch {
+            epoch,
+            began: clock::now(),
+            ended,
+        });
+        if let Some(former) = self.office.send_replace(office) {
+            former.ended.cancel();
+        }
+    }
+
+    /// Tells when the present office has ended; at once if there is none.
+    pub(crate) fn office_ended(&self) -> impl Future<Output = ()> + use<> {
+        let office = self.office.borrow().clone();
+        async move {
+            if let Some(office) = office {
+                office.ended.cancelled().await;
+            }
+        }
+    }
+
+    /// The epoch of this daemon's office, if it leads.
+    pub(crate) fn office(&self) -> Option<Epoch> {
+        self.office.borrow().as_ref().map(|office| office.epoch)
+    }
+
+    pub(crate) fn office_changes(&self) -> watch::Receiver<Option<LeaderEpoch>> {
+        self.office.subscribe()
+    }
+
+    pub(crate) fn next_session(&self) -> u64 {
+        self.session_numbers.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Logs a command and waits for its answer.
+    pub(crate) async fn ask(&self, command: Command) -> Answer {
+        let (once, answer) = oneshot::channel();
+        self.intake.room().await;
+        self.intake
+            .submit([Job::Command(command, ReplyTo::Once(once))]);
+        answer.await.unwrap_or_else(|_| Err(gone()))
+    }
+
+    /// As [`Self::ask`], for calls whose good answer is picked by `take`.
+    pub(crate) async fn ask_for<T>(
+        &self,
+        command: Command,
+        about: (Option<accede_core::Xid>, Option<&str>),
+        take: impl FnOnce(Reply) -> Result<T, Reply>,
+    ) -> Result<T, Box<Refusal>> {
+        let refused = |answer| {
+            let refusal = refusal::of_answer(answer, about.0, about.1);
+            self.metrics.refused(refusal.code());
+            Box::new(refusal)
+        };
+        match self.ask(command).await {
+            Ok(reply) => take(reply).map_err(|reply| refused(Ok(reply))),
+            Err(trouble) => Err(refused(Err(trouble))),
+        }
+    }
+
+    /// Whether news that a transaction stands still in a database must be logged. If nobody waits
+    /// for it here the entry would change nothing. This state may lag behind by what is under way:
+    /// a request that begins to wait after this look is met by the next news, which the agent
+    /// sends every 100 ms as long as the wait lasts.
+    pub(crate) fn concerns_anyone(&self, blocked: Blocked) -> bool {
+        self.state.read().holds_up(blocked.xid)
+    }
+
+    /// A command of a session. Where nobody waits for what it changes it is announced only. This
+    /// state may lag behind by what is under way: who begins to wait after this look makes the
+    /// driver hurry.
+    pub(crate) fn job(&self, command: Command, to: ReplyTo) -> Job {
+        let state = self.state.read();
+        let kind = match &command {
+            Command::Begin(begin) if !state.is_awaited(begin.xid) => Job::Announced,
+            Command::BeginUnderLock(under) if !state.is_awaited(under.begin.xid) => Job::Announced,
+            Command::BranchDone(done) if !state.is_awaited(done.xid) => Job::Announced,
+            Command::FinishBranch(finish) if state.only_cleans_up(finish.xid) => Job::Announced,
+            Command::Trace(_) => Job::Announced,
+            Command::RegisterBranch(register)
+                if state.whereabouts(register.xid) == Whereabouts::NotBegun =>
+            {
+                Job::Ahead
+            }
+            Command::Commit(commit) if state.awaits_done(commit.xid) => Job::Ahead,
+            _ => Job::Command,
+        };
+        kind(command, to)
+    }
+
+    /// Reads a plan, whose callbacks must be allowed.
+    pub(crate) fn saga(&self, wire: StartSagaRequest) -> Checked<accede_core::StartSaga> {
+        convert::saga::start(wire, |url| self.callbacks.check(url))
+    }
+
+    /// Looks at the state as it is after everything that was asked before.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> Result<T, SubmitError> {
+        let (once, answer) = oneshot::channel();
+        let read = move |state: Result<&State, SubmitError>| drop(once.send(state.map(look)));
+        self.intake.room().await;
+        self.intake.submit([Job::Read(Box::new(read))]);
+        answer.await.unwrap_or_else(|_| Err(gone()))
+    }
+
+    /// The same, or at once if the caller has asked for a local read.
+    pub(crate) async fn read_as_asked<T: Send + 'static>(
+        &self,
+        is_local: bool,
+        look: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> Result<T, SubmitError> {
+        if is_local {
+            return Ok(look(&self.state.read()));
+        }
+        self.read(look).await
+    }
+
+    pub(crate) fn render_metrics(&self) -> String {
+        let (counts, messages) = {
+            let state = self.state.read();
+            let messages = MessageReading::new(&state, &self.outboxes, self.clock.moment());
+            (state.counts(), messages)
+        };
+        self.metrics.render(&Reading {
+            counts,
+            messages,
+            orders: self.orders.counts(),
+            log: self.log.stats(),
+            queued: self.intake.len(),
+            voters: self.member.as_ref().map_or((1, 1), cluster::voters),
+            leader: self.office().is_some(),
+            uptime_seconds: (clock::now() - self.started).as_secs_f64(),
+        })
+    }
+}
+
+/// The driver dropped a caller.
+pub(crate) fn gone() -> SubmitError {
+    SubmitError::Unknown("the daemon stopped leading".to_owned())
+}

@@ -1,0 +1,93 @@
+//! A step by gRPC: `accede.v1.SagaStep`.
+
+use std::error::Error as _;
+
+use accede_core::{Outcome, Payload, limits as core_limits};
+use accede_proto::v1::{StepCall, saga_step_client::SagaStepClient, step_call::Direction};
+use bytes::Bytes;
+use tonic::{Code, Request, Status, metadata::MetadataMap, transport::Endpoint};
+use url::Url;
+
+use super::{
+    Call, Came, problem,
+    trust::{Connector, reason},
+};
+use crate::{
+    limits::{CALLBACK_CONNECT, MESSAGE_BYTES},
+    wire::convert,
+};
+
+/// Room for the message around a result.
+const AROUND: usize = 1_024;
+
+/// Where a `grpc://` or `grpcs://` URL leads.
+pub(crate) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
+    let host = url.host_str().unwrap_or_default();
+    let scheme = match url.scheme() {
+        "grpcs" => "https",
+        _ => "http",
+    };
+    let place = format!("{scheme}://{host}:{}", url.port().unwrap_or_default());
+    Ok(Endpoint::from_shared(place)?.connect_timeout(CALLBACK_CONNECT))
+}
+
+pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
+    let url = &call.url;
+    let endpoint = match endpoint(url) {
+        Ok(endpoint) => endpoint.timeout(call.limit),
+        Err(error) => return call.definitely_not(format!("{url} cannot be called: {error}")),
+    };
+    let channel = match endpoint.connect_with_connector(connector).await {
+        Ok(channel) => channel,
+        Err(error) => return call.unreachable(&reason(&error)),
+    };
+    let most = match call.runs() {
+        true => core_limits::MAX_STEP_RESULT_BYTES + AROUND,
+        // Nobody looks at what a compensation returns.
+        false => MESSAGE_BYTES,
+    };
+    let mut client = SagaStepClient::new(channel).max_decoding_message_size(most);
+    let direction = match call.runs() {
+        true => Direction::Run,
+        false => Direction::Compensate,
+    };
+    let mut request = Request::new(StepCall {
+        xid: call.order.xid.get(),
+        branch: call.order.branch.0,
+        step: (*call.step.name).to_owned(),
+        attempt: call.order.attempt.0,
+        direction: direction.into(),
+        input: Bytes::copy_from_slice(&call.order.payload),
+        results: convert::saga::outputs(&call.step.results),
+        result: call.step.result.as_deref().map(Bytes::copy_from_slice),
+        idempotency_key: call.idempotency_key(),
+    });
+    *request.metadata_mut() = MetadataMap::from_headers(call.trace_headers());
+    match client.run(request).await {
+        Ok(_) if !call.runs() => Outcome::Finished.into(),
+        Ok(done) => Outcome::Ran(Payload::from(&done.into_inner().result[..])).into(),
+        Err(status) => trouble(call, &status),
+    }
+}
+
+fn trouble(call: &Call<'_>, status: &Status) -> Came {
+    let said = format!(
+        "{} answered {:?}: {}",
+        call.url,
+        status.code(),
+        status.message()
+    );
+    match status.code() {
+        // Not the service's word: the connection broke, whatever code stands for that.
+        _ if status.source().is_some() => {
+            call.silent(format!("{} did not answer: {}", call.url, status.message()))
+        }
+        Code::FailedPrecondition if !status.message().is_empty() => {
+            call.definitely_not(status.message().to_owned())
+        }
+        // Also what a result that is too large comes to.
+        Code::FailedPrecondition | Code::OutOfRange => call.definitely_not(said),
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => call.silent(said),
+        _ => Outcome::Failed(problem(said)).into(),
+    }
+}

@@ -1,0 +1,371 @@
+//! Steps of sagas and messages for services that have no agent: the coordinator calls their URLs.
+//!
+//! Each call is the carrying out of an order: what it comes to goes into the log as an agent's
+//! answer does. Nothing here is lost by a crash, as the next leader's state says what is owed.
+
+mod allowed;
+mod earlier;
+pub(crate) mod grpc;
+pub(crate) mod http;
+mod message;
+pub(crate) mod raw_grpc;
+pub(crate) mod trust;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use ::http::{HeaderMap, HeaderName};
+use accede_core::{
+    Action, Attempt, BranchId, Command, Effect, Epoch, FinishBranch, Mode, Order, Outcome, Problem,
+    StepOrder, Xid,
+};
+use accede_proto::{
+    TRACEPARENT, TraceContext,
+    callback::{self, Direction},
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
+    task::AbortHandle,
+    time::{Instant, sleep},
+};
+use tonic::transport::Channel;
+use url::Url;
+
+use self::earlier::Earlier;
+pub(crate) use self::{allowed::Allowed, trust::Trust};
+use crate::{
+    context::ServerContext,
+    limits::{CALLBACKS_AT_ONCE, CALLBACKS_PER_HOST, TELL_AGAIN, URL_DELIVERY},
+    wire::{convert, submit_error::SubmitError},
+};
+
+type Key = (Xid, BranchId);
+
+/// The calls that are under way.
+pub(crate) struct Callbacks {
+    pub(crate) allowed: Allowed,
+    trust: Trust,
+    pub(crate) http: http::Client,
+    room: Semaphore,
+    hosts: Mutex<HashMap<String, Arc<Semaphore>>>,
+    /// At most the steps and deliveries that are on order, as the state bounds them.
+    open: Mutex<HashMap<Key, Open>>,
+    /// At most one for each allowed prefix.
+    channels: Mutex<HashMap<Url, Channel>>,
+    /// URLs of DTM's branches that were found to be allowed.
+    pub(crate) dtm_urls: Mutex<HashMap<String, Arc<Url>>>,
+    earlier: Earlier,
+    subscribers: message::Subscribers,
+}
+
+struct Open {
+    attempt: Attempt,
+    epoch: Epoch,
+    host: String,
+    task: AbortHandle,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// One call.
+struct Call<'a> {
+    order: &'a Order,
+    step: &'a StepOrder,
+    url: Url,
+    limit: Duration,
+    /// The service wants the same body in all attempts, and the key as a quoted string.
+    strict: bool,
+    /// When the last call before this one began that nobody has answered.
+    unanswered: Option<Instant>,
+    span: Option<TraceContext>,
+}
+
+/// What came of a call.
+struct Came {
+    outcome: Outcome,
+    /// The service may still be at it.
+    under_way: bool,
+    /// How long the service wants to be left alone, if `outcome` cannot say it.
+    pause: Option<Duration>,
+}
+
+impl From<Outcome> for Came {
+    /// The service has answered.
+    fn from(outcome: Outcome) -> Self {
+        Self {
+            outcome,
+            under_way: false,
+            pause: None,
+        }
+    }
+}
+
+impl Call<'_> {
+    fn runs(&self) -> bool {
+        self.order.action == Action::Run
+    }
+
+    fn direction(&self) -> Direction {
+        match self.runs() {
+            true => Direction::Run,
+            false => Direction::Compensate,
+        }
+    }
+
+    /// The same for all attempts in one direction.
+    fn idempotency_key(&self) -> String {
+        callback::idempotency_key(self.order.xid, self.order.branch.0, self.direction())
+    }
+
+    fn trace_headers(&self) -> HeaderMap {
+        let value = self.span.and_then(|span| span.to_string().parse().ok());
+        value
+            .map(|value| (HeaderName::from_static(TRACEPARENT), value))
+            .into_iter()
+            .collect()
+    }
+
+    /// It cannot be done.
+    fn definitely_not(&self, why: String) -> Came {
+        let outcome = match self.runs() {
+            true => Outcome::Refused(problem(why)),
+            false => Outcome::Stuck(problem(why)),
+        };
+        outcome.into()
+    }
+
+    /// There is no connection to the service.
+    fn unreachable(&self, why: &str) -> Came {
+        self.outage(format!("{} cannot be reached: {why}", self.url))
+            .into()
+    }
+
+    /// Nobody answered, and the service may be at it.
+    fn silent(&self, why: String) -> Came {
+        Came {
+            under_way: true,
+            ..self.outage(why).into()
+        }
+    }
+
+    /// It may be done later, and no attempt is used up. A step has no time to pause in: its attempt
+    /// would count as failed meanwhile.
+    fn ask_again(&self, why: String, pause_ms: Option<u32>) -> Came {
+        let pause = pause_ms.filter(|_| !self.runs());
+        Came {
+            pause: pause.map(|ms| Duration::from_millis(ms.into())),
+            ..Outcome::Unavailable(problem(why)).into()
+        }
+    }
+
+    /// Nobody is there. A step counts it; a compensation waits for as long as it takes.
+    fn outage(&self, why: String) -> Outcome {
+        match self.runs() {
+            true => Outcome::Failed(problem(why)),
+            false => Outcome::Unavailable(problem(why)),
+        }
+    }
+}
+
+/// Scheme, host and port.
+fn place(url: &Url) -> String {
+    let (scheme, host) = (url.scheme(), url.host_str().unwrap_or_default());
+    let port = url.port_or_known_default().unwrap_or_default();
+    format!("{scheme}://{host}:{port}")
+}
+
+pub(crate) fn problem(reason: String) -> Problem {
+    convert::saga::problem(reason)
+}
+
+impl Callbacks {
+    pub(crate) fn new(allowed: Allowed, trust: Trust) -> Self {
+        Self {
+            allowed,
+            http: http::client(trust.http()),
+            trust,
+            room: Semaphore::new(CALLBACKS_AT_ONCE),
+            hosts: Mutex::default(),
+            open: Mutex::default(),
+            channels: Mutex::default(),
+            dtm_urls: Mutex::default(),
+            earlier: Earlier::default(),
+            subscribers: message::Subscribers::default(),
+        }
+    }
+
+    /// Whether a plan or a subscription may name a URL; if not, why.
+    pub(crate) fn check(&self, url: &str) -> Result<(), String> {
+        self.allowed.check(url).map(drop)
+    }
+
+    /// Carries an order out; takes the place of an earlier one for the same branch.
+    pub(crate) fn open(&self, hub: &Arc<ServerContext>, order: Order) {
+        let url = match order.mode {
+            Mode::Message => self.url_of(hub, &order),
+            _ => self.allowed.check(&order.resource),
+        };
+        let host = url.as_ref().map(place).unwrap_or_default();
+        self.start(hub, order, host, |hub, order| async move {
+            match order.mode {
+                Mode::Message => hub.callbacks.deliver(&hub, &order).await,
+                // Boxed, so that the many messages that wait for their turn stay small.
+                _ => Box::pin(hub.callbacks.call(&order, hub.span_of(&order), url)).await,
+            }
+        });
+    }
+
+    pub(crate) fn start<F>(
+        &self,
+        hub: &Arc<ServerContext>,
+        order: Order,
+        host: String,
+        call: impl FnOnce(Arc<ServerContext>, Arc<Order>) -> F + Send + 'static,
+    ) where
+        F: Future<Output = Outcome> + Send,
+    {
+        let (key, attempt, epoch) = ((order.xid, order.branch), order.attempt, order.epoch);
+        let (hub, order, mut table) = (Arc::clone(hub), Arc::new(order), self.open.lock());
+        let task = tokio::spawn(async move {
+            let outcome = call(Arc::clone(&hub), Arc::clone(&order)).await;
+            tell(&hub, &order, outcome).await;
+            hub.callbacks.is_over(&order);
+        });
+        table.insert(
+            key,
+            Open {
+                attempt,
+                epoch,
+                host,
+                task: task.abort_handle(),
+            },
+        );
+    }
+
+    /// Waits for room. First for that of the host: one that is slow must not fill the room for all.
+    pub(crate) async fn turn(
+        &self,
+        url: &Url,
+    ) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
+        let new = || Arc::new(Semaphore::new(CALLBACKS_PER_HOST));
+        let host = Arc::clone(self.hosts.lock().entry(place(url)).or_insert_with(new));
+        host.acquire_owned()
+            .await
+            .ok()
+            .zip(self.room.acquire().await.ok())
+    }
+
+    /// The connection to a service of gRPC.
+    pub(crate) fn channel(&self, url: &Url) -> Result<Channel, tonic::transport::Error> {
+        // Pings find a connection whose other end has vanished.
+        let endpoint = grpc::endpoint(url)?.http2_keep_alive_interval(URL_DELIVERY / 2);
+        let connect = || endpoint.connect_with_connector_lazy(self.trust.grpc());
+        Ok(self
+            .channels
+            .lock()
+            .entry(url.clone())
+            .or_insert_with(connect)
+            .clone())
+    }
+
+    async fn call(
+        &self,
+        order: &Order,
+        span: Option<TraceContext>,
+        url: Result<Url, String>,
+    ) -> Outcome {
+        let Some(step) = order.step.as_deref() else {
+            return Outcome::Stuck(problem("the order is for no step of a saga".to_owned()));
+        };
+        if matches!(order.action, Action::Accept | Action::Commit) {
+            // Nobody is to be told.
+            return Outcome::Finished;
+        }
+        let limit = Duration::from_millis(step.attempt_timeout_ms.into());
+        let url = match url {
+            Ok(url) => url,
+            // The setting was changed since. An operator changes it back, or repairs the branch.
+            Err(why) => {
+                return Outcome::Unavailable(problem(format!("step {:?} {why}", step.name)));
+            }
+        };
+        self.earlier.end_of_pause(order).await;
+        let _turn = self.turn(&url).await;
+        let call = Call {
+            order,
+            step,
+            limit,
+            strict: self.allowed.is_strict(&url),
+            url,
+            unanswered: self.earlier.begin(order),
+            span,
+        };
+        let came = match call.url.scheme() {
+            "grpc" | "grpcs" => grpc::call(self.trust.grpc(), &call).await,
+            _ => http::call(&self.http, &call).await,
+        };
+        if !came.under_way {
+            self.earlier.is_over(order, call.unanswered);
+        }
+        if let Some(pause) = came.pause {
+            self.earlier.pause(order, pause);
+        }
+        came.outcome
+    }
+
+    /// The state machine no longer wants this carried out.
+    pub(crate) fn drop_order(&self, xid: Xid, branch: BranchId) {
+        self.open.lock().remove(&(xid, branch));
+    }
+
+    /// Forgets all calls: the state machine will say anew what is owed.
+    pub(crate) fn clear(&self) {
+        self.open.lock().clear();
+        self.earlier.clear();
+    }
+
+    /// All branches of a transaction are finished.
+    pub(crate) fn ended(&self, xid: Xid) {
+        self.earlier.forget(xid);
+    }
+
+    /// Takes over from a former leader, which may have made these calls.
+    pub(crate) fn inherit(&self, owed: &[Effect]) {
+        self.earlier.inherit(owed);
+    }
+
+    fn is_over(&self, order: &Order) {
+        let mut table = self.open.lock();
+        let key = (order.xid, order.branch);
+        let same = |open: &Open| (open.attempt, open.epoch) == (order.attempt, order.epoch);
+        if table.get(&key).is_some_and(same) {
+            table.remove(&key);
+        }
+    }
+
+    /// Where a branch is being called, for operators.
+    pub(crate) fn whereabouts(&self, xid: Xid, branch: BranchId) -> Option<String> {
+        Some(self.open.lock().get(&(xid, branch))?.host.clone())
+    }
+}
+
+/// Has the outcome logged, unless this coordinator leads no more: then its successor calls again.
+async fn tell(hub: &ServerContext, order: &Order, outcome: Outcome) {
+    let finish = FinishBranch {
+        xid: order.xid,
+        branch: order.branch,
+        attempt: order.attempt,
+        epoch: order.epoch,
+        outcome,
+    };
+    while hub.office() == Some(order.epoch) {
+        match hub.ask(Command::FinishBranch(finish.clone())).await {
+            Err(SubmitError::Unknown(_) | SubmitError::Overloaded) => sleep(TELL_AGAIN).await,
+            Ok(_) | Err(_) => return,
+        }
+    }
+}

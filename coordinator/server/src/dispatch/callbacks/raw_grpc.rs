@@ -1,0 +1,66 @@
+//! A call of any method of gRPC, with a message that somebody else has encoded.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use http::HeaderMap;
+use tonic::{
+    Request, Status,
+    client::Grpc,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    metadata::MetadataMap,
+    transport::Channel,
+};
+use tower::BoxError;
+
+/// The answer's message is dropped.
+pub(crate) async fn call(
+    channel: Channel,
+    method: &str,
+    headers: HeaderMap,
+    message: Bytes,
+) -> Result<Result<(), Status>, BoxError> {
+    let (mut client, mut request) = (Grpc::new(channel), Request::new(message));
+    *request.metadata_mut() = MetadataMap::from_headers(headers);
+    client.ready().await?;
+    match client.unary(request, method.parse()?, Raw).await {
+        // The connection broke, whatever code stands for that.
+        Err(status) if std::error::Error::source(&status).is_some() => Err(status.into()),
+        answer => Ok(answer.map(drop)),
+    }
+}
+
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = Bytes;
+    type Decode = ();
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        to.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = ();
+    type Error = Status;
+
+    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<()>, Status> {
+        from.advance(from.remaining());
+        Ok(Some(()))
+    }
+}

@@ -1,0 +1,385 @@
+//! Which agents are attached, and the orders that are out or wait for one.
+//!
+//! An order goes to the agent that registered the branch, else to any agent of the resource,
+//! else it waits where operators see it. If the branch belongs to an application, only agents of that
+//! one count. It stays here until the state machine has taken note of
+//! its outcome; a lost agent's orders go to others, or to itself when it comes back.
+
+mod promises;
+mod status;
+mod table;
+mod window;
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use accede_core::{Attempt, BranchId, Epoch, Order, ProcessId, Resource, Xid};
+use accede_proto::TraceContext;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::{clock, dispatch::sessions::BranchSession, limits::ORDER_SILENCE};
+
+use window::Window;
+
+pub(crate) use promises::Promises;
+pub(crate) use status::{AgentStatus, OrderCounts, Service, Whereabouts};
+
+type Key = (Xid, BranchId);
+
+/// The attached agents and the open orders. Nothing here is lost by a crash: it is rebuilt from
+/// the state.
+pub(crate) struct Orders {
+    table: Mutex<Table>,
+}
+
+struct Table {
+    agents: HashMap<ProcessId, Agent>,
+    by_resource: HashMap<Resource, Vec<ProcessId>>,
+    /// When the last agent of a resource went away, for `NAME_IDLE` at least.
+    left: HashMap<Resource, Instant>,
+    /// When this office began: agents may still be on their way here.
+    since: Instant,
+    open: HashMap<Key, Open>,
+    /// Those of `open` that are not sent, by resource.
+    unsent: HashMap<Resource, BTreeSet<Key>>,
+    /// Shares the orders of lost agents out among the others.
+    turn: usize,
+}
+
+struct Agent {
+    session: Arc<BranchSession>,
+    name: String,
+    application: Option<Arc<str>>,
+    resources: Vec<Resource>,
+    since: Instant,
+    open: u32,
+    messages: Window,
+    /// What it last saw, by its resources.
+    promises: HashMap<Resource, Promises>,
+}
+
+struct Open {
+    order: Order,
+    /// Whose agents alone may get it.
+    application: Option<Arc<str>>,
+    span: Option<Box<TraceContext>>,
+    sent: Option<Sent>,
+    /// An agent may have carried it out before it was last sent.
+    is_repeat: bool,
+    /// Since when it is open, or its agent away.
+    since: Instant,
+}
+
+/// What came of an attempt to send an order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sending {
+    Sent,
+    /// For the one agent or application that it should go to.
+    Waits,
+    /// No agent has room.
+    NoRoom,
+}
+
+#[derive(Clone, Copy)]
+struct Sent {
+    to: ProcessId,
+    at: Instant,
+}
+
+impl Orders {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            table: Mutex::new(Table {
+                agents: HashMap::new(),
+                by_resource: HashMap::new(),
+                left: HashMap::new(),
+                since: clock::now(),
+                open: HashMap::new(),
+                unsent: HashMap::new(),
+                turn: 0,
+            }),
+        })
+    }
+
+    /// An agent's session is open: it gets what waits for it. A former session of the same
+    /// process is ended.
+    pub(crate) fn attach(
+        &self,
+        session: &Arc<BranchSession>,
+        name: String,
+        application: Option<Arc<str>>,
+        resources: &[Resource],
+    ) {
+        let mut table = self.table.lock();
+        let former = table.remove_agent(session.agent);
+        for resource in resources {
+            let agents = table.by_resource.entry(Arc::clone(resource)).or_default();
+            agents.push(session.agent);
+        }
+        let agent = Agent {
+            session: Arc::clone(session),
+            name,
+            application,
+            resources: resources.to_vec(),
+            since: clock::now(),
+            open: 0,
+            messages: Window::default(),
+            promises: HashMap::new(),
+        };
+        table.agents.insert(session.agent, agent);
+        if let Some(former) = &former {
+            table.take_back(session.agent);
+            for resource in &former.resources {
+                table.send_unsent(resource);
+            }
+        }
+        for resource in resources {
+            table.send_unsent(resource);
+        }
+        drop(table);
+        if let Some(former) = former {
+            former.session.output.fail(Status::aborted(
+                "the same agent process has opened another session, which takes this one's place",
+            ));
+        }
+    }
+
+    /// An attached agent serves one more resource.
+    pub(crate) fn serve(&self, process: ProcessId, resource: &Resource) {
+        let mut table = self.table.lock();
+        if let Some(agent) = table.agents.get_mut(&process) {
+            agent.resources.push(Arc::clone(resource));
+            table
+                .by_resource
+                .entry(Arc::clone(resource))
+                .or_default()
+                .push(process);
+            table.send_unsent(resource);
+        }
+    }
+
+    /// An agent's session is over. Its orders go to other agents, or wait.
+    pub(crate) fn detach(&self, session: &BranchSession) {
+        let mut table = self.table.lock();
+        let current = table.agents.get(&session.agent);
+        if current.is_none_or(|agent| agent.session.number != session.number) {
+            return;
+        }
+        let Some(agent) = table.remove_agent(session.agent) else {
+            return;
+        };
+        table.take_back(session.agent);
+        for resource in &agent.resources {
+            table.send_unsent(resource);
+        }
+    }
+
+    /// An order of the state machine; takes the place of an earlier one for the same branch.
+    pub(crate) fn open(
+        &self,
+        order: Order,
+        application: Option<Arc<str>>,
+        span: Option<TraceContext>,
+    ) {
+        let mut table = self.table.lock();
+        let key = (order.xid, order.branch);
+        table.close(key);
+        let since = clock::now();
+        let (sent, span) = (None, span.map(Box::new));
+        let is_repeat = order.attempt > Attempt(1);
+        table.open.insert(
+            key,
+            Open {
+                order,
+                application,
+                span,
+                sent,
+                is_repeat,
+                since,
+            },
+        );
+        table.send(key);
+    }
+
+    /// The orders that are open now are owed from former leaders, which may have sent them.
+    pub(crate) fn inherit(&self) {
+        for open in self.table.lock().open.values_mut() {
+            open.is_repeat = true;
+        }
+    }
+
+    /// The resource of an order that this agent has, if nobody has had it before.
+    pub(crate) fn first_sent_to(&self, agent: ProcessId, key: Key) -> Option<Resource> {
+        let table = self.table.lock();
+        let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
+        (open.sent?.to == agent).then(|| Arc::clone(&open.order.resource))
+    }
+
+    /// The state machine no longer wants this order carried out.
+    pub(crate) fn drop_order(&self, xid: Xid, branch: BranchId) {
+        self.table.lock().close((xid, branch));
+    }
+
+    /// The state machine has taken note of an outcome. One of an earlier attempt that was no
+    /// success changes nothing.
+    pub(crate) fn answered(
+        &self,
+        xid: Xid,
+        branch: BranchId,
+        attempt: Attempt,
+        epoch: Epoch,
+        finished: bool,
+    ) {
+        let mut table = self.table.lock();
+        let Some(open) = table.open.get(&(xid, branch)) else {
+            return;
+        };
+        if finished || (open.order.attempt == attempt && open.order.epoch == epoch) {
+            table.close((xid, branch));
+        }
+    }
+
+    /// The agent still works on it.
+    pub(crate) fn in_progress(&self, agent: ProcessId, xid: Xid, branch: BranchId) {
+        let mut table = self.table.lock();
+        if let Some(sent) = table
+            .open
+            .get_mut(&(xid, branch))
+            .and_then(|open| open.sent.as_mut())
+            && sent.to == agent
+        {
+            sent.at = clock::now();
+        }
+    }
+
+    /// Tries again what could not be sent.
+    pub(crate) fn tick(&self) {
+        let mut table = self.table.lock();
+        let waiting: Vec<Resource> = table
+            .unsent
+            .keys()
+            .filter(|resource| table.by_resource.contains_key(*resource))
+            .cloned()
+            .collect();
+        for resource in waiting {
+            table.send_unsent(&resource);
+        }
+    }
+
+    /// Repeats the orders about which their agents have been silent for too long.
+    pub(crate) fn repeat_silent(&self) {
+        let now = clock::now();
+        let mut table = self.table.lock();
+        let silent: Vec<Key> = table
+            .open
+            .iter()
+            .filter(|(_, open)| {
+                open.sent
+                    .is_some_and(|sent| now.duration_since(sent.at) >= ORDER_SILENCE)
+            })
+            .map(|(key, _)| *key)
+            .collect();
+        for key in silent {
+            tracing::debug!(
+                xid = %key.0,
+                branch = key.1.0,
+                "an agent was silent about an order for too long; sending it again"
+            );
+            table.unsend(key);
+            table.send(key);
+        }
+    }
+
+    /// Forgets all orders: an office begins or ends, and the state machine will say anew what is
+    /// owed.
+    pub(crate) fn clear(&self) {
+        let mut table = self.table.lock();
+        table.since = clock::now();
+        table.open.clear();
+        table.unsent.clear();
+        for agent in table.agents.values_mut() {
+            agent.open = 0;
+            agent.messages = Window::default();
+        }
+    }
+
+    pub(crate) fn agents(&self) -> Vec<AgentStatus> {
+        let now = clock::now();
+        let table = self.table.lock();
+        let mut agents: Vec<AgentStatus> = table
+            .agents
+            .values()
+            .map(|agent| AgentStatus {
+                name: agent.name.clone(),
+                agent: agent.session.agent,
+                resources: agent.resources.clone(),
+                attached_for: now.duration_since(agent.since),
+                open_orders: agent.open,
+            })
+            .collect();
+        drop(table);
+        agents.sort_by(|a, b| (&a.name, a.agent).cmp(&(&b.name, b.agent)));
+        agents
+    }
+
+    /// Attached agents of a resource, and orders that wait for one.
+    pub(crate) fn of_resource(&self, resource: &str) -> (usize, usize) {
+        let table = self.table.lock();
+        (
+            table.by_resource.get(resource).map_or(0, Vec::len),
+            table.unsent.get(resource).map_or(0, BTreeSet::len),
+        )
+    }
+
+    /// Whether others than the process that asks serve a resource.
+    pub(crate) fn service(&self, resource: &str, asks: Option<ProcessId>) -> Service {
+        let table = self.table.lock();
+        let agents = table.by_resource.get(resource).into_iter().flatten();
+        let others = agents.filter(|agent| Some(**agent) != asks);
+        let names = others.filter_map(|agent| Some(table.agents.get(agent)?.name.clone()));
+        let names: Vec<String> = names.collect();
+        if !names.is_empty() {
+            return Service::By(names);
+        }
+        let left = table.left.get(resource).copied();
+        Service::Idle(clock::now() - left.unwrap_or(table.since).max(table.since))
+    }
+
+    pub(crate) fn whereabouts(&self, xid: Xid, branch: BranchId) -> Whereabouts {
+        let table = self.table.lock();
+        match table.open.get(&(xid, branch)) {
+            None => Whereabouts::None,
+            Some(Open { sent: None, .. }) => Whereabouts::Waits,
+            Some(Open {
+                sent: Some(sent), ..
+            }) => {
+                let agent = table.agents.get(&sent.to);
+                Whereabouts::Sent(agent.map_or_else(String::new, |agent| agent.name.clone()))
+            }
+        }
+    }
+
+    pub(crate) fn counts(&self) -> OrderCounts {
+        let table = self.table.lock();
+        OrderCounts {
+            agents: table.agents.len(),
+            open: table.open.len(),
+            unattached: table.unsent_but_messages(),
+            promises: table.promises(),
+        }
+    }
+
+    /// What an agent saw of the promises of one of its resources.
+    pub(crate) fn promises_seen(&self, agent: ProcessId, resource: &Resource, seen: Promises) {
+        let mut table = self.table.lock();
+        if let Some(agent) = table.agents.get_mut(&agent)
+            && agent.resources.contains(resource)
+        {
+            agent.promises.insert(Arc::clone(resource), seen);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! How orders are sent to agents, and taken back.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use accede_core::{Action, Mode, ProcessId, Resource};
+use accede_proto::v1::{BranchEvent, Traced, branch_event::Body};
+
+use super::{Agent, Key, Promises, Sending, Sent, Table};
+use crate::{
+    clock,
+    limits::{NAME_IDLE, OWN_AGENT_WAIT},
+    wire::convert,
+};
+
+impl Table {
+    pub(super) fn promises(&self) -> Promises {
+        let mut of_resources: HashMap<&Resource, Promises> = HashMap::new();
+        for (resource, seen) in self.agents.values().flat_map(|agent| &agent.promises) {
+            let of_resource = of_resources.entry(resource).or_default();
+            *of_resource = of_resource.seen_by_both(*seen);
+        }
+        of_resources
+            .into_values()
+            .fold(Promises::default(), Promises::and)
+    }
+
+    pub(super) fn remove_agent(&mut self, process: ProcessId) -> Option<Agent> {
+        let agent = self.agents.remove(&process)?;
+        for resource in &agent.resources {
+            if let Some(agents) = self.by_resource.get_mut(resource) {
+                agents.retain(|other| *other != process);
+                if agents.is_empty() {
+                    self.by_resource.remove(resource);
+                    let now = clock::now();
+                    self.left.retain(|_, left| now - *left < NAME_IDLE);
+                    self.left.insert(Arc::clone(resource), now);
+                }
+            }
+        }
+        Some(agent)
+    }
+
+    /// Counts the orders at a lost session as not sent.
+    pub(super) fn take_back(&mut self, process: ProcessId) {
+        let lost: Vec<Key> = self
+            .open
+            .iter()
+            .filter(|(_, open)| open.sent.is_some_and(|sent| sent.to == process))
+            .map(|(key, _)| *key)
+            .collect();
+        for key in lost {
+            if let Some(open) = self.open.get_mut(&key) {
+                open.sent = None;
+                open.is_repeat = true;
+                open.since = clock::now();
+                let unsent = self.unsent.entry(Arc::clone(&open.order.resource));
+                unsent.or_default().insert(key);
+            }
+        }
+    }
+
+    pub(super) fn unsend(&mut self, key: Key) {
+        if let Some(open) = self.open.get_mut(&key)
+            && let Some(sent) = open.sent.take()
+            && let Some(agent) = self.agents.get_mut(&sent.to)
+        {
+            open.is_repeat = true;
+            agent.open = agent.open.saturating_sub(1);
+            agent.messages.remove(&open.order);
+        }
+    }
+
+    pub(super) fn close(&mut self, key: Key) {
+        self.unsend(key);
+        if let Some(open) = self.open.remove(&key) {
+            self.no_longer_unsent(&open.order.resource, key);
+            if open.order.mode == Mode::Message {
+                self.send_next(&open.order.resource);
+            }
+        }
+    }
+
+    pub(super) fn no_longer_unsent(&mut self, resource: &Resource, key: Key) {
+        // Most orders are never in here.
+        if !self.unsent.is_empty()
+            && let Some(keys) = self.unsent.get_mut(resource)
+        {
+            keys.remove(&key);
+            if keys.is_empty() {
+                self.unsent.remove(resource);
+            }
+        }
+    }
+
+    /// Sends what waits for a resource for as long as its agents have room.
+    pub(super) fn send_unsent(&mut self, resource: &Resource) {
+        let Some(waiting) = self.unsent.remove(resource) else {
+            return;
+        };
+        let mut left = waiting.into_iter();
+        for key in left.by_ref() {
+            if self.send(key) == Sending::NoRoom {
+                break;
+            }
+        }
+        let left: BTreeSet<Key> = left.collect();
+        if !left.is_empty() {
+            self.unsent
+                .entry(Arc::clone(resource))
+                .or_default()
+                .extend(left);
+        }
+    }
+
+    /// Sends an order to the best agent that has room, else it waits.
+    pub(super) fn send(&mut self, key: Key) -> Sending {
+        let Some(open) = self.open.get_mut(&key) else {
+            return Sending::Sent;
+        };
+        let order = &open.order;
+        // Any other agent can only roll back what its own one keeps open.
+        let of_open = matches!(order.action, Action::Prepare | Action::CommitOnePhase);
+        let young = clock::now().duration_since(open.since) < OWN_AGENT_WAIT;
+        let mut try_agent = |agents: &mut HashMap<ProcessId, Agent>, process: ProcessId| {
+            let Some(agent) = agents.get_mut(&process) else {
+                return false;
+            };
+            if !agent.messages.has_room(order) {
+                return false;
+            }
+            let push = |body| {
+                agent.session.output.push_order(BranchEvent {
+                    tag: 0,
+                    body: Some(body),
+                })
+            };
+            if let Some(span) = &open.span {
+                push(Body::Traced(Traced {
+                    xid: order.xid.get(),
+                    traceparent: span.to_string(),
+                }));
+            }
+            let taken = push(Body::Order(convert::order(order)));
+            if taken {
+                agent.open += 1;
+                agent.messages.add(order);
+                open.sent = Some(Sent {
+                    to: process,
+                    at: clock::now(),
+                });
+            }
+            taken
+        };
+        let serves = |agents: &HashMap<ProcessId, Agent>| {
+            let agent = agents.get(&order.agent);
+            agent.is_some_and(|agent| agent.resources.contains(&order.resource))
+        };
+        let own = serves(&self.agents);
+        if own && try_agent(&mut self.agents, order.agent) {
+            return Sending::Sent;
+        }
+        if of_open && (own || young) {
+            let unsent = self.unsent.entry(Arc::clone(&order.resource));
+            unsent.or_default().insert(key);
+            return Sending::Waits;
+        }
+        let mut left = Sending::NoRoom;
+        if let Some(agents) = self.by_resource.get(&order.resource) {
+            for offset in 0..agents.len() {
+                let process = agents[(self.turn + offset) % agents.len()];
+                // With the same URL, another application may have another schema. It would find no undo
+                // record there, and report a success.
+                let is_foreign = |agent: &Agent| agent.application != open.application;
+                if open.application.is_some() && self.agents.get(&process).is_some_and(is_foreign) {
+                    left = Sending::Waits;
+                } else if try_agent(&mut self.agents, process) {
+                    self.turn = self.turn.wrapping_add(1);
+                    return Sending::Sent;
+                }
+            }
+        }
+        let unsent = self.unsent.entry(Arc::clone(&order.resource));
+        unsent.or_default().insert(key);
+        left
+    }
+}

@@ -1,0 +1,412 @@
+//! The one loop between the doors and the log: takes commands from the queue, stamps them, puts
+//! each batch as one entry into the log, hands answers and effects out in log order.
+
+mod carry_out;
+mod leadership;
+mod parts;
+mod waiters;
+
+use std::{collections::VecDeque, future::Future, pin::Pin, sync::Arc, vec::Drain};
+
+use accede_core::{Command, Reply, Timestamp, codec};
+use accede_log::{Leadership, Proposal, ProposeError};
+use bytes::Bytes;
+use tokio::{
+    sync::watch,
+    time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    parts::{Parts, Weight},
+    waiters::Waiters,
+};
+use crate::{
+    clock,
+    context::ServerContext,
+    limits::{ORDER_TICK, PART_COMMANDS, SWEEP_TICKS},
+    pipeline::{
+        machine::Applied,
+        queue::{Drained, Read},
+        reply_to::ReplyTo,
+    },
+    telemetry::metrics::Timed,
+    wire::submit_error::SubmitError,
+};
+
+/// An entry that is proposed, with those who wait for it.
+struct InFlight {
+    pending: Pending,
+    callers: Vec<ReplyTo>,
+    reads: Vec<Read>,
+    kind: Kind,
+    weight: Weight,
+}
+
+enum Pending {
+    /// With the time at which it was proposed.
+    Entry(Proposal<Applied>, Instant),
+    /// Reads without a command: the log says when the state is current.
+    Barrier(Pin<Box<dyn Future<Output = Result<(), ProposeError>> + Send>>),
+    /// It was not even queued.
+    Refused(Option<ProposeError>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Commands of callers.
+    Callers,
+    /// No entry: a new leader waits until it has applied those of the leaders before it.
+    CatchUp,
+    /// The first entry of this leader.
+    TakeOffice,
+    /// Callers' commands after an `Expire` of ours.
+    Expire,
+}
+
+/// What an entry came to.
+enum Done {
+    Applied(Applied),
+    Current,
+    Failed(ProposeError),
+}
+
+/// The driver. Runs until it is told to stop; nothing is in flight when it has stopped, unless
+/// the log has failed.
+pub(crate) struct Driver {
+    hub: Arc<ServerContext>,
+    leadership: watch::Receiver<Leadership>,
+    in_flight: VecDeque<InFlight>,
+    parts: Parts,
+    /// Empty lists of earlier entries. Those of large entries take hundreds of kilobytes, and an
+    /// allocator that always hands out new ones keeps many times as much.
+    spare_commands: Vec<Command>,
+    spare_callers: Vec<Vec<ReplyTo>>,
+    waiters: Waiters,
+    in_office: bool,
+    /// When it last looked at the clock.
+    awake_at: Timestamp,
+    /// When the state wants an `Expire`.
+    deadline: Option<Timestamp>,
+    /// When the timer rings; not after `deadline`.
+    armed: Option<Timestamp>,
+    timer: Pin<Box<Sleep>>,
+    expire_due: bool,
+    expire_in_flight: bool,
+    /// Told whenever nothing is queued, in flight or waited for.
+    idle: watch::Sender<bool>,
+}
+
+impl Driver {
+    pub(crate) fn new(hub: Arc<ServerContext>) -> Self {
+        Self {
+            leadership: hub.log.leadership(),
+            hub,
+            in_flight: VecDeque::new(),
+            parts: Parts::default(),
+            spare_commands: Vec::new(),
+            spare_callers: Vec::new(),
+            waiters: Waiters::default(),
+            in_office: false,
+            awake_at: Timestamp::default(),
+            deadline: None,
+            armed: None,
+            timer: Box::pin(sleep_until(clock::now())),
+            expire_due: false,
+            expire_in_flight: false,
+            idle: watch::Sender::new(false),
+        }
+    }
+
+    /// Whether nothing is queued or in flight.
+    pub(crate) fn idle(&self) -> watch::Receiver<bool> {
+        self.idle.subscribe()
+    }
+
+    /// Runs until `stop`.
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
+        let mut tick = interval(ORDER_TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = 0_u32;
+        self.leadership_changed();
+        loop {
+            let hub = Arc::clone(&self.hub);
+            let weights = self.in_flight.iter().map(|entry| entry.weight);
+            let room = self.parts.has_room(weights, || hub.intake.len());
+            let takes = room && (self.in_office || self.in_flight.is_empty());
+            self.note_idle();
+            tokio::select! {
+                biased;
+                done = next_done(&mut self.in_flight), if !self.in_flight.is_empty() => {
+                    self.done(done).await;
+                }
+                Ok(()) = self.leadership.changed() => self.leadership_changed(),
+                () = &mut self.timer, if self.armed.is_some() => self.timer_rang(),
+                () = std::future::ready(()), if room && self.in_office && self.expire_due => {
+                    self.propose_next().await;
+                }
+                // Before the queue, which is never empty under an overload.
+                _ = tick.tick() => {
+                    ticks = ticks.wrapping_add(1);
+                    self.tick(ticks);
+                }
+                () = hub.intake.filled(), if takes => {
+                    // Whoever else is ready may add its commands, so that they share the entry.
+                    tokio::task::yield_now().await;
+                    self.propose_next().await;
+                }
+                () = stop.cancelled(), if self.in_flight.is_empty() => break,
+            }
+        }
+        self.waiters.give_up(&SubmitError::ShuttingDown);
+    }
+
+    fn note_idle(&self) {
+        if self.in_flight.is_empty() {
+            self.hub.intake.log_is_idle();
+        }
+        let idle = self.in_flight.is_empty() && self.hub.intake.len() == 0;
+        self.idle
+            .send_if_modified(|was| std::mem::replace(was, idle) != idle);
+    }
+
+    fn tick(&mut self, ticks: u32) {
+        self.now();
+        if !self.in_office && self.in_flight.is_empty() {
+            self.stand_for_office();
+        }
+        self.hub.orders.tick();
+        if ticks.is_multiple_of(SWEEP_TICKS) {
+            self.hub.orders.repeat_silent();
+            self.waiters.sweep();
+        }
+    }
+
+    /// Takes a batch from the queue and proposes it.
+    async fn propose_next(&mut self) {
+        let spare = Drained {
+            commands: std::mem::take(&mut self.spare_commands),
+            callers: self.spare_callers.pop().unwrap_or_default(),
+            reads: Vec::new(),
+        };
+        let Drained {
+            mut commands,
+            callers,
+            reads,
+        } = self.hub.intake.take(self.parts.commands(), spare);
+        if !self.in_office {
+            refuse(callers, reads, &SubmitError::NotLeader);
+            return;
+        }
+        let mut kind = Kind::Callers;
+        if std::mem::take(&mut self.expire_due) {
+            self.expire_in_flight = true;
+            kind = Kind::Expire;
+            commands.insert(0, Command::Expire);
+        }
+        if !commands.is_empty() || !reads.is_empty() {
+            self.propose(&commands, callers, reads, kind).await;
+        }
+        commands.clear();
+        self.spare_commands = commands;
+    }
+
+    async fn propose(
+        &mut self,
+        commands: &[Command],
+        callers: Vec<ReplyTo>,
+        reads: Vec<Read>,
+        kind: Kind,
+    ) {
+        let mut weight = Weight::default();
+        let pending = if commands.is_empty() {
+            self.barrier()
+        } else {
+            self.hub.metrics.commands(commands);
+            let entry = codec::encode_batch(self.now(), clock::wall(), commands);
+            (weight.commands, weight.bytes) = (commands.len(), entry.len());
+            // A copy, because the log's cache would keep the spare room of the vector, too.
+            match self.hub.log.propose(Bytes::copy_from_slice(&entry)).await {
+                Ok(proposal) => Pending::Entry(proposal, clock::now()),
+                Err(error) => Pending::Refused(Some(error)),
+            }
+        };
+        self.in_flight.push_back(InFlight {
+            pending,
+            callers,
+            reads,
+            kind,
+            weight,
+        });
+    }
+
+    fn barrier(&self) -> Pending {
+        let log = self.hub.log.clone();
+        Pending::Barrier(Box::pin(async move { log.read_barrier().await }))
+    }
+
+    /// The oldest entry has come to an end.
+    async fn done(&mut self, done: Done) {
+        let Some(entry) = self.in_flight.pop_front() else {
+            return;
+        };
+        let InFlight {
+            mut callers,
+            reads,
+            kind,
+            pending,
+            weight,
+        } = entry;
+        if kind == Kind::Expire {
+            self.expire_in_flight = false;
+        }
+        match done {
+            Done::Applied(applied) => {
+                if let Pending::Entry(_, proposed) = pending {
+                    let took = clock::now() - proposed;
+                    self.hub.metrics.times.record(Timed::LogEntry, took);
+                    self.hub.intake.written_in(took);
+                    self.parts.observe(self.hub.log.stats());
+                }
+                self.applied(applied, callers.drain(..), kind);
+                if callers.capacity() > 0 {
+                    self.spare_callers.push(callers);
+                }
+                self.answer_reads(reads);
+                if weight.commands >= PART_COMMANDS {
+                    // The answers leave now, so that clients work while the next part is handled.
+                    tokio::task::yield_now().await;
+                }
+            }
+            Done::Current if kind == Kind::CatchUp => self.propose_office().await,
+            Done::Current => self.answer_reads(reads),
+            Done::Failed(error) => {
+                tracing::warn!(%error, callers = callers.len(), "could not log an entry");
+                let is_deposed = match &error {
+                    ProposeError::NotLeader { .. } => true,
+                    // It may be applied all the same, and its effects would be missing here.
+                    ProposeError::Unknown { .. } => {
+                        matches!(pending, Pending::Entry(..)) && self.hub.log.failure().is_none()
+                    }
+                    _ => false,
+                };
+                if is_deposed {
+                    return self.leave_office();
+                }
+                refuse(callers, reads, &SubmitError::from(error));
+                self.arm();
+            }
+        }
+    }
+
+    fn applied(&mut self, applied: Applied, mut callers: Drain<'_, ReplyTo>, kind: Kind) {
+        let mut effects = applied.effects.into_iter();
+        let mut start = 0;
+        for (place, (reply, end)) in applied.replies.into_iter().zip(applied.ends).enumerate() {
+            if place == 0 && kind != Kind::Callers {
+                self.own_reply(&reply);
+            } else if let Some(to) = callers.next() {
+                self.settle(reply, to);
+            }
+            for effect in effects.by_ref().take((end - start) as usize) {
+                if self.in_office {
+                    self.carry_out(effect);
+                }
+            }
+            start = end;
+        }
+        for (timed, took) in applied.times {
+            self.hub.metrics.times.record(timed, took);
+        }
+        if let Some(traces) = &self.hub.traces {
+            traces.send(applied.spans);
+        }
+        self.deadline = applied.next_deadline;
+        self.arm();
+    }
+
+    /// Hands a reply to its caller, or has the caller wait.
+    fn settle(&mut self, reply: Reply, to: ReplyTo) {
+        match reply {
+            Reply::Waiting(waiter) => {
+                self.waiters.park(waiter, to);
+                self.hub.intake.hurry();
+            }
+            reply => to.answer(Ok(reply)),
+        }
+    }
+
+    fn own_reply(&mut self, reply: &Reply) {
+        match reply {
+            Reply::InOffice(epoch) => self.become_leader(*epoch),
+            Reply::MoreIsDue => self.expire_due = true,
+            _ => {}
+        }
+    }
+
+    fn answer_reads(&self, reads: Vec<Read>) {
+        if reads.is_empty() {
+            return;
+        }
+        let state = self.hub.state.read();
+        for read in reads {
+            read(Ok(&state));
+        }
+    }
+
+    fn timer_rang(&mut self) {
+        self.armed = None;
+        let now = self.now();
+        let due = self.deadline.is_some_and(|deadline| now >= deadline);
+        if due && !self.expire_in_flight {
+            self.expire_due = true;
+        } else {
+            self.arm();
+        }
+    }
+
+    /// Sets the timer, unless it rings early enough anyway.
+    fn arm(&mut self) {
+        if !self.in_office || self.expire_due || self.expire_in_flight {
+            return;
+        }
+        let Some(deadline) = self.deadline else {
+            return;
+        };
+        if self.armed.is_none_or(|armed| armed > deadline) {
+            self.armed = Some(deadline);
+            let at = self.hub.clock.instant_of(deadline);
+            self.timer.as_mut().reset(at);
+        }
+    }
+}
+
+fn refuse(callers: Vec<ReplyTo>, reads: Vec<Read>, why: &SubmitError) {
+    for to in callers {
+        to.answer(Err(why.clone()));
+    }
+    for read in reads {
+        read(Err(why.clone()));
+    }
+}
+
+/// Waits for the oldest entry; it stays in the queue, so that this can be dropped.
+async fn next_done(in_flight: &mut VecDeque<InFlight>) -> Done {
+    let Some(oldest) = in_flight.front_mut() else {
+        return std::future::pending().await;
+    };
+    let failed = match &mut oldest.pending {
+        Pending::Entry(proposal, _) => match proposal.await {
+            Ok(applied) => return Done::Applied(applied),
+            Err(error) => error,
+        },
+        Pending::Barrier(barrier) => match barrier.await {
+            Ok(()) => return Done::Current,
+            Err(error) => error,
+        },
+        Pending::Refused(error) => error.take().unwrap_or(ProposeError::Unknown {
+            reason: "its refusal was told before".to_owned(),
+        }),
+    };
+    Done::Failed(failed)
+}

@@ -1,0 +1,181 @@
+//! A few figures of the last minutes, for the console's charts and alarms. Nothing is kept for each name
+//! or resource, so the cost is always the same.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use accede_core::Decision;
+use accede_log::LogStats;
+use accede_proto::v1::{Alarm, Figures, Overview};
+use tokio::time::sleep;
+
+use super::{
+    Timed,
+    alerts::{ALERTS, Value},
+};
+use crate::{
+    clock::{self, millis},
+    cluster,
+    context::ServerContext,
+    dispatch::orders::OrderCounts,
+    limits::{HISTORY_STEP, HISTORY_STEPS},
+    telemetry::backlog,
+};
+
+/// What grows counts from the start of the daemon.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sample {
+    uptime: Duration,
+    committed: u64,
+    rolled_back: u64,
+    pub(super) timed_out: u64,
+    pub(super) overloaded: u64,
+    pub(super) lost_branches: u64,
+    pub(super) waiting: u64,
+    pub(super) members_missing: usize,
+    pub(super) oldest_message_ms: u64,
+    pub(super) oldest_in_outbox_ms: u64,
+    pub(super) orders: OrderCounts,
+    pub(super) log: LogStats,
+}
+
+impl Sample {
+    fn take(hub: &ServerContext) -> Self {
+        let (voters, present) = hub.member.as_ref().map_or((1, 1), cluster::voters);
+        let (metrics, orders, now) = (&hub.metrics, hub.orders.counts(), hub.clock.moment());
+        let in_outbox = hub.outboxes.all().into_iter().map(|seen| seen.oldest_ms);
+        let state = hub.state.read();
+        let ages = state
+            .subscriptions()
+            .map(|(_, _, one)| backlog::oldest_ms(&state, one, now));
+        Self {
+            uptime: clock::now() - hub.started,
+            committed: metrics.times.count(Timed::Undecided(Decision::Commit)),
+            rolled_back: metrics.times.count(Timed::Undecided(Decision::RollBack)),
+            timed_out: metrics.timed_out.load(Relaxed),
+            overloaded: metrics.overloaded.load(Relaxed),
+            lost_branches: metrics.lost_branches.load(Relaxed),
+            waiting: state.counts().waiting,
+            members_missing: voters - present,
+            oldest_message_ms: ages.max().unwrap_or_default(),
+            oldest_in_outbox_ms: in_outbox.max().unwrap_or_default(),
+            orders,
+            log: hub.log.stats(),
+        }
+    }
+
+    /// The average.
+    pub(super) fn forced_write_since(&self, earlier: &Self) -> Duration {
+        let writes = (self.log.forced_writes - earlier.log.forced_writes).max(1);
+        (self.log.flush_time - earlier.log.flush_time).div_f64(writes as f64)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    samples: VecDeque<Sample>,
+    /// For how long each alert's figure has been above its bound.
+    above_for: [Option<Duration>; ALERTS.len()],
+}
+
+impl History {
+    /// Takes samples until the daemon ends, or is dropped.
+    pub(crate) fn keep(hub: &Arc<ServerContext>) {
+        let hub = Arc::downgrade(hub);
+        tokio::spawn(async move {
+            while let Some(hub) = hub.upgrade() {
+                let sample = Sample::take(&hub);
+                hub.history.lock().add(sample);
+                drop(hub);
+                sleep(HISTORY_STEP).await;
+            }
+        });
+    }
+
+    fn add(&mut self, new: Sample) {
+        let step = new.uptime - self.samples.back().unwrap_or(&new).uptime;
+        for (alert, above_for) in ALERTS.iter().zip(&mut self.above_for) {
+            let value = match alert.value {
+                Value::NotNeeded => continue,
+                Value::Now(value) => value(&new),
+                Value::Over(minutes, value) => {
+                    let is_within =
+                        |old: &&Sample| new.uptime - old.uptime <= Duration::from_mins(minutes);
+                    value(self.samples.iter().find(is_within).unwrap_or(&new), &new)
+                }
+            };
+            *above_for =
+                (value > alert.above).then(|| above_for.map_or(Duration::ZERO, |time| time + step));
+        }
+        if self.samples.len() > HISTORY_STEPS {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(new);
+    }
+
+    pub(crate) fn overview(&self) -> Overview {
+        let steps = self.samples.iter().zip(self.samples.iter().skip(1));
+        let history = steps.map(|(old, new)| Figures {
+            duration_ms: millis(new.uptime - old.uptime) as u32,
+            committed: new.committed - old.committed,
+            rolled_back: new.rolled_back - old.rolled_back,
+            waiting_requests: new.waiting,
+            forced_write_us: new.forced_write_since(old).as_micros() as u64,
+        });
+        let alarms = ALERTS
+            .iter()
+            .zip(self.above_for)
+            .filter_map(|(alert, time)| {
+                Some(Alarm {
+                    for_ms: millis(
+                        time.filter(|time| *time >= Duration::from_mins(alert.minutes))?,
+                    ),
+                    name: alert.name.to_owned(),
+                    critical: alert.critical,
+                    summary: alert.summary.to_owned(),
+                    action: alert.action.to_owned(),
+                    page: alert.page.to_owned(),
+                })
+            });
+        Overview {
+            history: history.collect(),
+            alarms: alarms.collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alarms_come_after_their_time_and_go_with_their_cause() {
+        let mut history = History::default();
+        for step in 0..1_000 {
+            let mut sample = Sample {
+                uptime: HISTORY_STEP * step,
+                ..Sample::default()
+            };
+            let second = sample.uptime.as_secs();
+            sample.orders.unattached = usize::from(second < 200);
+            sample.log.prepare_failures = u64::from(second > 1_000);
+            history.add(sample);
+            let alarms: String = history
+                .overview()
+                .alarms
+                .into_iter()
+                .map(|alarm| alarm.name)
+                .collect();
+            let expected = match second {
+                120..200 => "AccedeNoAgent",
+                1_001..=1_600 => "AccedeDiskNearlyFull",
+                _ => "",
+            };
+            assert_eq!(alarms, expected, "after {second} s");
+        }
+        assert_eq!(history.overview().history.len(), HISTORY_STEPS);
+    }
+}

@@ -1,0 +1,88 @@
+//! The series of subscriptions and outboxes: written by hand, because the exporter would go on showing
+//! those that are gone.
+
+use std::fmt::Write as _;
+
+use accede_core::State;
+
+use super::{Kind, Metric, help, table};
+use crate::{
+    clock::Moment,
+    telemetry::backlog::{self, Outboxes},
+};
+
+const OF_SUBSCRIPTIONS: [&Metric; 4] = [
+    &table::MESSAGES_WAITING,
+    &table::MESSAGES_OLDEST,
+    &table::MESSAGES_DELIVERED,
+    &table::MESSAGES_DROPPED,
+];
+const OF_DATABASES: [&Metric; 3] = [
+    &table::MESSAGES_UNSENT,
+    &table::MESSAGES_PARKED,
+    &table::OUTBOX_OLDEST,
+];
+
+/// Names with their values, in the order of the metrics.
+#[derive(Default)]
+pub(crate) struct MessageReading {
+    subscriptions: Vec<(String, [f64; OF_SUBSCRIPTIONS.len()])>,
+    databases: Vec<(String, [f64; OF_DATABASES.len()])>,
+}
+
+impl MessageReading {
+    pub(crate) fn new(state: &State, outboxes: &Outboxes, now: Moment) -> Self {
+        let subscriptions = state.subscriptions().map(|(_, name, subscription)| {
+            let values = [
+                subscription.waiting() as f64,
+                backlog::oldest_ms(state, subscription, now) as f64 / 1_000.0,
+                subscription.delivered() as f64,
+                subscription.dropped() as f64,
+            ];
+            (escaped(name), values)
+        });
+        let databases = outboxes.all().into_iter().map(|seen| {
+            let oldest = seen.oldest_ms as f64 / 1_000.0;
+            (
+                escaped(&seen.database),
+                [seen.unsent as f64, seen.parked as f64, oldest],
+            )
+        });
+        Self {
+            subscriptions: subscriptions.collect(),
+            databases: databases.collect(),
+        }
+    }
+
+    pub(super) fn render(&self, text: &mut String) {
+        render(text, OF_SUBSCRIPTIONS, &self.subscriptions);
+        render(text, OF_DATABASES, &self.databases);
+    }
+}
+
+/// A label's value as the text format wants it.
+fn escaped(name: &str) -> String {
+    name.replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('\n', "\\n")
+}
+
+fn render<const N: usize>(
+    text: &mut String,
+    metrics: [&Metric; N],
+    readings: &[(String, [f64; N])],
+) {
+    for (place, metric) in metrics.into_iter().enumerate() {
+        let kind = match metric.kind {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+        };
+        let Metric { name, label, .. } = metric;
+        // Writing to a text cannot fail.
+        let _ = writeln!(text, "# HELP {name} {}\n# TYPE {name} {kind}", help(metric));
+        for (of, values) in readings {
+            let value = values[place];
+            let _ = writeln!(text, "{name}{{{label}=\"{of}\"}} {value}");
+        }
+    }
+}

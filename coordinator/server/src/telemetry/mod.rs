@@ -1,0 +1,6 @@
+//! What operators see: metrics, traces and the archive.
+
+pub(crate) mod archive;
+pub(crate) mod backlog;
+pub(crate) mod metrics;
+pub(crate) mod traces;

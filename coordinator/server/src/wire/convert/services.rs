@@ -1,0 +1,114 @@
+//! Locks, keys and sequences between the wire and the state machine.
+
+use accede_core::{self as core, Claim, Command, Rejection, Reply, Sharing, Xid, limits};
+use accede_proto::v1::{self, Refusal, claim::State, transaction_event::Body};
+
+use super::{Checked, at_most, name, xid};
+use crate::wire::{refusal, submit_error::Answer};
+
+pub(crate) fn begin_under(begin: core::Begin, lock: Option<u64>) -> Checked<Command> {
+    Ok(match lock.map(xid).transpose()? {
+        Some(lock) => Command::BeginUnderLock(core::BeginUnderLock { begin, lock }),
+        None => Command::Begin(begin),
+    })
+}
+
+pub(crate) fn take_lock(wire: v1::TakeLock, term_ms: u32) -> Checked<Command> {
+    let sharing = match (wire.shared, wire.permits) {
+        (false, 0) => Sharing::Exclusive,
+        (true, 0) => Sharing::Shared,
+        (false, permits) => Sharing::Permits(permits),
+        (true, _) => {
+            return Err(
+                refusal::invalid("a lock is shared or has permits; leave one of them out").into(),
+            );
+        }
+    };
+    at_most(
+        "wait_ms",
+        wire.wait_ms as usize,
+        limits::MAX_LOCK_WAIT_MS as usize,
+    )?;
+    Ok(Command::TakeLock(core::TakeLock {
+        xid: xid(wire.xid)?,
+        sharing,
+        wait_ms: wire.wait_ms,
+        term_ms,
+    }))
+}
+
+pub(crate) fn claim_key(wire: v1::ClaimKey) -> Checked<Command> {
+    at_most("the key (in bytes)", wire.key.len(), limits::MAX_TEXT_BYTES)?;
+    Ok(Command::ClaimKey(core::ClaimKey {
+        xid: xid(wire.xid)?,
+        key: wire.key.into(),
+        content: wire.content,
+    }))
+}
+
+pub(crate) fn commit_with_result(wire: &v1::CommitWithResult) -> Checked<core::CommitWithResult> {
+    at_most(
+        "the result (in bytes)",
+        wire.result.len(),
+        limits::MAX_PAYLOAD_BYTES,
+    )?;
+    Ok(core::CommitWithResult {
+        xid: xid(wire.xid)?,
+        result: wire.result[..].into(),
+    })
+}
+
+pub(crate) fn take_numbers(wire: v1::TakeNumbers) -> Checked<Command> {
+    let sequence = name("sequence's name", wire.sequence)?.into();
+    Ok(Command::TakeNumbers(core::TakeNumbers {
+        sequence,
+        count: wire.count,
+        above: wire.above,
+    }))
+}
+
+/// What a session hears of its request for a lock, a key or numbers.
+pub(crate) fn event(xid: Option<Xid>, answer: Answer) -> Checked<Body> {
+    let claim = |state: State, result: &[u8]| {
+        Body::Claim(v1::Claim {
+            state: state.into(),
+            result: result.to_vec().into(),
+        })
+    };
+    Ok(match answer {
+        Ok(Reply::LockHeld { token }) => Body::HeldLock(v1::HeldLock {
+            lock: xid.map_or(0, Xid::get),
+            token,
+        }),
+        Ok(Reply::Numbers { last }) => Body::Numbers(v1::Numbers { last }),
+        Ok(Reply::Claimed(Claim::Fresh)) => claim(State::Fresh, &[]),
+        Ok(Reply::Claimed(Claim::Running)) => claim(State::Running, &[]),
+        Ok(Reply::Claimed(Claim::OtherContent)) => claim(State::OtherContent, &[]),
+        Ok(Reply::Claimed(Claim::Done(result))) => claim(State::Done, &result),
+        other => return Err(refused(xid, other)),
+    })
+}
+
+/// The usual texts speak of rows and local transactions, which these callers do not have.
+pub(crate) fn refused(xid: Option<Xid>, answer: Answer) -> Box<Refusal> {
+    let own = match &answer {
+        Ok(Reply::Refused(Rejection::LockWaitTimedOut { holder })) => Some(format!(
+            "others have the lock or wait for it, first {holder}; try again, or wait longer"
+        )),
+        Ok(Reply::Refused(Rejection::Deadlock { cycle })) => Some(format!(
+            "waiting for the lock would be a deadlock: {}; take locks in one order",
+            refusal::circle(cycle)
+        )),
+        Ok(Reply::Refused(Rejection::AlreadyDecided(_) | Rejection::Forgotten)) => xid.map(|xid| {
+            format!(
+                "{xid} was released, was lost or has rolled back; stop its work, and begin anew"
+            )
+        }),
+        _ => None,
+    };
+    let usual = refusal::of_answer(answer, xid, None);
+    Box::new(Refusal {
+        message: own.unwrap_or(usual.message),
+        ..usual
+    })
+}

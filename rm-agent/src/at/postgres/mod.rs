@@ -1,0 +1,11 @@
+//! Reads and rewrites PostgreSQL's SQL.
+
+pub(crate) mod analysis;
+pub(crate) mod functions;
+pub(super) mod insert;
+pub(crate) mod lexer;
+pub(super) mod locking;
+pub(crate) mod rewrite;
+pub(crate) mod settings;
+pub(super) mod spelling;
+pub(super) mod update;

@@ -1,0 +1,265 @@
+//! Parameters of PostgreSQL that a branch may set for its own local transaction.
+
+use sqlparser::ast::{Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Value};
+
+use crate::at::{
+    statement::Unsupported,
+    token::{Token, TokenKind},
+};
+
+/// What decides which table a name means, and whose rows are seen.
+pub(crate) const NAMES: &[&str] = &["search_path", "role"];
+
+/// How long statements wait for locks. A branch has a limit of its own for that.
+pub(crate) const LOCK_TIMEOUT: &str = "lock_timeout";
+
+/// Others that touch neither durability nor isolation, neither triggers nor the form in which values
+/// are written.
+const HARMLESS: &[&str] = &[
+    "application_name",
+    "client_min_messages",
+    "constraint_exclusion",
+    "cursor_tuple_fraction",
+    "datestyle",
+    "default_statistics_target",
+    "default_text_search_config",
+    "effective_cache_size",
+    "effective_io_concurrency",
+    "from_collapse_limit",
+    "gin_fuzzy_search_limit",
+    "hash_mem_multiplier",
+    "idle_in_transaction_session_timeout",
+    "intervalstyle",
+    "join_collapse_limit",
+    "maintenance_work_mem",
+    "plan_cache_mode",
+    "random_page_cost",
+    "row_security",
+    "seq_page_cost",
+    "statement_timeout",
+    "timezone",
+    "transaction_timeout",
+    "work_mem",
+];
+
+/// Families of them.
+const HARMLESS_FAMILIES: &[&str] = &[
+    "cpu_",
+    "enable_",
+    "geqo",
+    "jit",
+    "log_",
+    "max_parallel_",
+    "min_parallel_",
+    "parallel_",
+    "track_",
+];
+
+fn is_allowed(name: &str) -> bool {
+    let is_custom = || name.contains('.') && !name.starts_with("accede");
+    let starts = |family: &&str| name.starts_with(family);
+    is_custom()
+        || NAMES.contains(&name)
+        || name == LOCK_TIMEOUT
+        || HARMLESS.contains(&name)
+        || HARMLESS_FAMILIES.iter().any(starts)
+}
+
+const IN_OPTIONS: &str = "set it in the connection options of the pool";
+
+/// Whether a parameter may be set; `locally`: only until the local transaction ends.
+fn check(name: &str, locally: bool) -> Result<(), Unsupported> {
+    if name.starts_with("accede") {
+        return Err(Unsupported::new(
+            format!("the parameter {name}, which belongs to Accede"),
+            "choose another name",
+        ));
+    }
+    if !is_allowed(name) {
+        return Err(Unsupported::new(
+            format!(
+                "setting {name}, which may change durability, isolation, triggers or what texts \
+                 mean"
+            ),
+            IN_OPTIONS,
+        ));
+    }
+    if !locally {
+        return Err(Unsupported::new(
+            format!("setting {name} for the whole session, which others use afterwards"),
+            format!(
+                "use SET LOCAL or set_config('{name}', …, true), which end with the local \
+                 transaction, or {IN_OPTIONS}"
+            ),
+        ));
+    }
+    Ok(())
+}
+
+/// The parameters that a SET statement sets.
+pub(in crate::at) fn set(sql: &str, tokens: &[Token]) -> Result<Vec<String>, Unsupported> {
+    let is = |place: usize, word: &str| {
+        let token = tokens.get(place);
+        token.is_some_and(|token: &Token| token.is_word(sql, word))
+    };
+    if is(1, "CONSTRAINTS") {
+        return Ok(Vec::new());
+    }
+    let locally = is(1, "LOCAL");
+    let first = if locally || is(1, "SESSION") { 2 } else { 1 };
+    if is(first, "TRANSACTION") || is(first, "CHARACTERISTICS") {
+        return Err(Unsupported::new(
+            "SET TRANSACTION, which changes isolation",
+            IN_OPTIONS,
+        ));
+    }
+    let name = if is(first, "TIME") && is(first + 1, "ZONE") {
+        "timezone".to_owned()
+    } else if is(first, "SCHEMA") {
+        "search_path".to_owned()
+    } else {
+        let name = tokens.iter().skip(first).take_while(|token| {
+            let names = matches!(token.kind, TokenKind::Word | TokenKind::QuotedIdentifier);
+            (names || token.is_symbol('.')) && !token.is_word(sql, "TO")
+        });
+        // `SET ROLE admin` has its value behind the name, without a sign between them.
+        let mut parts: Vec<&str> = name.map(|token| &sql[token.span.clone()]).collect();
+        if parts.get(1).is_some_and(|part| *part != ".") {
+            parts.truncate(1);
+        }
+        parts.concat().replace('"', "").to_lowercase()
+    };
+    check(&name, locally)?;
+    Ok(vec![name])
+}
+
+/// The parameter that a call of `set_config` sets.
+pub(in crate::at) fn set_config(function: &Function) -> Result<String, Unsupported> {
+    let FunctionArguments::List(list) = &function.args else {
+        return Err(unclear());
+    };
+    let value = |argument: &FunctionArg| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expression)) => constant(expression),
+        _ => None,
+    };
+    let values: Vec<Option<Value>> = list.args.iter().map(value).collect();
+    match values.as_slice() {
+        [
+            Some(Value::SingleQuotedString(name)),
+            _,
+            Some(Value::Boolean(locally)),
+        ] => {
+            let name = name.to_lowercase();
+            check(&name, *locally).map(|()| name)
+        }
+        _ => Err(unclear()),
+    }
+}
+
+pub(in crate::at) fn unclear() -> Unsupported {
+    Unsupported::new(
+        "a call of set_config that does not say by constants what it sets and for how long",
+        "write SELECT set_config('app.user', $1, true), with the parameter's own name",
+    )
+}
+
+fn constant(expression: &Expr) -> Option<Value> {
+    match expression {
+        Expr::Value(value) => Some(value.value.clone()),
+        Expr::Cast { expr, .. } | Expr::Nested(expr) => constant(expr),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::analysis::analyse;
+    use crate::at::statement::{Analysis, Unsupported};
+
+    fn sets(sql: &str) -> Result<Vec<String>, Unsupported> {
+        match analyse(sql)? {
+            Analysis::Read(read) => Ok(read.uses.sets),
+            other => panic!("{sql}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn what_ends_with_the_transaction_may_be_set() {
+        for (sql, names) in [
+            ("SET LOCAL app.tenant = '1'", vec!["app.tenant"]),
+            ("set local \"App\".Tenant to 5", vec!["app.tenant"]),
+            (
+                "SET LOCAL statement_timeout TO '2s'",
+                vec!["statement_timeout"],
+            ),
+            ("SET LOCAL lock_timeout = 100", vec!["lock_timeout"]),
+            (
+                "SET LOCAL search_path TO tenant_7, public",
+                vec!["search_path"],
+            ),
+            ("SET LOCAL SCHEMA 'tenant_7'", vec!["search_path"]),
+            ("SET LOCAL ROLE authenticated", vec!["role"]),
+            ("SET LOCAL TIME ZONE 'UTC'", vec!["timezone"]),
+            ("SET LOCAL enable_seqscan = off", vec!["enable_seqscan"]),
+            ("SET CONSTRAINTS ALL DEFERRED", vec![]),
+            (
+                "SELECT set_config('app.user', $1, true), set_config('App.Role'::text, 'x', (true))",
+                vec!["app.role", "app.user"],
+            ),
+        ] {
+            assert_eq!(sets(sql).expect(sql), names, "{sql}");
+        }
+    }
+
+    #[test]
+    fn other_parameters_are_refused_by_their_names() {
+        for (sql, part) in [
+            (
+                "SET LOCAL synchronous_commit = off",
+                "setting synchronous_commit, which",
+            ),
+            (
+                "SET LOCAL session_replication_role = replica",
+                "session_replication_role",
+            ),
+            (
+                "SET LOCAL transaction_isolation = 'serializable'",
+                "transaction_isolation",
+            ),
+            (
+                "SET LOCAL standard_conforming_strings = off",
+                "standard_conforming_strings",
+            ),
+            ("SET LOCAL SESSION AUTHORIZATION joe", "setting session"),
+            ("SET LOCAL accede.before = 'x'", "belongs to Accede"),
+            ("SET app.tenant = '1'", "app.tenant for the whole session"),
+            (
+                "SET SESSION app.tenant = '1'",
+                "app.tenant for the whole session",
+            ),
+            ("SET ROLE admin", "role for the whole session"),
+            (
+                "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+                "SET TRANSACTION",
+            ),
+            (
+                "SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY",
+                "SET TRANSACTION",
+            ),
+            ("SELECT set_config('app.user', 'x', false)", "whole session"),
+            (
+                "SELECT set_config('synchronous_commit', 'off', true)",
+                "synchronous_commit",
+            ),
+            ("SELECT set_config($1, 'x', true)", "by constants"),
+            ("SELECT set_config('app.user', 'x', $1)", "by constants"),
+            (
+                "SELECT * FROM set_config('app.user', 'x', true)",
+                "by constants",
+            ),
+        ] {
+            let refused = sets(sql).expect_err(sql);
+            assert!(refused.part.contains(part), "{sql}: {refused:?}");
+        }
+    }
+}

@@ -1,0 +1,382 @@
+use bytes::Bytes;
+
+use super::*;
+use crate::at::{
+    codec::UndoTable,
+    row_history::State,
+    table::{Column, Equality, IncomingKey, ReferentialAction, UniqueIndex},
+};
+
+fn table() -> Arc<Table> {
+    let column = |name: &str| Column {
+        name: name.into(),
+        type_oid: 20,
+        type_name: "int8".into(),
+        as_text: false,
+        generated: false,
+        merges: false,
+        escrow: None,
+        identity_always: name == "identity",
+        equality: Equality::Bytes,
+    };
+    Arc::new(Table {
+        oid: 1,
+        storage: vec![1],
+        schema: "s".into(),
+        name: "t".into(),
+        columns: vec![
+            column("id"),
+            column("value"),
+            column("identity"),
+            column("referenced"),
+        ],
+        key: vec![0],
+        unique: Vec::new(),
+        incoming: vec![IncomingKey {
+            constraint: "fk".into(),
+            child: "s.child".into(),
+            child_columns: vec!["r".into()],
+            columns: vec![3],
+            on_delete: ReferentialAction::Refuse,
+            on_update: ReferentialAction::Change("CASCADE"),
+        }],
+        ..Table::default()
+    })
+}
+
+fn row(values: [u8; 4]) -> Option<RowImage> {
+    let values = values
+        .iter()
+        .map(|&v| Some(Bytes::copy_from_slice(&[v])))
+        .collect();
+    Some(RowImage { values })
+}
+
+#[test]
+fn keeps_one_net_change_per_row() {
+    let table = table();
+    let mut changes = Changes::default();
+    let mut record = |before, after| {
+        changes
+            .record(&table, before, after, false)
+            .expect("undoable")
+    };
+    record(row([1, 1, 0, 0]), row([1, 2, 0, 0]));
+    record(None, row([2, 0, 0, 0]));
+    record(row([3, 0, 0, 0]), None);
+    record(row([1, 2, 0, 0]), row([1, 3, 0, 0]));
+    record(row([2, 0, 0, 0]), None);
+    record(None, row([4, 0, 0, 0]));
+    record(row([4, 0, 0, 0]), row([4, 1, 0, 0]));
+    record(row([5, 0, 0, 0]), row([5, 0, 0, 0]));
+    assert_eq!(
+        changes.locks().exclusive.len(),
+        4,
+        "also the row that came and went"
+    );
+    let undo = changes.take_record();
+    let rows: Vec<_> = undo.tables[0]
+        .rows
+        .iter()
+        .map(|r| (r.order, &r.before, &r.after))
+        .collect();
+    assert_eq!(
+        rows,
+        [
+            (4, &row([1, 1, 0, 0]), &row([1, 3, 0, 0])),
+            (3, &row([3, 0, 0, 0]), &None),
+            (6, &None, &row([4, 1, 0, 0])),
+        ]
+    );
+}
+
+#[test]
+fn what_returns_to_its_start_leaves_nothing() {
+    let table = table();
+    let mut changes = Changes::default();
+    changes
+        .record(&table, row([1, 1, 0, 0]), row([1, 2, 0, 0]), false)
+        .expect("undoable");
+    changes
+        .record(&table, row([1, 2, 0, 0]), row([1, 1, 0, 0]), false)
+        .expect("undoable");
+    assert!(changes.is_empty());
+    assert!(changes.take_record().tables.is_empty());
+}
+
+#[test]
+fn refuses_rows_that_cannot_be_undone() {
+    let cases = [
+        (row([9, 1, 0, 0]), "primary key column id"),
+        (row([1, 1, 9, 0]), "identity"),
+        (row([1, 1, 0, 9]), "ON UPDATE CASCADE"),
+    ];
+    for (after, part) in cases {
+        let error = Changes::default()
+            .record(&table(), row([1, 1, 0, 0]), after, false)
+            .expect_err("cannot be undone");
+        assert!(error.to_string().contains(part), "{error}");
+    }
+}
+
+#[test]
+fn is_bounded() {
+    let table = table();
+    let mut changes = Changes::default();
+    let image = |number: u32, size: usize| {
+        let mut values = vec![Some(Bytes::copy_from_slice(&number.to_be_bytes())); 4];
+        values[1] = Some(Bytes::from(vec![0; size]));
+        Some(RowImage { values })
+    };
+    let error = (0..).find_map(|n| changes.record(&table, None, image(n, 0), false).err());
+    assert!(matches!(
+        error,
+        Some(Error::TooLarge {
+            limit: limits::MAX_ROWS_PER_BRANCH,
+            ..
+        })
+    ));
+    let error = Changes::default().record(&table, None, image(1, limits::MAX_UNDO_BYTES), false);
+    assert!(matches!(
+        error,
+        Err(Error::TooLarge {
+            limit: limits::MAX_UNDO_BYTES,
+            ..
+        })
+    ));
+}
+
+#[test]
+fn a_narrow_record_holds_keys_unique_and_changed_columns() {
+    let mut table = Table::clone(&table());
+    table.unique.push(UniqueIndex {
+        name: "u".into(),
+        columns: vec![2],
+        ..UniqueIndex::default()
+    });
+    let table = Arc::new(table);
+    let record = |narrow| {
+        let mut changes = Changes::default().narrow(narrow);
+        let mut record = |before, after| {
+            changes
+                .record(&table, before, after, false)
+                .expect("undoable")
+        };
+        record(row([1, 1, 0, 5]), row([1, 2, 0, 5]));
+        record(row([1, 2, 0, 5]), row([1, 3, 0, 5]));
+        record(None, row([2, 0, 1, 0]));
+        changes.take_record()
+    };
+    let names = |part: &UndoTable| {
+        let names = part.columns.iter().map(|column| column.name.to_string());
+        names.collect::<Vec<_>>().join(" ")
+    };
+    let whole = record(false);
+    assert_eq!(whole.tables.len(), 1);
+    let narrow = record(true);
+    let [other, changed] = &narrow.tables[..] else {
+        panic!("{narrow:?}")
+    };
+    assert_eq!(names(other), "id value identity referenced");
+    assert_eq!(names(changed), "id value identity");
+    let three = |values: [u8; 3]| {
+        let values = values.map(|v| Some(Bytes::copy_from_slice(&[v])));
+        let values = values.to_vec();
+        Some(RowImage { values })
+    };
+    let change = &changed.rows[0];
+    assert_eq!(change.before, three([1, 1, 0]));
+    assert_eq!(change.after, three([1, 3, 0]));
+}
+
+#[test]
+fn a_narrow_record_holds_what_the_database_needs_recorded() {
+    let mut table = Table::clone(&table());
+    table.recorded = vec![3, 2];
+    let table = Arc::new(table);
+    let mut changes = Changes::default().narrow(true);
+    changes
+        .record(&table, row([1, 1, 0, 5]), row([1, 2, 0, 5]), false)
+        .expect("undoable");
+    let record = changes.take_record();
+    assert_eq!(record.tables[0].columns.len(), 4);
+}
+
+/// `value` is unique.
+fn table_of_places() -> Arc<Table> {
+    let mut table = Table::clone(&table());
+    table.unique.push(UniqueIndex {
+        name: "u".into(),
+        columns: vec![1],
+        ..UniqueIndex::default()
+    });
+    table.incoming.clear();
+    Arc::new(table)
+}
+
+fn ways(record: &UndoRecord) -> Vec<RowHistory> {
+    let rows = record.tables.iter().flat_map(|table| &table.rows);
+    rows.filter_map(|row| row.way.clone()).collect()
+}
+
+/// A way with one state in between.
+fn way(began: u32, left: u32, image: Option<RowImage>) -> RowHistory {
+    let states = vec![State { image, left }];
+    RowHistory { began, states }
+}
+
+#[test]
+fn a_row_that_made_way_for_another_keeps_its_way() {
+    let table = table_of_places();
+    let mut changes = Changes::default().keep_ways();
+    let mut record = |before, after| {
+        let recorded = changes.record(&table, before, after, false);
+        recorded
+            .and_then(|()| changes.end_statement())
+            .expect("undoable");
+    };
+    record(row([1, 1, 0, 0]), row([1, 9, 0, 0]));
+    record(row([1, 9, 0, 0]), row([1, 9, 0, 5]));
+    record(row([2, 2, 0, 0]), row([2, 1, 0, 0]));
+    record(row([1, 9, 0, 5]), row([1, 2, 0, 5]));
+    let undo = changes.take_record();
+    assert_eq!(undo.ends, [1, 2, 3, 4]);
+    // The second row's only change says it all.
+    assert_eq!(ways(&undo), [way(1, 4, row([1, 9, 0, 5]))]);
+    assert_eq!(UndoRecord::decode(&undo.encode()), Ok(undo));
+}
+
+#[test]
+fn a_record_has_no_ways_where_none_is_needed() {
+    let table = table_of_places();
+    let record = |keep: bool, rows: &[(Option<RowImage>, Option<RowImage>)]| {
+        let changes = Changes::default();
+        let mut changes = if keep { changes.keep_ways() } else { changes };
+        for (before, after) in rows {
+            let recorded = changes.record(&table, before.clone(), after.clone(), false);
+            recorded
+                .and_then(|()| changes.end_statement())
+                .expect("undoable");
+        }
+        changes.take_record()
+    };
+    // Each row met the unique index once, or was there for a moment only.
+    let rows = [
+        (None, row([1, 1, 0, 0])),
+        (row([1, 1, 0, 0]), row([1, 1, 0, 7])),
+        (row([2, 2, 0, 0]), row([2, 3, 0, 0])),
+        (row([2, 3, 0, 0]), row([2, 3, 0, 7])),
+        (None, row([3, 8, 0, 0])),
+        (row([3, 8, 0, 0]), None),
+    ];
+    assert_eq!(record(true, &rows), record(false, &rows));
+    let exchange = [
+        (row([2, 2, 0, 0]), row([2, 3, 0, 0])),
+        (row([2, 3, 0, 0]), row([2, 4, 0, 0])),
+    ];
+    assert_ne!(record(true, &exchange), record(false, &exchange));
+}
+
+#[test]
+fn what_a_savepoint_takes_back_was_on_no_way() {
+    let table = table_of_places();
+    let mut changes = Changes::default().keep_ways();
+    let record = |changes: &mut Changes, before, after| {
+        let recorded = changes.record(&table, before, after, false);
+        recorded
+            .and_then(|()| changes.end_statement())
+            .expect("undoable");
+    };
+    record(&mut changes, row([1, 1, 0, 0]), row([1, 9, 0, 0]));
+    let mark = changes.mark();
+    record(&mut changes, row([1, 9, 0, 0]), row([1, 8, 0, 0]));
+    record(&mut changes, row([1, 8, 0, 0]), None);
+    record(&mut changes, row([2, 2, 0, 0]), row([2, 1, 0, 0]));
+    changes.take_back(mark);
+    record(&mut changes, row([1, 9, 0, 0]), row([1, 3, 0, 0]));
+    changes.release(1);
+    let undo = changes.take_record();
+    assert_eq!(undo.ends, [1, 2]);
+    assert_eq!(ways(&undo), [way(1, 2, row([1, 9, 0, 0]))]);
+    assert_eq!(undo.tables[0].rows.len(), 1);
+}
+
+/// Rows with a large value in their last column.
+fn document(id: u8, status: u8, body: u8, length: usize) -> Option<RowImage> {
+    let mut image = row([id, status, 0, 0])?;
+    image.values[3] = Some(Bytes::from(vec![body; length]));
+    Some(image)
+}
+
+fn documents() -> Arc<Table> {
+    let mut table = Table::clone(&table());
+    table.incoming.clear();
+    Arc::new(table)
+}
+
+#[test]
+fn only_what_is_recorded_counts() {
+    const LONG: usize = limits::MAX_UNDO_BYTES / 3;
+    let table = documents();
+    let mut changes = Changes::default().narrow(true);
+    for id in 0..200 {
+        let changed = (document(id, 1, 7, LONG), document(id, 2, 7, LONG));
+        let recorded = changes.record(&table, changed.0, changed.1, false);
+        recorded.expect("a status is short");
+    }
+    // Another one needs them all the same: two fit, each once.
+    for id in 0..2 {
+        let gone = changes.record(&table, document(id, 2, 7, LONG), None, false);
+        gone.expect("it fits");
+    }
+    let mark = changes.mark();
+    let mut delete = |id| changes.record(&table, document(id, 2, 7, LONG), None, false);
+    assert!(matches!(delete(2), Err(Error::TooLarge { .. })));
+    changes.take_back(mark);
+    changes.release(1);
+    let record = changes.take_record();
+    let [gone, changed] = &record.tables[..] else {
+        panic!("{} parts", record.tables.len())
+    };
+    assert_eq!(gone.rows[0].before, document(0, 1, 7, LONG));
+    assert_eq!(changed.rows.len(), 198);
+    assert_eq!(changed.columns.len(), 2);
+}
+
+#[test]
+fn a_value_that_another_row_changed_is_not_missed() {
+    let table = documents();
+    let mut changes = Changes::default().narrow(true);
+    let mut record = |before, after| {
+        let recorded = changes.record(&table, before, after, false);
+        recorded.expect("undoable");
+    };
+    record(document(1, 1, 7, 2_000), document(1, 2, 7, 2_000));
+    record(document(2, 1, 7, 2_000), document(2, 1, 8, 2_000));
+    // It was left out, and then changes.
+    record(document(3, 1, 7, 2_000), document(3, 2, 7, 2_000));
+    record(document(3, 2, 7, 2_000), document(3, 2, 9, 2_000));
+    let record = changes.take_record();
+    let names = |part: &UndoTable| {
+        let names = part.columns.iter().map(|column| column.name.to_string());
+        names.collect::<Vec<_>>().join(" ")
+    };
+    let parts: Vec<_> = record
+        .tables
+        .iter()
+        .map(|t| (names(t), t.rows.len()))
+        .collect();
+    assert_eq!(
+        parts,
+        [
+            ("id value referenced".to_owned(), 2),
+            ("id value".to_owned(), 1)
+        ]
+    );
+    let third = record.tables[0].rows[1]
+        .before
+        .as_ref()
+        .expect("it was there");
+    let (whole, body) = (document(3, 1, 7, 2_000), 3);
+    assert_eq!(third.values[2], whole.expect("a row").values[body]);
+}

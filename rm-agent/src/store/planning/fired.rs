@@ -1,0 +1,19 @@
+//! What fires triggers.
+
+use crate::at::codec::UndoTable;
+
+/// Kinds of changes, in the bits of PostgreSQL's `pg_trigger.tgtype`.
+pub(in crate::store) type Events = i16;
+pub(in crate::store) const INSERT: Events = 4;
+pub(in crate::store) const DELETE: Events = 8;
+pub(in crate::store) const UPDATE: Events = 16;
+
+/// What the undo of these rows does, as long as none of them is in another one's way.
+pub(in crate::store) fn by_undo(undo: &UndoTable) -> Events {
+    let of_row = undo.rows.iter().map(|row| match (&row.before, &row.after) {
+        (Some(_), Some(_)) => UPDATE,
+        (None, _) => DELETE,
+        (_, None) => INSERT,
+    });
+    of_row.fold(0, |all, events| all | events)
+}

@@ -1,0 +1,211 @@
+//! Who gets a connection first where there are fewer of them than transactions.
+//!
+//! 1. Transaction A has changed a row by one branch, and holds its row lock until it is decided.
+//! 2. Others change the same row, and wait at the coordinator for A, each on a connection.
+//! 3. A needs a connection for its next branch. If the others have all of them, nobody goes on.
+//!
+//! The coordinator ends that by refusing the others, which then run again. So that it hardly ever
+//! comes to it, those that have no branch yet take turns at places, and A goes past them. Once A
+//! had to wait all the same, one connection is left to its like for a while.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use accede_proto::Xid;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+
+use crate::{clock, limits};
+
+/// Transactions that have a branch of this process, each at a place that its name tells. One that
+/// lost it to another one waits among those that have none, which costs it time and nothing else.
+/// None needs to be taken out: names are never used again.
+static WITH_BRANCH: [AtomicU64; 4096] = [const { AtomicU64::new(0) }; 4096];
+
+fn slot(xid: Xid) -> &'static AtomicU64 {
+    // Spreads names that follow each other; the upper twelve bits are an index.
+    let mixed = xid.as_u64().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 52;
+    &WITH_BRANCH[usize::try_from(mixed).unwrap_or_default()]
+}
+
+/// The transaction has a branch now, and holds row locks.
+pub(in crate::store) fn note_branch(xid: Xid) {
+    slot(xid).store(xid.as_u64(), Ordering::Relaxed);
+}
+
+/// Whether others may wait for this transaction.
+pub(in crate::store) fn has_branch(xid: Option<Xid>) -> bool {
+    xid.is_some_and(|xid| slot(xid).load(Ordering::Relaxed) == xid.as_u64())
+}
+
+/// The places of one pool, as many as it has connections.
+#[derive(Debug)]
+pub(in crate::store) struct Admission {
+    free: Arc<Semaphore>,
+    several: bool,
+    /// Grows whenever a place becomes free.
+    freed: AtomicU64,
+    /// Whether `kept` says anything.
+    keeps: AtomicBool,
+    kept: Mutex<Kept>,
+}
+
+/// A place that is left free for transactions with a branch.
+#[derive(Debug, Default)]
+struct Kept {
+    until: Option<Instant>,
+    /// It was taken out of those that are free.
+    taken: bool,
+}
+
+/// A place that a transaction without a branch has.
+#[derive(Debug)]
+pub(in crate::store) struct Place {
+    permit: Option<OwnedSemaphorePermit>,
+    places: Arc<Admission>,
+}
+
+impl Admission {
+    pub(in crate::store) fn new(connections: u32) -> Arc<Self> {
+        let count = usize::try_from(connections).unwrap_or(Semaphore::MAX_PERMITS);
+        Arc::new(Self {
+            free: Arc::new(Semaphore::new(count.clamp(1, Semaphore::MAX_PERMITS))),
+            several: count > 1,
+            freed: AtomicU64::new(0),
+            keeps: AtomicBool::new(false),
+            kept: Mutex::default(),
+        })
+    }
+
+    fn place(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Place {
+        Place {
+            permit: Some(permit),
+            places: Arc::clone(self),
+        }
+    }
+
+    /// A free place, if there is one and nobody waits for it.
+    pub(in crate::store) fn take_free(self: &Arc<Self>) -> Option<Place> {
+        let permit = Arc::clone(&self.free).try_acquire_owned();
+        permit.ok().map(|permit| self.place(permit))
+    }
+
+    /// Waits for one, first come, first served. `None`: there was none in time.
+    pub(in crate::store) async fn take(self: &Arc<Self>, within: Duration) -> Option<Place> {
+        let began = clock::now();
+        let mut free = std::pin::pin!(Arc::clone(&self.free).acquire_owned());
+        let mut freed = self.freed.load(Ordering::Relaxed);
+        loop {
+            let left = within.saturating_sub(clock::now().saturating_duration_since(began));
+            match timeout(left.min(limits::PLACE_LOOK), &mut free).await {
+                Ok(permit) => return permit.ok().map(|permit| self.place(permit)),
+                Err(_) if left <= limits::PLACE_LOOK => return None,
+                Err(_) => {}
+            }
+            // A task that has the others may itself wait for the one that is kept: it may need two
+            // connections at once.
+            let now = self.freed.load(Ordering::Relaxed);
+            if now == freed {
+                self.keep_none();
+            }
+            freed = now;
+        }
+    }
+
+    /// A transaction with a branch had to wait: a place is left free from now on, for a while.
+    pub(in crate::store) fn keep_one(&self) {
+        if self.several {
+            self.kept.lock().until = Some(clock::now() + limits::PLACE_KEPT);
+            self.keeps.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn keep_none(&self) {
+        let kept = std::mem::take(&mut *self.kept.lock());
+        self.keeps.store(false, Ordering::Relaxed);
+        if kept.taken {
+            self.free.add_permits(1);
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let places = &self.places;
+        places.freed.fetch_add(1, Ordering::Relaxed);
+        if !places.keeps.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut kept = places.kept.lock();
+        let lasts = kept.until.is_some_and(|until| clock::now() < until);
+        if !lasts {
+            drop(kept);
+            return places.keep_none();
+        }
+        if !std::mem::replace(&mut kept.taken, true)
+            && let Some(permit) = self.permit.take()
+        {
+            permit.forget();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    const SOON: Duration = Duration::from_secs(20);
+
+    #[tokio::test]
+    async fn one_place_is_kept_once_somebody_had_to_wait() {
+        let places = Admission::new(2);
+        let both = [places.take_free(), places.take_free()];
+        assert!(both.iter().all(Option::is_some) && places.take_free().is_none());
+        places.keep_one();
+        drop(both);
+        let one = places.take_free();
+        assert!(one.is_some() && places.take_free().is_none());
+        // Who has it may wait for another one.
+        assert!(places.take(SOON).await.is_some(), "it is kept no longer");
+        drop(one);
+    }
+
+    #[tokio::test]
+    async fn the_only_place_is_never_kept() {
+        let places = Admission::new(1);
+        places.keep_one();
+        for _ in 0..3 {
+            drop(places.take_free().expect("free"));
+        }
+    }
+
+    #[tokio::test]
+    async fn who_comes_first_is_served_first() {
+        let places = Admission::new(1);
+        let only = places.take_free();
+        let mut first = std::pin::pin!(places.take(SOON));
+        assert!((&mut first).now_or_never().is_none());
+        drop(only);
+        assert!(places.take_free().is_none(), "somebody waits for it");
+        drop(first.await.expect("its turn"));
+        let _only = places.take_free().expect("free");
+        assert!(places.take(Duration::ZERO).await.is_none(), "not in time");
+    }
+
+    #[test]
+    fn a_transaction_is_known_by_its_branch() {
+        let [one, two] = [1 << 40, (1 << 40) + 1].map(|n| Xid::from_u64(n).expect("not zero"));
+        note_branch(one);
+        assert!(has_branch(Some(one)) && !has_branch(Some(two)) && !has_branch(None));
+    }
+}

@@ -1,0 +1,272 @@
+//! Lends connections, and keeps them at hand between transactions.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Instant,
+};
+
+use accede_proto::Xid;
+use parking_lot::Mutex;
+use sqlx::{Connection as _, Pool, pool::PoolConnection};
+
+use super::{
+    admission::{Admission, has_branch},
+    connection::{Lendable, PooledConnection},
+};
+use crate::store::transaction::nesting;
+use crate::{clock, error::Error, limits};
+
+/// A pool, and those of its connections that are kept at hand.
+///
+/// sqlx asks every connection that is given back whether it lives, which is a round
+/// trip for each transaction. One whose last message was just answered needs no such
+/// question, and the next transaction may have it at once. It goes back to the pool,
+/// which tests it, ends what is too old and serves the task that waits there:
+///
+/// - when a transaction waits for a connection,
+/// - after [`limits::LOANS`] transactions, so that others of the pool have their turn,
+/// - after [`limits::AT_HAND`] without use.
+pub(in crate::store) struct ConnectionCache<DB: Lendable> {
+    pool: Pool<DB>,
+    /// Off when the application has settings of its own for connections that are given back.
+    keeps: bool,
+    /// The application takes connections of the pool, too.
+    is_shared: bool,
+    /// For transactions that have no branch yet.
+    places: Arc<Admission>,
+    shelf: Mutex<Shelf<DB>>,
+}
+
+struct Shelf<DB: Lendable> {
+    /// The one used last is at the end, and is taken first.
+    kept: Vec<Kept<DB>>,
+    /// Transactions that wait for a connection of the pool.
+    waiting: usize,
+    /// A task looks after `kept`.
+    tended: bool,
+}
+
+struct Kept<DB: Lendable> {
+    connection: PoolConnection<DB>,
+    session: DB::Session,
+    loans: u32,
+    since: Instant,
+}
+
+impl<DB: Lendable> ConnectionCache<DB> {
+    pub(in crate::store) fn new(pool: Pool<DB>, keeps: bool) -> Arc<Self> {
+        Self::of(pool, keeps, true)
+    }
+
+    /// For a pool that only the agent uses.
+    pub(in crate::store) fn private(pool: Pool<DB>, keeps: bool) -> Arc<Self> {
+        Self::of(pool, keeps, false)
+    }
+
+    fn of(pool: Pool<DB>, keeps: bool, is_shared: bool) -> Arc<Self> {
+        let shelf = Shelf {
+            kept: Vec::new(),
+            waiting: 0,
+            tended: false,
+        };
+        Arc::new(Self {
+            places: Admission::new(pool.options().get_max_connections()),
+            pool,
+            keeps,
+            is_shared,
+            shelf: Mutex::new(shelf),
+        })
+    }
+
+    pub(in crate::store) fn pool(&self) -> &Pool<DB> {
+        &self.pool
+    }
+
+    /// A connection at hand, or one of the pool.
+    ///
+    /// # Errors
+    /// Those of [`Pool::acquire`].
+    pub(in crate::store) async fn lend(
+        self: &Arc<Self>,
+    ) -> Result<PooledConnection<DB>, sqlx::Error> {
+        let kept = {
+            let mut shelf = self.shelf.lock();
+            let kept = shelf.kept.pop();
+            shelf.waiting += usize::from(kept.is_none());
+            kept
+        };
+        if let Some(kept) = kept {
+            return Ok(PooledConnection::lent(
+                self,
+                kept.connection,
+                kept.session,
+                kept.loans,
+            ));
+        }
+        let _waiting = Waiting(self);
+        let connection = self.pool.acquire().await?;
+        Ok(PooledConnection::lent(
+            self,
+            connection,
+            DB::Session::default(),
+            0,
+        ))
+    }
+
+    /// The same for a transaction. One that has a branch, for whose row locks others may wait, goes
+    /// past those that have none.
+    ///
+    /// # Errors
+    /// Those of [`Pool::acquire`].
+    pub(in crate::store) async fn lend_to(
+        self: &Arc<Self>,
+        xid: Option<Xid>,
+    ) -> Result<PooledConnection<DB>, sqlx::Error> {
+        let began = clock::now();
+        if has_branch(xid) {
+            let held = self.lend().await?;
+            if clock::now().saturating_duration_since(began) >= limits::BLOCKED_AFTER {
+                self.places.keep_one();
+            }
+            return Ok(held);
+        }
+        let (place, held) = match self.places.take_free() {
+            Some(place) => (place, self.lend().await?),
+            None => {
+                let within = self.pool.options().get_acquire_timeout();
+                self.shelf.lock().waiting += 1;
+                let waiting = Waiting(self);
+                let place = self.places.take(within).await;
+                drop(waiting);
+                let place = place.ok_or(sqlx::Error::PoolTimedOut)?;
+                let left = within.saturating_sub(clock::now().saturating_duration_since(began));
+                let lent = tokio::time::timeout(left, self.lend()).await;
+                (place, lent.map_err(|_| sqlx::Error::PoolTimedOut)??)
+            }
+        };
+        Ok(held.with_place(place))
+    }
+
+    /// A transaction waits for a connection of the pool.
+    pub(in crate::store) fn is_waited_for(&self) -> bool {
+        self.shelf.lock().waiting > 0
+    }
+
+    /// A connection that was lent; if there was none in time, why.
+    ///
+    /// # Errors
+    /// [`Error::NoConnection`], and what the database said.
+    pub(in crate::store) async fn explained(
+        &self,
+        lent: Result<PooledConnection<DB>, sqlx::Error>,
+        resource: &Arc<str>,
+    ) -> Result<PooledConnection<DB>, Error> {
+        match lent {
+            Err(sqlx::Error::PoolTimedOut) => Err(self.why_none(resource).await),
+            lent => lent.map_err(Error::database("taking a connection")),
+        }
+    }
+
+    /// Why there was none in time. The pool itself only says that time is up.
+    async fn why_none(&self, resource: &Arc<str>) -> Error {
+        let most = self.pool.options().get_max_connections();
+        let reason = if self.pool.size() >= most {
+            format!("all {most} are in use; end transactions sooner, or allow more of them")
+        } else {
+            let options = self.pool.connect_options();
+            let connecting = DB::Connection::connect_with(&options);
+            match tokio::time::timeout(limits::CONNECT_PROBE, connecting).await {
+                Ok(Ok(_)) => "it could not be reached, but can be now; try again".to_owned(),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "it does not answer".to_owned(),
+            }
+        };
+        Error::NoConnection {
+            resource: Arc::clone(resource),
+            waited: self.pool.options().get_acquire_timeout(),
+            reason,
+        }
+    }
+
+    /// Keeps a connection at hand that is at rest, or gives it back to the pool.
+    pub(in crate::store) fn take_back(
+        self: &Arc<Self>,
+        connection: PoolConnection<DB>,
+        session: DB::Session,
+        loans: u32,
+    ) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+            // sqlx cannot take it back without one.
+            return drop(connection.detach());
+        };
+        if !self.keeps || loans >= limits::LOANS {
+            return self.give_back(connection);
+        }
+        let mut shelf = self.shelf.lock();
+        if shelf.waiting > 0 {
+            // To the pool, after the lock.
+            drop(shelf);
+            return self.give_back(connection);
+        }
+        shelf.kept.push(Kept {
+            connection,
+            session,
+            loans,
+            since: clock::now(),
+        });
+        if !std::mem::replace(&mut shelf.tended, true) {
+            runtime.spawn(tend(Arc::downgrade(self)));
+        }
+    }
+
+    /// Gives a connection without an open transaction back to the pool.
+    pub(in crate::store) fn give_back(&self, connection: PoolConnection<DB>) {
+        if self.is_shared {
+            nesting::leave(connection);
+        }
+    }
+
+    /// Gives back what nobody has used for a while; false if nothing is left.
+    fn give_back_unused(&self) -> bool {
+        let now = clock::now();
+        let mut shelf = self.shelf.lock();
+        let unused = |kept: &Kept<DB>| now.duration_since(kept.since) >= limits::AT_HAND;
+        let count = shelf.kept.iter().take_while(|kept| unused(kept)).count();
+        let unused: Vec<Kept<DB>> = shelf.kept.drain(..count).collect();
+        shelf.tended = !shelf.kept.is_empty();
+        let tended = shelf.tended;
+        drop(shelf);
+        for kept in unused {
+            self.give_back(kept.connection);
+        }
+        tended
+    }
+}
+
+impl<DB: Lendable> Drop for ConnectionCache<DB> {
+    fn drop(&mut self) {
+        // Perhaps without a runtime; closed like the idle ones of a pool that is dropped.
+        for kept in self.shelf.get_mut().kept.drain(..) {
+            drop(kept.connection.detach());
+        }
+    }
+}
+
+async fn tend<DB: Lendable>(lender: Weak<ConnectionCache<DB>>) {
+    loop {
+        tokio::time::sleep(limits::AT_HAND).await;
+        match lender.upgrade() {
+            Some(lender) if lender.give_back_unused() => {}
+            _ => return,
+        }
+    }
+}
+
+/// Counts a transaction that waits for the pool.
+struct Waiting<'a, DB: Lendable>(&'a ConnectionCache<DB>);
+
+impl<DB: Lendable> Drop for Waiting<'_, DB> {
+    fn drop(&mut self) {
+        self.0.shelf.lock().waiting -= 1;
+    }
+}

@@ -1,0 +1,298 @@
+//! Connections on loan: never reused with a transaction left open.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
+use sqlx::{Pool, pool::PoolConnection};
+
+use super::{admission::Place, cache::ConnectionCache};
+use crate::limits;
+use crate::store::{
+    dialect::{Driver, Steps},
+    transaction::{state::State, statement::Statement},
+};
+
+/// What differs between databases when a connection is given back.
+pub(in crate::store) trait Lendable: Driver {
+    /// What is known of a connection from one loan to the next, as long as it stays at hand.
+    type Session: Default + Send;
+
+    /// Whether the driver can go on after a call on the connection was dropped half-way.
+    const CONTINUES: bool = true;
+    /// The database may end a transaction by itself, and then refuses a rollback.
+    const ENDS_BY_ITSELF: bool = false;
+
+    /// Whether the connection is gone, so that another one may do better.
+    fn is_lost(_: &sqlx::Error) -> bool {
+        false
+    }
+
+    /// Whether a setting is not as it was, so that the connection must not be used again.
+    fn is_spoilt(_: &Self::Session) -> bool {
+        false
+    }
+
+    /// There is no open transaction any more.
+    fn rest(_: &mut Self::Session) {}
+
+    /// Ends whatever transaction is open, so that the connection may be reused.
+    fn roll_back<'c>(
+        connection: &'c mut Self::Connection,
+        session: &'c mut Self::Session,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
+}
+
+/// A connection on loan. Unless it was marked clean when it is dropped, it is
+/// closed instead of being given back.
+pub(in crate::store) struct PooledConnection<DB: Lendable> {
+    connection: Option<PoolConnection<DB>>,
+    clean: bool,
+    /// Something was sent since it was last known to be at rest.
+    touched: bool,
+    lender: Option<Arc<ConnectionCache<DB>>>,
+    session: DB::Session,
+    /// How often it was lent without a visit to the pool.
+    loans: u32,
+    /// What the transaction gives back after the connection.
+    place: Option<Place>,
+    /// A call on it was dropped half-way.
+    interrupted: bool,
+}
+
+impl<DB: Lendable> PooledConnection<DB> {
+    /// One that goes back to its pool.
+    pub(in crate::store) fn new(connection: PoolConnection<DB>) -> Self {
+        Self {
+            connection: Some(connection),
+            clean: true,
+            touched: false,
+            lender: None,
+            session: DB::Session::default(),
+            loans: 0,
+            place: None,
+            interrupted: false,
+        }
+    }
+
+    /// One that goes back to its lender. `loans`: how often it was lent without a visit to the
+    /// pool.
+    pub(in crate::store) fn lent(
+        lender: &Arc<ConnectionCache<DB>>,
+        connection: PoolConnection<DB>,
+        session: DB::Session,
+        loans: u32,
+    ) -> Self {
+        let mut held = Self::new(connection);
+        held.lender = Some(Arc::clone(lender));
+        held.session = session;
+        held.loans = loans;
+        held
+    }
+
+    /// `place`: what the transaction gives back after the connection.
+    pub(in crate::store) fn with_place(mut self, place: Place) -> Self {
+        self.place = Some(place);
+        self
+    }
+
+    /// What is known of it; nothing, if it comes from the pool.
+    pub(in crate::store) fn session(&mut self) -> &mut DB::Session {
+        &mut self.session
+    }
+
+    /// The connection itself.
+    pub(in crate::store) fn get(&mut self) -> &mut DB::Connection {
+        self.touched = true;
+        self.connection
+            .as_mut()
+            .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks")
+    }
+
+    /// The same, only to look at.
+    pub(in crate::store) fn peek(&self) -> &DB::Connection {
+        self.connection
+            .as_ref()
+            .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks")
+    }
+
+    /// Sends the message that opens a local transaction. A pooled connection may have died since
+    /// it was last used; nothing has happened on it yet, so another one takes its place.
+    pub(in crate::store) async fn first<T>(
+        &mut self,
+        pool: &Pool<DB>,
+        mut send: impl for<'c> FnMut(
+            &'c mut DB::Connection,
+            &DB::Session,
+        ) -> BoxFuture<'c, Result<T, sqlx::Error>>,
+    ) -> Result<T, sqlx::Error> {
+        let mut renewals = pool.size();
+        loop {
+            self.soil();
+            self.touched = true;
+            let connection = self
+                .connection
+                .as_mut()
+                .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks");
+            match send(connection, &self.session).await {
+                Err(error) if renewals > 0 && DB::is_lost(&error) => {
+                    renewals -= 1;
+                    self.renew(pool).await?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Runs a statement as it is. Notices if it is dropped while the database's answer comes.
+    pub(in crate::store) fn fetch_many(&mut self, statement: Statement<DB>) -> Steps<'_, DB> {
+        self.touched = true;
+        let interrupted = &mut self.interrupted;
+        let connection = self
+            .connection
+            .as_mut()
+            .expect("after `drop`, `close`, `abandon` or a failed `renew` nobody asks");
+        let mut steps = DB::fetch_many(connection, statement);
+        if DB::CONTINUES {
+            return steps;
+        }
+        stream::poll_fn(move |context| {
+            let step = steps.poll_next_unpin(context);
+            *interrupted = step.is_pending();
+            step
+        })
+        .boxed()
+    }
+
+    /// A call on it was dropped half-way.
+    pub(in crate::store) fn interrupt(&mut self) {
+        self.interrupted = true;
+    }
+
+    /// The same, if the transaction on it is in such a state.
+    pub(in crate::store) fn note_interruption(&mut self, state: &State) {
+        self.interrupted |= *state == State::Busy;
+    }
+
+    /// Whether the driver can send something else.
+    pub(in crate::store) fn can_go_on(&self) -> bool {
+        (DB::CONTINUES || !self.interrupted) && !DB::is_spoilt(&self.session)
+    }
+
+    /// From now on there may be an open transaction.
+    pub(in crate::store) fn soil(&mut self) {
+        self.clean = false;
+    }
+
+    /// There certainly is no open transaction, and no answer is under way.
+    pub(in crate::store) fn clean(&mut self) {
+        self.clean = true;
+        self.touched = false;
+        DB::rest(&mut self.session);
+    }
+
+    /// Rolls back; on success the connection may be reused.
+    ///
+    /// # Errors
+    /// When the connection broke; then the database rolls back by itself.
+    pub(in crate::store) async fn roll_back(&mut self) -> Result<(), sqlx::Error> {
+        if !self.can_go_on() {
+            self.close().await;
+            return Ok(());
+        }
+        if !self.clean && self.connection.is_some() {
+            self.touched = true;
+            if let Some(connection) = self.connection.as_mut() {
+                let rolled_back = DB::roll_back(connection, &mut self.session).await;
+                if DB::ENDS_BY_ITSELF && rolled_back.is_err() {
+                    self.close().await;
+                    return Ok(());
+                }
+                rolled_back?;
+            }
+            self.clean();
+        }
+        Ok(())
+    }
+
+    /// Closes the connection, which proved to be broken, and takes another.
+    ///
+    /// # Errors
+    /// Those of [`Pool::acquire`].
+    pub(in crate::store) async fn renew(&mut self, pool: &Pool<DB>) -> Result<(), sqlx::Error> {
+        // First out, then in: it may be the pool's only one.
+        self.close().await;
+        self.connection = Some(pool.acquire().await?);
+        self.clean();
+        self.session = DB::Session::default();
+        self.loans = 0;
+        Ok(())
+    }
+
+    /// Closes the connection, which rolls back.
+    pub(in crate::store) async fn close(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            let _ = connection.close().await;
+        }
+        DB::rest(&mut self.session);
+    }
+
+    /// Moves the connection on, with whatever is open on it. Here is none afterwards.
+    pub(in crate::store) fn take(&mut self) -> Self {
+        Self {
+            connection: self.connection.take(),
+            clean: std::mem::replace(&mut self.clean, true),
+            touched: true,
+            lender: self.lender.take(),
+            session: std::mem::take(&mut self.session),
+            loans: self.loans,
+            place: self.place.take(),
+            interrupted: self.interrupted,
+        }
+    }
+
+    /// For destructors: rolls back in the background if there is a runtime,
+    /// else the connection is closed, which rolls back too.
+    pub(in crate::store) fn abandon(&mut self) {
+        if self.clean {
+            return;
+        }
+        let mut held = self.take();
+        if held.connection.is_none() {
+            return;
+        }
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                let rollback =
+                    tokio::time::timeout(limits::DROP_ROLLBACK_TIMEOUT, held.roll_back());
+                if !matches!(rollback.await, Ok(Ok(()))) {
+                    tracing::debug!("closing a connection whose rollback did not finish");
+                }
+            });
+        }
+    }
+}
+
+impl<DB: Lendable> Drop for PooledConnection<DB> {
+    fn drop(&mut self) {
+        let Some(mut connection) = self.connection.take() else {
+            return;
+        };
+        if !self.clean {
+            connection.close_on_drop();
+        } else if let (Some(lender), false) = (&self.lender, self.touched) {
+            let session = std::mem::take(&mut self.session);
+            lender.take_back(connection, session, self.loans + 1);
+        } else if let Some(lender) = &self.lender {
+            lender.give_back(connection);
+        }
+    }
+}
+
+impl<DB: Lendable> std::fmt::Debug for PooledConnection<DB> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Held")
+            .field("clean", &self.clean)
+            .field("loans", &self.loans)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,48 @@
+//! A value that is made anew now and then while others still hold references to the former one.
+
+use std::sync::OnceLock;
+
+/// Former values live as long as this does: for what changes a few times in the life of a process.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Newest<T> {
+    value: T,
+    next: OnceLock<Box<Self>>,
+}
+
+impl<T: Default> Newest<T> {
+    pub(in crate::store) fn get(&self) -> &T {
+        &self.last().value
+    }
+
+    /// From now on [`get`](Self::get) finds a fresh value.
+    pub(in crate::store) fn renew(&self) {
+        while self.last().next.set(Box::default()).is_err() {}
+    }
+
+    fn last(&self) -> &Self {
+        let mut last = self;
+        while let Some(next) = last.next.get() {
+            last = next;
+        }
+        last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_former_value_stays_as_it_was() {
+        let newest = Newest::<Cell<u8>>::default();
+        let former = newest.get();
+        former.set(1);
+        newest.renew();
+        assert_eq!((former.get(), newest.get().get()), (1, 0));
+        newest.renew();
+        newest.get().set(2);
+        assert_eq!(newest.get().get(), 2);
+    }
+}

@@ -1,0 +1,55 @@
+//! What the databases share when they are checked at start.
+
+use crate::{error::Error, limits};
+
+/// The version of the tables that this library writes.
+const SCHEMA_VERSION: i64 = 1;
+
+/// Gives up on a check after a while.
+///
+/// # Errors
+/// Those of the check, or that its time is up.
+pub(in crate::store) async fn in_time(
+    check: impl Future<Output = Result<(), Error>>,
+) -> Result<(), Error> {
+    tokio::time::timeout(limits::START_CHECK_TIMEOUT, check)
+        .await
+        .unwrap_or_else(|_| Err(failed()(sqlx::Error::PoolTimedOut)))
+}
+
+pub(in crate::store) fn failed() -> impl FnOnce(sqlx::Error) -> Error {
+    Error::database("checking the database at start")
+}
+
+pub(in crate::store) fn missing(reason: String) -> Result<(), Error> {
+    Err(Error::Schema { reason })
+}
+
+/// Seata's table has the same name, and XIDs as text.
+pub(in crate::store) fn wrong_type(
+    table: &str,
+    column: &str,
+    found: &str,
+    expected: &str,
+) -> Result<(), Error> {
+    if (table, column) == ("undo_log", "xid") && found.contains("char") {
+        return Err(Error::Configuration(
+            "the table undo_log is that of Seata. Its clients and this agent do not see each other's row \
+             locks, so they must not change the same tables: give this service a database of its own"
+                .to_owned(),
+        ));
+    }
+    missing(format!("{table}.{column} has type {found}, not {expected}"))
+}
+
+/// Looks at the highest version in `accede_meta`.
+pub(in crate::store) fn check_version(found: Option<i64>) -> Result<(), Error> {
+    match found {
+        Some(SCHEMA_VERSION) => Ok(()),
+        Some(newer) if newer > SCHEMA_VERSION => Err(Error::Configuration(format!(
+            "accede_meta has schema version {newer}, this library knows {SCHEMA_VERSION}: \
+             update the service"
+        ))),
+        _ => missing("accede_meta holds no row of this version".to_owned()),
+    }
+}

@@ -1,0 +1,331 @@
+//! The table of fences.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use sqlx::{Connection as _, Pool};
+use uuid::Uuid;
+
+use super::{FencedTransaction, Fences, Opened, Promise, Status, Tried};
+use crate::{
+    error::Error,
+    store::{
+        phase_two::finish::{BranchKey, PhaseTwoError},
+        pool::{AtPool, connection::PooledConnection},
+        tables::own_tables::OwnTables,
+        transaction::{branch::left, nesting, outcome::NotCommitted, watch::Watch},
+    },
+};
+
+const TABLE: &str = "accede_fence";
+/// sqlx rolls everything back when a call of `begin()` fails or is dropped half-way.
+const ROLLED_BACK: &str = "it was rolled back when the handler failed to begin a savepoint";
+
+impl<DB: OwnTables> Fences for AtPool<DB> {
+    type Transaction = FencedTransaction<DB>;
+
+    fn begin(&self, patience: Duration) -> BoxFuture<'_, Result<FencedTransaction<DB>, Error>> {
+        Box::pin(async move {
+            let held = self.lend().await?;
+            begin(self, held, self.plain(), patience).await
+        })
+    }
+
+    fn begin_step(
+        &self,
+        patience: Duration,
+    ) -> BoxFuture<'_, Result<FencedTransaction<DB>, PhaseTwoError>> {
+        Box::pin(async move {
+            let begun = async {
+                let held = self.lend_to_step().await?;
+                begin(self, held, self.steps(), patience).await
+            };
+            begun.await.map_err(|error| match error {
+                Error::Database { source, .. } => DB::failure_of_handler(&source),
+                other => PhaseTwoError::Failed {
+                    reason: other.to_string(),
+                },
+            })
+        })
+    }
+
+    fn join(transaction: &mut FencedTransaction<DB>, key: BranchKey) {
+        transaction.key = Some(key);
+        transaction.is_undecided = true;
+    }
+
+    fn backend(transaction: &FencedTransaction<DB>) -> Option<i64> {
+        transaction.begun.as_ref()?.backend
+    }
+
+    fn commit_tried<'t>(
+        &'t self,
+        transaction: &'t mut FencedTransaction<DB>,
+        tried: Tried<'t>,
+    ) -> BoxFuture<'t, Result<(), NotCommitted>> {
+        Box::pin(async move {
+            let FencedTransaction { held, begun, .. } = transaction;
+            let broken = |reason: &str| NotCommitted {
+                error: Error::Broken {
+                    reason: reason.to_owned(),
+                },
+                certain: true,
+            };
+            let begun = begun
+                .as_ref()
+                .ok_or_else(|| broken("it has not begun as a try"))?;
+            if !held.peek().is_in_transaction() {
+                return Err(broken(ROLLED_BACK));
+            }
+            let insert = format!(
+                "INSERT INTO {} (xid, branch_id, status, resource, payload, created) \
+                 VALUES ({}, {}, {}, {}, {}, {})",
+                DB::table(self, TABLE),
+                tried.key.xid_column(),
+                tried.key.branch_column(),
+                Status::Tried.column(),
+                DB::text(tried.resource),
+                tried.payload.map_or_else(|| "NULL".to_owned(), DB::bytes),
+                DB::in_time(begun, left(begun.at, tried.sent, tried.give_up)),
+            );
+            let watch = Watch::new(self, Some(tried.key.xid), begun.backend);
+            let commit = DB::commit_with(held, tried.key.xid, begun, insert);
+            watch.over(commit).await?;
+            held.clean();
+            Ok(())
+        })
+    }
+
+    fn open<'t>(
+        &'t self,
+        key: BranchKey,
+        resource: &'t str,
+    ) -> BoxFuture<'t, Opened<FencedTransaction<DB>>> {
+        // One that is there is locked and shown as it is. One whose transaction is committing at
+        // this moment is waited for.
+        let enter = enter::<DB>(TABLE, key, resource, Status::Barred);
+        Box::pin(async move {
+            let (mut held, rows) = DB::open(self, enter).await?;
+            nesting::enter::<DB>(held.get())
+                .await
+                .map_err(|error| DB::failure(&error))?;
+            let status = status::<DB>(&rows)?;
+            let transaction = FencedTransaction {
+                pool: self.clone(),
+                held,
+                begun: None,
+                key: Some(key),
+                is_undecided: false,
+            };
+            Ok((transaction, status))
+        })
+    }
+
+    fn claim<'t>(
+        &'t self,
+        transaction: &'t mut FencedTransaction<DB>,
+        key: BranchKey,
+        resource: &'t str,
+    ) -> BoxFuture<'t, Result<Status, PhaseTwoError>> {
+        let enter = enter::<DB>(&DB::table(self, TABLE), key, resource, Status::Running);
+        Box::pin(async move {
+            transaction.key = Some(key);
+            let rows = DB::ask(transaction.held.get(), enter).await;
+            status::<DB>(&rows.map_err(|error| DB::failure(&error))?)
+        })
+    }
+
+    fn payload<'t>(
+        &'t self,
+        transaction: &'t mut FencedTransaction<DB>,
+        key: BranchKey,
+    ) -> BoxFuture<'t, Result<Option<Vec<u8>>, PhaseTwoError>> {
+        let select = format!(
+            "SELECT payload FROM {} WHERE {}{}",
+            DB::table(self, TABLE),
+            is_of(key),
+            DB::AS_LOCKED,
+        );
+        Box::pin(async move {
+            let read = async {
+                let rows = DB::ask(transaction.held.get(), select).await?;
+                let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
+                DB::read_bytes(row, 0)
+            };
+            read.await.map_err(|error| DB::failure(&error))
+        })
+    }
+
+    fn receive<'t>(
+        &'t self,
+        transaction: &'t mut FencedTransaction<DB>,
+        message: Uuid,
+        subscription: &'t str,
+    ) -> BoxFuture<'t, Result<bool, PhaseTwoError>> {
+        let insert = format!(
+            "INSERT INTO {} (message_id, subscription) VALUES ('{message}', {})",
+            DB::table(self, "accede_inbox"),
+            DB::text(subscription),
+        );
+        Box::pin(async move {
+            match DB::send(transaction.held.get(), insert).await {
+                Ok(_) => Ok(true),
+                Err(sqlx::Error::Database(error)) if error.is_unique_violation() => Ok(false),
+                Err(error) => Err(DB::failure(&error)),
+            }
+        })
+    }
+
+    fn close<'t>(
+        &'t self,
+        transaction: &'t mut FencedTransaction<DB>,
+        key: BranchKey,
+        status: Option<Status>,
+        payload: Option<&'t [u8]>,
+    ) -> BoxFuture<'t, Result<(), PhaseTwoError>> {
+        let update = status.map_or_else(String::new, |status| {
+            let payload = payload.map_or_else(String::new, |payload| {
+                format!(", payload = {}", DB::bytes(payload))
+            });
+            format!(
+                "UPDATE {} SET status = {}, created = {}{payload} WHERE {}; ",
+                DB::table(self, TABLE),
+                status.column(),
+                DB::NOW,
+                is_of(key),
+            )
+        });
+        Box::pin(commit_after(transaction, update))
+    }
+
+    fn commit_received<'t>(
+        &'t self,
+        transaction: &'t mut FencedTransaction<DB>,
+    ) -> BoxFuture<'t, Result<(), PhaseTwoError>> {
+        // If the handler has ignored a failed statement, PostgreSQL rolls back at a lone COMMIT without an
+        // error. Any other statement fails.
+        Box::pin(commit_after(transaction, "SELECT 1; ".to_owned()))
+    }
+
+    fn promises<'t>(
+        &'t self,
+        resource: &'t str,
+        older_than: Duration,
+        limit: usize,
+    ) -> BoxFuture<'t, Result<Vec<Promise>, PhaseTwoError>> {
+        Box::pin(async move {
+            let rows = DB::look(
+                self.phase_two(),
+                promises::<DB>(resource, older_than, limit),
+            )
+            .await;
+            let rows = rows.map_err(|error| DB::failure(&error))?;
+            let read = |row: &DB::Row| {
+                let number = |column| DB::read_int(row, column);
+                let (key, status) = ((number(0)?, number(1)?), number(2)?);
+                Ok(Promise::read(
+                    key,
+                    status,
+                    number(3)?,
+                    DB::read_bytes(row, 4)?,
+                ))
+            };
+            let found: Result<Vec<Option<Promise>>, sqlx::Error> = rows.iter().map(read).collect();
+            let found = found.map_err(|error| DB::failure(&error))?;
+            Ok(found.into_iter().flatten().collect())
+        })
+    }
+
+    fn roll_back(transaction: &mut FencedTransaction<DB>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if transaction.begun.is_none() {
+                return DB::give_back(&mut transaction.held).await;
+            }
+            if transaction.held.roll_back().await.is_err() {
+                transaction.held.close().await;
+            }
+        })
+    }
+
+    fn failure(error: &sqlx::Error) -> PhaseTwoError {
+        DB::failure_of_handler(error)
+    }
+}
+
+async fn commit_after<DB: OwnTables>(
+    transaction: &mut FencedTransaction<DB>,
+    last: String,
+) -> Result<(), PhaseTwoError> {
+    if !transaction.is_in_transaction() {
+        return Err(PhaseTwoError::Failed {
+            reason: format!("the local transaction cannot commit: {ROLLED_BACK}"),
+        });
+    }
+    let commit = DB::commit_fenced(transaction.begun.is_some());
+    let closed = DB::send(transaction.held.get(), last + commit);
+    closed.await.map_err(|error| DB::failure(&error))?;
+    transaction.held.clean();
+    Ok(())
+}
+
+async fn begin<DB: OwnTables>(
+    at: &AtPool<DB>,
+    mut held: PooledConnection<DB>,
+    of: &Pool<DB>,
+    patience: Duration,
+) -> Result<FencedTransaction<DB>, Error> {
+    let begun = DB::begin_try(at, &mut held, of, patience).await?;
+    nesting::enter::<DB>(held.get())
+        .await
+        .map_err(Error::database("beginning the branch"))?;
+    Ok(FencedTransaction {
+        pool: at.clone(),
+        held,
+        begun: Some(begun),
+        key: None,
+        is_undecided: false,
+    })
+}
+
+/// Writes a branch's row with this status if it is not there, locks it, and shows its status.
+fn enter<DB: OwnTables>(table: &str, key: BranchKey, resource: &str, otherwise: Status) -> String {
+    let insert = format!(
+        "INSERT INTO {table} (xid, branch_id, status, resource, created) \
+         VALUES ({}, {}, {}, {}, {})",
+        key.xid_column(),
+        key.branch_column(),
+        otherwise.column(),
+        DB::text(resource),
+        DB::NOW,
+    );
+    DB::enter(insert, table, key)
+}
+
+fn is_of(key: BranchKey) -> String {
+    let (xid, branch) = (key.xid_column(), key.branch_column());
+    format!("xid = {xid} AND branch_id = {branch}")
+}
+
+fn status<DB: OwnTables>(rows: &[DB::Row]) -> Result<Status, PhaseTwoError> {
+    let row = rows.last().ok_or_else(|| PhaseTwoError::Failed {
+        reason: "the database did not show the branch's row of accede_fence".to_owned(),
+    })?;
+    Status::read(DB::read_int(row, 0).map_err(|error| DB::failure(&error))?)
+}
+
+/// Asks what is promised or pre-committed. In the words of the index `accede_fence_open`, so that
+/// the database finds it there.
+pub(in crate::store) fn promises<DB: OwnTables>(
+    resource: &str,
+    older_than: Duration,
+    limit: usize,
+) -> String {
+    format!(
+        "SELECT xid, branch_id, status, {}, payload FROM accede_fence \
+         WHERE resource = {} AND payload IS NOT NULL AND status IN (0, 4) AND {} \
+         ORDER BY created LIMIT {limit}",
+        DB::age_ms("created"),
+        DB::text(resource),
+        DB::is_older("created", older_than),
+    )
+}

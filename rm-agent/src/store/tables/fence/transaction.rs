@@ -1,0 +1,100 @@
+//! The local transaction that handlers get.
+
+use accede_proto::Xid;
+
+use crate::store::{
+    dialect::Steps,
+    phase_two::finish::BranchKey,
+    pool::{AtPool, connection::PooledConnection},
+    tables::own_tables::{Begun, OwnTables},
+    transaction::statement::Statement,
+};
+
+/// A local transaction in which a handler does its work.
+///
+/// Statements go to it like to sqlx's own transaction, `.execute(&mut *tx)`; it
+/// dereferences to the connection. It is committed by this library, in the same step as
+/// the row that says how far the branch is: run no `COMMIT` or `ROLLBACK` in it. Savepoints
+/// are fine (`tx.begin()` with [`sqlx::Connection`]).
+pub struct FencedTransaction<DB: OwnTables> {
+    pub(super) pool: AtPool<DB>,
+    pub(super) held: PooledConnection<DB>,
+    /// Of a try; `None`: it finishes a branch.
+    pub(super) begun: Option<Begun<DB>>,
+    pub(super) key: Option<BranchKey>,
+    /// The global decision is still to come, and what is done here may be taken back without a trace.
+    /// Not so with a step of a saga, which takes effect at once.
+    pub(super) is_undecided: bool,
+}
+
+impl<DB: OwnTables> FencedTransaction<DB> {
+    /// The global transaction. `None` only before the branch is registered, when no
+    /// handler has it yet.
+    #[must_use]
+    pub fn xid(&self) -> Option<Xid> {
+        self.key.map(|key| key.xid)
+    }
+
+    /// The branch's number in it, from 1.
+    #[must_use]
+    pub fn branch(&self) -> Option<u32> {
+        self.key.map(|key| key.branch)
+    }
+
+    /// The branch for whose decision messages wait, if the transaction works for one.
+    pub(crate) fn undecided(&self) -> Option<(Xid, Option<u32>)> {
+        let key = self.key.filter(|_| self.is_undecided)?;
+        Some((key.xid, Some(key.branch)))
+    }
+
+    pub(in crate::store) fn pool(&self) -> &AtPool<DB> {
+        &self.pool
+    }
+
+    pub(crate) fn connection(&mut self) -> &mut DB::Connection {
+        self.held.get()
+    }
+
+    #[expect(
+        clippy::unused_async,
+        reason = "other transactions look at a statement first"
+    )]
+    pub(in crate::store) async fn start(
+        &mut self,
+        statement: Statement<DB>,
+    ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        Ok(DB::fetch_many(self.held.get(), statement))
+    }
+}
+
+impl<DB: OwnTables> std::fmt::Debug for FencedTransaction<DB> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FencedTransaction")
+            .field("branch", &self.key)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<DB: OwnTables> std::ops::Deref for FencedTransaction<DB> {
+    type Target = DB::Connection;
+
+    fn deref(&self) -> &DB::Connection {
+        self.held.peek()
+    }
+}
+
+impl<DB: OwnTables> std::ops::DerefMut for FencedTransaction<DB> {
+    fn deref_mut(&mut self) -> &mut DB::Connection {
+        self.held.get()
+    }
+}
+
+impl<DB: OwnTables> Drop for FencedTransaction<DB> {
+    fn drop(&mut self) {
+        // What finishes branches has few connections with settings of their own: one that
+        // is not given back clean is closed.
+        if self.begun.is_some() {
+            self.held.abandon();
+        }
+    }
+}

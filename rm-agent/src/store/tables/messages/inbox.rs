@@ -1,0 +1,114 @@
+//! The tables `accede_inbox` and `accede_answer`: which messages and requests have taken effect, and what
+//! the requests were answered.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use uuid::Uuid;
+
+use super::{Done, MessageTables as _, finds, missing};
+use crate::{
+    limits::{ANSWERS_GO_EARLIER, INBOX_DELETE_BATCH},
+    store::{pool::AtPool, tables::own_tables::OwnTables, transaction::AtConnection},
+};
+
+#[async_trait]
+pub(crate) trait Inbox {
+    /// Notes, in a branch of the task's global transaction, that a subscription has received a message.
+    /// False: it is noted already.
+    async fn note_in_branch(&self, message: Uuid, subscription: &str) -> sqlx::Result<bool>;
+
+    /// Deletes what was received so long ago that it cannot come again.
+    async fn forget_received(&self, age: Duration) -> Done;
+}
+
+#[async_trait]
+impl<DB: Notes> Inbox for AtPool<DB> {
+    async fn note_in_branch(&self, message: Uuid, subscription: &str) -> sqlx::Result<bool> {
+        let mut tx = self.begin().await?;
+        let is_new = DB::note(&mut tx, message, subscription).await?;
+        tx.commit().await?;
+        Ok(is_new)
+    }
+
+    async fn forget_received(&self, age: Duration) -> Done {
+        let of_answers = age.saturating_sub(ANSWERS_GO_EARLIER);
+        for (table, age) in [("accede_answer", of_answers), ("accede_inbox", age)] {
+            let old = format!("received <= {}", DB::before(age));
+            // More grow old all the time, so a batch that is not full is the last.
+            let beyond =
+                format!("SELECT 1 FROM {table} WHERE {old} LIMIT 1 OFFSET {INBOX_DELETE_BATCH}");
+            let mut more = self.has(table).await?;
+            while more {
+                more = finds(self, beyond.clone()).await?;
+                DB::finish(
+                    self,
+                    DB::delete_some(table, "message_id", &old, INBOX_DELETE_BATCH),
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// These tables in a local transaction of the application. Their statements run as its own do, so a
+/// branch takes them back when it is undone.
+#[async_trait]
+pub(crate) trait Notes: OwnTables {
+    /// False: it is noted already. A note whose transaction is undecided is waited for.
+    async fn note(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool>;
+
+    async fn is_noted(
+        tx: &mut AtConnection<Self>,
+        id: Uuid,
+        subscription: &str,
+    ) -> sqlx::Result<bool>;
+
+    async fn keep_answer(tx: &mut AtConnection<Self>, id: Uuid, answer: &[u8]) -> sqlx::Result<()>;
+
+    async fn answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>>;
+}
+
+macro_rules! notes {
+    ($($database:ident: $id:literal, $second:literal, $insert:literal, $unless_taken:literal;)*) => {$(
+        #[async_trait]
+        impl Notes for sqlx::$database {
+            async fn note(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool> {
+                let insert = concat!(
+                    $insert, " INTO accede_inbox (message_id, subscription) VALUES (", $id, ", ", $second, ")",
+                    $unless_taken
+                );
+                let noted = sqlx::query(insert).bind(id.to_string()).bind(subscription).execute(tx).await;
+                Ok(noted.map_err(missing::<Self>("accede_inbox", "noting a message"))?.rows_affected() == 1)
+            }
+
+            async fn is_noted(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool> {
+                let ask = concat!(
+                    "SELECT 1 FROM accede_inbox WHERE message_id = ", $id, " AND subscription = ", $second
+                );
+                let ask = sqlx::query(ask).bind(id.to_string()).bind(subscription);
+                Ok(ask.fetch_optional(tx).await?.is_some())
+            }
+
+            async fn keep_answer(tx: &mut AtConnection<Self>, id: Uuid, answer: &[u8]) -> sqlx::Result<()> {
+                let insert = concat!(
+                    "INSERT INTO accede_answer (message_id, answer) VALUES (", $id, ", ", $second, ")"
+                );
+                let kept = sqlx::query(insert).bind(id.to_string()).bind(answer).execute(tx).await;
+                Ok(kept.map(drop).map_err(missing::<Self>("accede_answer", "keeping an answer"))?)
+            }
+
+            async fn answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>> {
+                let ask = concat!("SELECT answer FROM accede_answer WHERE message_id = ", $id);
+                sqlx::query_scalar(ask).bind(id.to_string()).fetch_optional(tx).await
+            }
+        }
+    )*};
+}
+
+notes! {
+    Postgres: "$1::uuid", "$2", "INSERT", " ON CONFLICT DO NOTHING";
+    MySql: "?", "?", "INSERT IGNORE", "";
+    Sqlite: "?", "?", "INSERT", " ON CONFLICT DO NOTHING";
+}

@@ -1,0 +1,68 @@
+//! The tables `accede_relay` and `accede_reader`: which agent sends, and which one reads a subscription
+//! from a broker. They only save work: two agents at once cause repeats, and nothing worse.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use uuid::Uuid;
+
+use super::{Done, finds};
+use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
+
+/// An agent that wants a lease.
+#[derive(Clone, Debug)]
+pub(crate) struct Applicant {
+    owner: Uuid,
+    /// Shown to operators.
+    name: String,
+    /// What it wants to read; `None`: it wants to send.
+    subscription: Option<String>,
+}
+
+impl Applicant {
+    pub(crate) fn new(name: &str, subscription: Option<&str>) -> Self {
+        Self {
+            owner: Uuid::new_v4(),
+            name: name.to_owned(),
+            subscription: subscription.map(str::to_owned),
+        }
+    }
+}
+
+#[async_trait]
+pub(crate) trait Leases {
+    /// Takes or keeps a lease for this long by the database's clock. False: somebody else has it.
+    async fn apply_for_lease(&self, applicant: &Applicant, term: Duration) -> Done<bool>;
+}
+
+#[async_trait]
+impl<DB: OwnTables> Leases for AtPool<DB> {
+    async fn apply_for_lease(&self, applicant: &Applicant, term: Duration) -> Done<bool> {
+        let (owner, name) = (applicant.owner, DB::text(&applicant.name));
+        let (now, until) = (DB::NOW, DB::after(term));
+        let (table, row, make) = match applicant.subscription.as_deref().map(DB::text) {
+            None => ("accede_relay", "only_row".to_owned(), String::new()),
+            Some(subscription) => {
+                let make = format!(
+                    "INSERT INTO accede_reader (subscription, until) VALUES ({subscription}, {now}) {}; ",
+                    DB::unless_taken("until")
+                );
+                (
+                    "accede_reader",
+                    format!("subscription = {subscription}"),
+                    make,
+                )
+            }
+        };
+        let take = format!(
+            "{make}UPDATE {table} SET owner = '{owner}', name = {name}, until = {until} \
+             WHERE {row} AND (owner = '{owner}' OR until <= {now})",
+        );
+        DB::finish(self, take).await?;
+        finds(
+            self,
+            format!("SELECT 1 FROM {table} WHERE owner = '{owner}' AND until > {now}"),
+        )
+        .await
+    }
+}

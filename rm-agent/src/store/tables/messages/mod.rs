@@ -1,0 +1,162 @@
+//! The tables of messages beside the data, one file for each.
+
+pub(crate) mod inbox;
+pub(crate) mod lease;
+#[cfg(feature = "schema")]
+pub(crate) mod operator;
+pub(crate) mod outbox;
+pub(crate) mod parked;
+pub(crate) mod position;
+mod publish;
+pub(crate) mod unsettled;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use self::{
+    inbox::{Inbox, Notes},
+    lease::Leases,
+    outbox::Outbox,
+    parked::Parked,
+    position::Positions,
+    unsettled::Unsettled,
+};
+use super::own_tables::OwnTables;
+use crate::error::Error;
+use crate::store::{phase_two::finish::PhaseTwoError, pool::AtPool};
+
+type Done<T = ()> = Result<T, PhaseTwoError>;
+
+/// Names a row of `accede_outbox` or `accede_parked` on any connection. Its id alone does not: a promoted
+/// replica or a restored database gives the same ids to other messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RowKey {
+    pub(crate) id: i64,
+    /// As the table has it, which need not be a UUID.
+    pub(in crate::store) message_id: String,
+}
+
+impl RowKey {
+    /// From the columns `id, message_id` that begin at this one.
+    fn read<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<Self, sqlx::Error> {
+        Ok(Self {
+            id: DB::read_int(row, column)?,
+            message_id: text::<DB>(row, column + 1)?,
+        })
+    }
+
+    /// The condition for this row.
+    fn matches<DB: OwnTables>(&self) -> String {
+        format!(
+            "id = {} AND message_id = {}",
+            self.id,
+            DB::message_id(&self.message_id)
+        )
+    }
+}
+
+/// All of them, in a database of whatever kind.
+#[async_trait]
+pub(crate) trait MessageTables:
+    Outbox + Inbox + Leases + Parked + Positions + Unsettled
+{
+    /// Whether there is this table. Databases of older versions do not have all.
+    async fn has(&self, table: &'static str) -> Done<bool>;
+
+    /// How many messages wait in `accede_outbox` or `accede_parked`, and how long the first of them has.
+    /// Nothing if that is less than `at_least`.
+    async fn backlog(&self, table: &'static str, at_least: Duration) -> Done<(u64, Duration)>;
+}
+
+#[async_trait]
+impl<DB: Notes> MessageTables for AtPool<DB> {
+    async fn has(&self, table: &'static str) -> Done<bool> {
+        finds(self, DB::find_table(table)).await
+    }
+
+    async fn backlog(&self, table: &'static str, at_least: Duration) -> Done<(u64, Duration)> {
+        if !self.has(table).await? {
+            return Ok(Default::default());
+        }
+        let ask = format!(
+            "SELECT (SELECT COUNT(*) FROM {table}), {} \
+             FROM (SELECT created FROM {table} ORDER BY id LIMIT 1) oldest WHERE {}",
+            DB::age_ms("created"),
+            DB::is_older("created", at_least),
+        );
+        let read = |row: &DB::Row| {
+            Ok((
+                count::<DB>(row, 0)?,
+                Duration::from_millis(count::<DB>(row, 1)?),
+            ))
+        };
+        Ok(select(self, ask, read).await?.pop().unwrap_or_default())
+    }
+}
+
+/// Checks that subscribers can work there.
+///
+/// # Errors
+/// [`Error::Schema`] if not.
+pub(crate) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), Error> {
+    let ask = "SELECT message_id FROM accede_inbox LIMIT 0";
+    let looked = DB::look(pool.phase_two(), ask.to_owned()).await;
+    looked.map(drop).map_err(missing::<DB>(
+        "accede_inbox",
+        "checking the database at start",
+    ))
+}
+
+/// The error of a database that does not have one of these tables.
+pub(crate) fn no_table(table: &str) -> Error {
+    let reason = format!("the table {table} does not exist");
+    Error::Schema { reason }
+}
+
+pub(in crate::store) fn missing<DB: OwnTables>(
+    table: &'static str,
+    doing: &'static str,
+) -> impl FnOnce(sqlx::Error) -> Error {
+    move |error| match DB::is_no_table(&error) {
+        true => no_table(table),
+        false => Error::database(doing)(error),
+    }
+}
+
+async fn select<DB: OwnTables, T>(
+    pool: &AtPool<DB>,
+    ask: String,
+    read: impl Fn(&DB::Row) -> Result<T, sqlx::Error>,
+) -> Done<Vec<T>> {
+    let rows = DB::look(pool.phase_two(), ask).await;
+    let found = rows.and_then(|rows| rows.iter().map(read).collect());
+    found.map_err(|error| DB::failure(&error))
+}
+
+/// Whether a statement finds a row.
+async fn finds<DB: OwnTables>(pool: &AtPool<DB>, ask: String) -> Done<bool> {
+    Ok(!select(pool, ask, |_| Ok(())).await?.is_empty())
+}
+
+fn count<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<u64, sqlx::Error> {
+    DB::read_int(row, column).map(i64::unsigned_abs)
+}
+
+fn text<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<String, sqlx::Error> {
+    DB::read_text(row, column).map(Option::unwrap_or_default)
+}
+
+fn decoded<DB: OwnTables, T: prost::Message + Default>(
+    row: &DB::Row,
+    column: usize,
+) -> Result<T, sqlx::Error> {
+    let bytes = DB::read_bytes(row, column)?.unwrap_or_default();
+    T::decode(&bytes[..]).map_err(|error| sqlx::Error::Decode(error.into()))
+}
+
+/// Words for people in a statement. They may quote a message, and no message may make the statement fail.
+fn words<DB: OwnTables>(text: &str) -> String {
+    let end = text.floor_char_boundary(accede_core::limits::MAX_TEXT_BYTES);
+    DB::text(&text[..end].replace('\0', " "))
+}

@@ -1,0 +1,142 @@
+//! The table `accede_parked`: messages from a broker that wait for another attempt, for a person, or
+//! for an earlier one of their key.
+
+use std::{collections::HashSet, time::Duration};
+
+use accede_proto::v1::MessageDelivery;
+use async_trait::async_trait;
+use prost::Message as _;
+use uuid::Uuid;
+
+use super::{Done, RowKey, count, decoded, select, text, words};
+use crate::{
+    limits::PARKED_BATCH,
+    store::{pool::AtPool, tables::own_tables::OwnTables},
+};
+
+/// Stands for a key, of whatever length and characters.
+pub(super) fn digest(key: &str) -> String {
+    Uuid::new_v5(&Uuid::nil(), key.as_bytes()).to_string()
+}
+
+/// The same for all messages that must be handled one after the other.
+pub(crate) fn key_id(message: &MessageDelivery) -> String {
+    message.key.as_deref().map_or_else(|| message.id(), digest)
+}
+
+/// What a parked message waits for.
+#[derive(Clone, Debug)]
+pub(crate) struct Setback {
+    pub(crate) failures: u32,
+    pub(crate) problem: String,
+    /// Until the next attempt; `None`: it needs a person.
+    pub(crate) pause: Option<Duration>,
+}
+
+impl Setback {
+    /// It only waits for an earlier one of its key.
+    pub(crate) const BEHIND: Self = Self {
+        failures: 0,
+        problem: String::new(),
+        pause: Some(Duration::ZERO),
+    };
+
+    fn due<DB: OwnTables>(&self) -> String {
+        self.pause.map_or_else(|| "NULL".to_owned(), DB::after)
+    }
+}
+
+/// A parked message whose turn has come.
+#[derive(Debug)]
+pub(crate) struct Due {
+    pub(crate) row: RowKey,
+    pub(crate) failures: u32,
+    pub(crate) message: MessageDelivery,
+}
+
+#[async_trait]
+pub(crate) trait Parked {
+    /// Those of these [`key_id`]s of which a message is parked.
+    async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> Done<HashSet<String>>;
+
+    /// Keeps a message, durably, unless it is there.
+    async fn park(&self, subscription: &str, message: &MessageDelivery, setback: &Setback) -> Done;
+
+    /// Some that are due and the first of their keys; or the one of this [`key_id`].
+    async fn due(&self, subscription: &str, key: Option<&str>) -> Done<Vec<Due>>;
+
+    /// Another attempt has failed.
+    async fn park_again(&self, row: &RowKey, setback: &Setback) -> Done;
+
+    /// It has taken effect.
+    async fn unpark(&self, row: RowKey) -> Done;
+}
+
+#[async_trait]
+impl<DB: OwnTables> Parked for AtPool<DB> {
+    async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> Done<HashSet<String>> {
+        let ask = format!(
+            "SELECT DISTINCT key_id FROM accede_parked WHERE subscription = {} AND key_id IN ('{}')",
+            DB::text(subscription),
+            keys.join("', '")
+        );
+        Ok(select(self, ask, |row| text::<DB>(row, 0))
+            .await?
+            .into_iter()
+            .collect())
+    }
+
+    async fn park(&self, subscription: &str, message: &MessageDelivery, setback: &Setback) -> Done {
+        let insert = format!(
+            "INSERT INTO accede_parked (subscription, message_id, topic, key_id, delivery, failures, problem, due) \
+             VALUES ({}, '{}', {}, '{}', {}, {}, {}, {}) {}",
+            DB::text(subscription),
+            message.id(),
+            words::<DB>(&message.topic),
+            key_id(message),
+            DB::bytes(&message.encode_to_vec()),
+            setback.failures,
+            words::<DB>(&setback.problem),
+            setback.due::<DB>(),
+            DB::unless_taken("due"),
+        );
+        DB::finish(self, insert).await
+    }
+
+    async fn due(&self, subscription: &str, key: Option<&str>) -> Done<Vec<Due>> {
+        let of_keys = key.map_or_else(
+            || "GROUP BY key_id".to_owned(),
+            |key| format!("AND key_id = '{key}'"),
+        );
+        let ask = format!(
+            "SELECT id, message_id, failures, delivery \
+             FROM (SELECT MIN(id) AS head FROM accede_parked WHERE subscription = {} {of_keys}) heads \
+             JOIN accede_parked ON id = head WHERE due <= {} ORDER BY due LIMIT {PARKED_BATCH}",
+            DB::text(subscription),
+            DB::NOW,
+        );
+        let read = |row: &DB::Row| {
+            Ok(Due {
+                row: RowKey::read::<DB>(row, 0)?,
+                failures: count::<DB>(row, 2)? as u32,
+                message: decoded::<DB, _>(row, 3)?,
+            })
+        };
+        select(self, ask, read).await
+    }
+
+    async fn park_again(&self, row: &RowKey, setback: &Setback) -> Done {
+        let note = format!(
+            "UPDATE accede_parked SET failures = {}, problem = {}, due = {} WHERE {}",
+            setback.failures,
+            words::<DB>(&setback.problem),
+            setback.due::<DB>(),
+            row.matches::<DB>(),
+        );
+        DB::finish(self, note).await
+    }
+
+    async fn unpark(&self, row: RowKey) -> Done {
+        DB::finish(self, DB::delete_messages("accede_parked", &[row])).await
+    }
+}

@@ -1,0 +1,36 @@
+//! The table `accede_position`: how far a subscription has read from a broker that can forget it.
+
+use async_trait::async_trait;
+
+use super::{Done, select, text};
+use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
+
+#[async_trait]
+pub(crate) trait Positions {
+    /// In the broker's own words.
+    async fn position(&self, subscription: &str) -> Done<Option<String>>;
+
+    /// Stores it, durably.
+    async fn store_position(&self, subscription: &str, position: &str) -> Done;
+}
+
+#[async_trait]
+impl<DB: OwnTables> Positions for AtPool<DB> {
+    async fn position(&self, subscription: &str) -> Done<Option<String>> {
+        let ask = format!(
+            "SELECT offsets FROM accede_position WHERE subscription = {}",
+            DB::text(subscription)
+        );
+        Ok(select(self, ask, |row| text::<DB>(row, 0)).await?.pop())
+    }
+
+    async fn store_position(&self, subscription: &str, position: &str) -> Done {
+        let (subscription, position) = (DB::text(subscription), DB::text(position));
+        let store = format!(
+            "INSERT INTO accede_position (subscription, offsets) VALUES ({subscription}, {position}) {}; \
+             UPDATE accede_position SET offsets = {position} WHERE subscription = {subscription}",
+            DB::unless_taken("offsets")
+        );
+        DB::finish(self, store).await
+    }
+}

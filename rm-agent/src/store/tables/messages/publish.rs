@@ -1,0 +1,63 @@
+//! Local transactions that messages can be written in.
+
+use sqlx::{MySqlConnection, PgConnection, SqliteConnection};
+
+use super::outbox::{self, NewRow};
+use crate::message::{Message, MessageId, Publish};
+use crate::store::{
+    dialect::{Concurrent, Driver as _},
+    tables::{fence::FencedTransaction, own_tables::OwnTables},
+    transaction::AtConnection,
+    xa::transaction::XaConnection,
+};
+
+/// Those of sqlx.
+macro_rules! publishes {
+    ($($connection:ident: $database:ident),*) => {$(
+        impl Publish for $connection {
+            async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+                let insert = outbox::insert::<sqlx::$database>(NewRow::new(&message, None)?);
+                let written = sqlx::$database::send(self, insert).await;
+                written.map_err(outbox::explain::<sqlx::$database>)?;
+                Ok(message.id)
+            }
+        }
+    )*};
+}
+
+publishes!(PgConnection: Postgres, MySqlConnection: MySql, SqliteConnection: Sqlite);
+
+impl<DB: OwnTables> Publish for AtConnection<DB> {
+    async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+        let sender = self.xid().map(|xid| (xid, None));
+        self.write_message(NewRow::new(&message, sender)?).await?;
+        self.has_published = true;
+        Ok(message.id)
+    }
+}
+
+impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
+    async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+        // The database shows it to nobody before it commits what it has prepared.
+        let insert = outbox::insert::<DB>(NewRow::new(&message, None)?);
+        sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
+            .execute(&mut *self)
+            .await
+            .map_err(outbox::explain::<DB>)?;
+        self.at.written().notify_one();
+        Ok(message.id)
+    }
+}
+
+impl<DB: OwnTables> Publish for FencedTransaction<DB> {
+    async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+        let (row, pool) = (
+            NewRow::new(&message, self.undecided())?,
+            self.pool().clone(),
+        );
+        let written = DB::write_message(&pool, self.connection(), row).await;
+        written.map_err(outbox::explain::<DB>)?;
+        pool.written().notify_one();
+        Ok(message.id)
+    }
+}

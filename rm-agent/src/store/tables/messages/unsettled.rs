@@ -1,0 +1,66 @@
+//! The table `accede_unsettled`: messages that a broker has confirmed and could still lose. A row holds
+//! all of one request, which costs far less than to keep their rows in the outbox and read past them.
+
+use std::time::Duration;
+
+use accede_proto::v1::Publish;
+use async_trait::async_trait;
+use prost::Message as _;
+
+use super::{Done, decoded, finds, select};
+use crate::{
+    limits::UNSETTLED_BATCH,
+    store::{pool::AtPool, tables::own_tables::OwnTables},
+};
+
+#[async_trait]
+pub(crate) trait Unsettled {
+    /// Keeps messages, durably.
+    async fn keep_unsettled(&self, messages: &Publish) -> Done;
+
+    /// Whether any are kept.
+    async fn has_unsettled(&self) -> Done<bool>;
+
+    /// The next few rows behind this one, in the order in which they were sent.
+    async fn unsettled(&self, after: i64) -> Done<Vec<(i64, Publish)>>;
+
+    /// Deletes those that were sent at least so long ago.
+    async fn settle(&self, age: Duration) -> Done;
+}
+
+#[async_trait]
+impl<DB: OwnTables> Unsettled for AtPool<DB> {
+    async fn keep_unsettled(&self, messages: &Publish) -> Done {
+        let messages = DB::bytes(&messages.encode_to_vec());
+        DB::finish(
+            self,
+            format!("INSERT INTO accede_unsettled (messages) VALUES ({messages})"),
+        )
+        .await
+    }
+
+    async fn has_unsettled(&self) -> Done<bool> {
+        finds(self, "SELECT id FROM accede_unsettled LIMIT 1".to_owned()).await
+    }
+
+    async fn unsettled(&self, after: i64) -> Done<Vec<(i64, Publish)>> {
+        let ask = format!(
+            "SELECT id, messages FROM accede_unsettled WHERE id > {after} ORDER BY id LIMIT {UNSETTLED_BATCH}"
+        );
+        select(self, ask, |row| {
+            Ok((DB::read_int(row, 0)?, decoded::<DB, _>(row, 1)?))
+        })
+        .await
+    }
+
+    async fn settle(&self, age: Duration) -> Done {
+        DB::finish(
+            self,
+            format!(
+                "DELETE FROM accede_unsettled WHERE sent <= {}",
+                DB::before(age)
+            ),
+        )
+        .await
+    }
+}

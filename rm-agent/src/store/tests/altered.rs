@@ -1,0 +1,119 @@
+//! Tables whose columns change while a branch can still be undone.
+
+use super::{
+    Fixture,
+    On::{self, MariaDb, Postgres, Sqlite},
+    Tested, xid,
+};
+use crate::store::phase_two::finish::PhaseTwoError;
+
+const ALL: &[On] = &[Postgres, MariaDb, Sqlite];
+const SERVERS: &[On] = &[Postgres, MariaDb];
+
+const UPDATE: &str = "UPDATE stock SET count = count + 1";
+const INSERT: &str = "INSERT INTO stock VALUES (7, 'g', 70, 'seven')";
+const DELETE: &str = "DELETE FROM stock WHERE id = 2";
+const DROP_NOTE: &str = "ALTER TABLE stock DROP COLUMN note";
+const RENAME_NOTE: &str = "ALTER TABLE stock RENAME COLUMN note TO remark";
+
+/// What a branch did, what then happened to the table, and the column that the undo misses.
+type Story = (
+    &'static [On],
+    &'static str,
+    &'static str,
+    Option<&'static str>,
+);
+
+const STORIES: &[Story] = &[
+    (ALL, UPDATE, DROP_NOTE, None),
+    (ALL, UPDATE, RENAME_NOTE, None),
+    (ALL, INSERT, DROP_NOTE, None),
+    (ALL, DELETE, DROP_NOTE, None),
+    // Records always hold what is unique.
+    (SERVERS, UPDATE, "ALTER TABLE stock DROP COLUMN code", None),
+    (
+        SERVERS,
+        UPDATE,
+        "ALTER TABLE stock RENAME COLUMN code TO sign",
+        None,
+    ),
+    (
+        &[Postgres],
+        UPDATE,
+        "ALTER TABLE stock ALTER code TYPE text",
+        None,
+    ),
+    (
+        &[MariaDb],
+        UPDATE,
+        "ALTER TABLE stock MODIFY code VARCHAR(99)",
+        None,
+    ),
+    (ALL, "UPDATE stock SET note = 'x'", DROP_NOTE, Some("note")),
+    // The value would be lost.
+    (ALL, DELETE, RENAME_NOTE, Some("note")),
+    (
+        ALL,
+        UPDATE,
+        "ALTER TABLE stock RENAME COLUMN count TO number",
+        Some("count"),
+    ),
+    (
+        &[Postgres],
+        UPDATE,
+        "ALTER TABLE stock ALTER count TYPE numeric",
+        Some("count"),
+    ),
+    (
+        &[MariaDb],
+        UPDATE,
+        "ALTER TABLE stock MODIFY count BIGINT",
+        Some("count"),
+    ),
+    // Such a key is no more than another unique value to SQLite, which has numbers for its rows.
+    (
+        SERVERS,
+        UPDATE,
+        "ALTER TABLE stock RENAME COLUMN id TO number",
+        Some("id"),
+    ),
+];
+
+/// Each story has a table of its own. Its twin, which no branch has touched, shows how it shall be.
+pub(super) async fn an_undo_does_without_columns_that_it_does_not_need<DB: Tested>() {
+    let f = Fixture::<DB>::new("").await;
+    let own = STORIES.iter().filter(|story| story.0.contains(&DB::ON));
+    for (number, (_, statement, alter, missing)) in own.enumerate() {
+        let (table, twin) = (format!("stock{number}"), format!("twin{number}"));
+        let name = format!("{statement}; {alter}");
+        for table in [&table, &twin] {
+            f.execute(&format!(
+                "CREATE TABLE {table} (id INT PRIMARY KEY, code VARCHAR(20) UNIQUE, count INT,
+                       note VARCHAR(20));
+                     INSERT INTO {table} VALUES (1, 'a', 10, 'one'), (2, 'b', 20, NULL);"
+            ))
+            .await;
+        }
+        let xid = xid(number as u64 + 1);
+        let done = f.branch(xid, &[&statement.replace("stock", &table)]).await;
+        done.unwrap_or_else(|error| panic!("{name}: {error}"));
+        for table in [&table, &twin] {
+            f.execute(&alter.replace("stock", table)).await;
+        }
+        let before = f.dump(&table).await;
+        match (f.roll_back(xid, 1).await, missing) {
+            (Ok(()), None) => {
+                assert_eq!(f.dump(&table).await, f.dump(&twin).await, "{name}");
+            }
+            (Err(PhaseTwoError::Stuck { reason, .. }), Some(column)) => {
+                assert!(
+                    reason.contains(&format!("column {column} ")),
+                    "{name}: {reason}"
+                );
+                assert_eq!(f.dump(&table).await, before, "{name}");
+            }
+            (other, _) => panic!("{name}: {other:?}"),
+        }
+        f.registrar.end(xid);
+    }
+}

@@ -1,0 +1,224 @@
+//! What a branch of AT does until its local commit.
+
+use std::time::Duration;
+
+use super::{
+    Fixture, STOCK, Tested, inside, key, own,
+    registrar::{Answer, Event},
+    run,
+    xa::Server,
+    xid,
+};
+use crate::{
+    Error, RefusalCode, is_retryable,
+    store::phase_two::finish::{PhaseTwo, UndoPolicy},
+};
+
+pub(super) async fn without_a_global_transaction_nothing_differs<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let mut tx = f.pool.begin().await.expect("begins");
+    assert_eq!(tx.xid(), None);
+    let update = "UPDATE stock SET count = count - 3 WHERE product = 1";
+    assert_eq!(run(&mut tx, update).await.expect("updates"), 1);
+    tx.commit().await.expect("commits");
+    run(&f.pool, update).await.expect("updates");
+    assert_eq!(f.stock().await[0], "1,4,a");
+    assert!(f.registrar.events().is_empty());
+    assert_eq!(f.undo_rows().await, 0);
+}
+
+pub(super) async fn a_branch_registers_writes_its_undo_record_and_is_done<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
+    assert_eq!(tx.xid(), Some(xid(1)));
+    for (sql, rows) in [
+        ("UPDATE stock SET count = count - 3 WHERE product < 3", 2),
+        ("INSERT INTO stock VALUES (4, 4, NULL), (5, 5, NULL)", 2),
+        ("DELETE FROM stock WHERE product = 3", 1),
+        ("UPDATE stock SET count = 0 WHERE product = 99", 0),
+    ] {
+        assert_eq!(run(&mut tx, sql).await.expect(sql), rows, "{sql}");
+    }
+    tx.commit().await.expect("commits");
+    assert_eq!(
+        f.registrar.take_events(),
+        [
+            // Whether row 99 may come back.
+            Event::Checked(xid(1), 1),
+            Event::Registered(xid(1), 1, 5),
+            Event::Done(xid(1), 1)
+        ]
+    );
+    assert_eq!(f.undo_rows().await, 1);
+}
+
+pub(super) async fn what_changes_nothing_registers_nothing<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(xid(20), &[]).await.expect("empty");
+    f.branch(
+        xid(20),
+        &[
+            "SELECT * FROM stock",
+            "UPDATE stock SET count = 1 WHERE product = 99",
+            "DELETE FROM stock WHERE product = 98",
+        ],
+    )
+    .await
+    .expect("nothing changed");
+    let events = f.registrar.events();
+    let is_registered = |event: &Event| matches!(event, Event::Registered(..));
+    assert!(!events.iter().any(is_registered), "{events:?}");
+    assert_eq!(f.undo_rows().await, 0);
+}
+
+pub(super) async fn the_users_returning_list_comes_first<DB: Tested>() {
+    if !DB::accepts("RETURNING") {
+        return;
+    }
+    let f = Fixture::<DB>::new(STOCK).await;
+    let before = f.dump("stock").await;
+    let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
+    let insert = "INSERT INTO stock VALUES (7, 70, 'x') RETURNING count, UPPER(code) AS loud";
+    let row = sqlx::query(insert).fetch_one(&mut tx).await;
+    let row = row.expect("inserts");
+    // What the library reads stands behind it.
+    assert_eq!(DB::read_int(&row, 0).expect("a number"), 70);
+    let loud = DB::read_text(&row, 1).expect("a text");
+    assert_eq!(loud.as_deref(), Some("X"));
+    let delete = "DELETE FROM stock WHERE count > 15 RETURNING product";
+    let rows = sqlx::query(delete).fetch_all(&mut tx).await;
+    assert_eq!(rows.expect("deletes").len(), 3);
+    tx.commit().await.expect("commits");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.dump("stock").await, before);
+}
+
+pub(super) async fn a_refused_branch_is_rolled_back<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let before = f.dump("stock").await;
+    let deadlock = RefusalCode::Deadlock;
+    f.registrar.answer(Answer::Refuse(deadlock));
+    let refused = f.branch(xid(1), &["UPDATE stock SET count = 0"]).await;
+    let error = refused.expect_err("refused");
+    assert!(
+        matches!(own(&error), Error::Refused(refused) if refused.code == deadlock),
+        "{error}"
+    );
+    assert_eq!(f.dump("stock").await, before);
+    assert_eq!(f.undo_rows().await, 0);
+}
+
+pub(super) async fn passing_refusals_are_repeated_others_are_not<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let passing = [RefusalCode::HolderRollingBack, RefusalCode::Overloaded];
+    f.registrar.answer(Answer::Refuse(passing[0]));
+    let lone = run(&f.pool, "DELETE FROM stock WHERE product = 1");
+    inside(xid(30), lone).await.expect("again");
+    assert_eq!(f.registrar.take_events().len(), 2);
+
+    f.registrar.answer(Answer::Refuse(passing[1]));
+    let mut runs = 0;
+    let work = f.pool.run(|tx| {
+        runs += 1;
+        Box::pin(async move { run(tx, "DELETE FROM stock WHERE product = 2").await })
+    });
+    inside(xid(31), work).await.expect("again");
+    assert_eq!(runs, 2);
+
+    let decided = RefusalCode::AlreadyDecided;
+    f.registrar.answer(Answer::Refuse(decided));
+    let refused = f.branch(xid(32), &["DELETE FROM stock"]).await;
+    let error = refused.expect_err("refused");
+    assert!(
+        matches!(own(&error), Error::Refused(refused) if refused.code == decided),
+        "{error}"
+    );
+    assert_eq!(f.stock().await, ["3,30,"], "rolled back locally");
+}
+
+pub(super) async fn a_late_commit_is_refused_by_the_database<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let before = f.dump("stock").await;
+    f.registrar.answer(Answer::GiveUp(Duration::ZERO));
+    let late = f.branch(xid(50), &["UPDATE stock SET count = 0"]).await;
+    let error = late.expect_err("late");
+    assert!(matches!(own(&error), Error::GaveUp { .. }), "{error}");
+    assert_eq!(
+        f.registrar.take_events(),
+        [
+            Event::Registered(xid(50), 1, 3),
+            Event::Withdrawn(xid(50), 1)
+        ]
+    );
+    f.registrar.release();
+    // Rolled back before it committed: the defence row is in its way.
+    let defended = <DB as PhaseTwo>::roll_back(&f.pool, key(51), false, UndoPolicy::Check);
+    defended.await.expect("nothing to undo");
+    let late = f.branch(xid(51), &["DELETE FROM stock"]).await;
+    let error = late.expect_err("late");
+    assert!(
+        matches!(own(&error), Error::RolledBackMeanwhile { .. }),
+        "{error}"
+    );
+    assert_eq!(f.dump("stock").await, before);
+}
+
+pub(super) async fn a_lone_statement_is_a_branch<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    inside(xid(1), async {
+        run(&f.pool, "UPDATE stock SET count = 1 WHERE product = 1")
+            .await
+            .expect("updates");
+        let read = sqlx::query("SELECT count FROM stock WHERE product = 1");
+        let row = read.fetch_one(&f.pool).await.expect("reads");
+        assert_eq!(DB::read_int(&row, 0).expect("a number"), 1);
+    })
+    .await;
+    assert_eq!(f.registrar.done_branches(xid(1)), [1]);
+}
+
+pub(super) async fn row_locks_of_unique_values_meet_across_rows<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(xid(1), &["UPDATE stock SET code = 'z' WHERE product = 1"])
+        .await
+        .expect("commits");
+    // The code that the first one gave up is still its to take back.
+    let insert = "INSERT INTO stock VALUES (9, 9, 'a')";
+    let error = f.branch(xid(2), &[insert]).await.expect_err("held");
+    assert!(matches!(own(&error), Error::Refused(_)), "{error}");
+    f.roll_back(xid(1), 1).await.expect("the code is free");
+}
+
+pub(super) async fn a_local_lock_is_waited_for_within_the_patience<DB: Tested>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.lock_wait(Duration::from_secs(1))).await;
+    let mut holder = f.pool.begin_plain().await.expect("begins");
+    run(&mut holder, "DELETE FROM stock WHERE product = 1")
+        .await
+        .expect("locks");
+    let locked = f.branch(xid(1), &["UPDATE stock SET count = 0"]).await;
+    let error = locked.expect_err("locked");
+    assert!(
+        matches!(own(&error), Error::LocalLockTimedOut { .. }),
+        "{error}"
+    );
+    holder.rollback().await.expect("lets go");
+    assert!(f.registrar.events().is_empty());
+    assert!(!is_retryable(&error));
+}
+
+pub(super) async fn for_update_asks_for_the_locks_while_it_holds_the_rows<DB: Server>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(xid(40), &["UPDATE stock SET count = 5 WHERE product = 1"])
+        .await
+        .expect("commits");
+    let read = async |number, sql: &str| f.branch(xid(number), &[sql]).await;
+    let dirty = read(41, "SELECT count FROM stock WHERE product = 1").await;
+    dirty.expect("reads what is not decided");
+    let held = read(42, "SELECT count FROM stock WHERE product = 1 FOR UPDATE").await;
+    let error = held.expect_err("held");
+    assert!(matches!(own(&error), Error::Refused(_)), "{error}");
+    f.registrar.take_events();
+    let free = read(43, "SELECT count FROM stock WHERE product = 2 FOR UPDATE").await;
+    free.expect("free");
+    assert_eq!(f.registrar.events(), [Event::Checked(xid(43), 1)]);
+}

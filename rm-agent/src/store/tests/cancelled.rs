@@ -1,0 +1,175 @@
+//! Branches whose future is dropped, whose statement fails or whose connection breaks: what the
+//! coordinator hears is true, and the rows are free.
+
+use futures_util::FutureExt as _;
+use tokio::time::timeout;
+
+use super::{
+    Fixture, STOCK, Tested, key, own, proxy,
+    registrar::{Answer, Event},
+    run,
+    xa::{SOON, Server, assert_tells_the_truth},
+    xid,
+};
+use crate::{
+    Error,
+    cancel_points::polled,
+    store::phase_two::finish::{PhaseTwo, PhaseTwoError, UndoPolicy},
+};
+
+const ROWS: [&str; 3] = ["1,10,a", "2,20,b", "3,30,"];
+
+/// Undoes a branch that may have committed, as soon as its session lets go.
+async fn roll_back<DB: Tested>(f: &Fixture<DB>, number: u64) {
+    let undone = async {
+        loop {
+            match <DB as PhaseTwo>::roll_back(&f.pool, key(number), false, UndoPolicy::Check).await
+            {
+                Err(PhaseTwoError::Failed { .. }) => {}
+                ended => return ended,
+            }
+        }
+    };
+    let undone = timeout(SOON, undone).await.expect("it lets go");
+    undone.expect("undone, or nothing to undo");
+}
+
+/// What the coordinator heard of a branch that was dropped after so many polls, or had ended by then.
+pub(super) fn assert_fits(events: &[Event], is_dropped: bool, times: usize) {
+    match events {
+        [] => assert!(is_dropped),
+        [Event::Registered(..), Event::Done(..)] => {}
+        [
+            Event::Registered(..),
+            Event::Withdrawn(..) | Event::Doomed(..),
+        ] => assert!(is_dropped, "only a dropped commit leaves doubt"),
+        other => panic!("after {times} polls: {other:?}"),
+    }
+}
+
+pub(super) async fn a_branch_dropped_anywhere_tells_the_truth<DB: Tested>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.max_connections(2)).await;
+    let mut finished = 0;
+    for times in 0.. {
+        let number = times as u64 + 1;
+        f.registrar.release();
+        f.registrar.take_events();
+        let branch = f.branch(
+            xid(number),
+            &[
+                "UPDATE stock SET count = count - 1 WHERE product = 1",
+                "DELETE FROM stock WHERE product = 2",
+            ],
+        );
+        let result = polled(times, branch).await;
+        assert_fits(&f.registrar.take_events(), result.is_none(), times);
+        // No connection goes back with an open transaction: the rows are free.
+        roll_back(&f, number).await;
+        assert_eq!(f.stock().await, ROWS, "after {times} polls");
+        if let Some(result) = result {
+            result.expect("committed");
+            finished += 1;
+            if finished == 3 {
+                break;
+            }
+        }
+        assert!(times < 1_000, "it ends at some time");
+    }
+    // Every connection still works.
+    for _ in 0..4 {
+        let (a, b) = tokio::join!(f.pool.begin_plain(), f.pool.begin_plain());
+        for mut tx in [a.expect("begins"), b.expect("begins")] {
+            let read = sqlx::query("SELECT * FROM stock").fetch_all(&mut tx).await;
+            assert_eq!(read.expect("reads").len(), 3);
+            tx.rollback().await.expect("rolls back");
+        }
+    }
+}
+
+pub(super) async fn a_statement_dropped_half_way_leaves_only_rollback<DB: Tested>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.allow_function("sleep")).await;
+    let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
+    run(&mut tx, "UPDATE stock SET count = 1")
+        .await
+        .expect("updates");
+    let slow = format!("UPDATE stock SET count = 2 WHERE {}", DB::SLOW);
+    assert!(polled(1, run(&mut tx, &slow)).await.is_none());
+    let error = run(&mut tx, "SELECT 1").await.expect_err("half-way");
+    assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
+    let error = tx.commit().await.expect_err("half-way");
+    assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
+    assert!(f.registrar.events().is_empty());
+    assert_eq!(f.stock().await, ROWS);
+}
+
+/// Where a failed statement takes back more than itself, or the database does not say what.
+pub(super) async fn a_failed_statement_leaves_only_rollback<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
+    run(&mut tx, "UPDATE stock SET count = 1")
+        .await
+        .expect("updates");
+    let twice = run(&mut tx, "INSERT INTO stock VALUES (1, 1, NULL)").await;
+    let error = twice.expect_err("it is there already");
+    assert!(error.as_database_error().is_some(), "its own error stays");
+    let error = run(&mut tx, "SELECT 1").await.expect_err("failed before");
+    assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
+    let error = tx.commit().await.expect_err("failed before");
+    assert!(error.to_string().contains("can only roll back"), "{error}");
+    assert_eq!(f.stock().await, ROWS);
+}
+
+pub(super) async fn a_commit_dropped_while_it_registers_is_withdrawn<DB: Tested>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.max_connections(1)).await;
+    f.registrar.answer(Answer::Never);
+    let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
+    run(&mut tx, "UPDATE stock SET count = 1")
+        .await
+        .expect("updates");
+    // On a busy machine the UPDATE itself may have counted as standing still.
+    let _ = f.registrar.waiting.notified().now_or_never();
+    tokio::select! {
+        _ = tx.commit() => panic!("nobody answers"),
+        () = f.registrar.waiting.notified() => {}
+    }
+    assert_eq!(f.registrar.events(), [Event::Dropped(xid(1))]);
+    // The only connection comes back clean.
+    assert_eq!(f.stock().await, ROWS);
+}
+
+pub(super) async fn a_commit_whose_answer_is_lost_is_doomed<DB: Server>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let (url, trips) = proxy::start(&f.url).await;
+    let pool = f.another(&url, |builder| builder);
+    let mut tx = pool.begin_in(xid(1)).await.expect("begins");
+    run(
+        &mut tx,
+        "UPDATE stock SET count = count - 1 WHERE product = 1",
+    )
+    .await
+    .expect("updates");
+    // The database does what it is told, and nobody hears of it.
+    trips.lose_answers(true);
+    let error = tx.commit().await.expect_err("nobody knows");
+    trips.lose_answers(false);
+    assert!(
+        matches!(own(&error), Error::CommitUnknown { .. }),
+        "{error}"
+    );
+    assert_eq!(
+        f.registrar.take_events(),
+        [Event::Registered(xid(1), 1, 1), Event::Doomed(xid(1), 1)]
+    );
+    roll_back(&f, 1).await;
+    assert_eq!(f.stock().await, ROWS);
+}
+
+pub(super) async fn a_commit_whose_session_is_ended_leaves_nothing<DB: Server>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.execute(&DB::dies_on_insert("undo_log", "1 = 1")).await;
+    let broken = f.branch(xid(1), &["UPDATE stock SET count = 0"]).await;
+    assert_tells_the_truth(&f, &broken.expect_err("broken"));
+    f.execute(&DB::survives("undo_log")).await;
+    roll_back(&f, 1).await;
+    assert_eq!(f.stock().await, ROWS);
+}

@@ -1,0 +1,92 @@
+//! A promoted replica gives the ids of rows that it never had to other messages.
+
+use accede_proto::v1::MessageDelivery;
+use uuid::Uuid;
+
+use super::{Fixture, Tested, messages::give_up};
+use crate::{
+    message::{self, Message, Publish as _, Repair},
+    store::tables::messages::{
+        outbox::{Fate, Outbox as _},
+        parked::{Parked as _, Setback},
+    },
+};
+
+impl<DB: Tested> Fixture<DB> {
+    /// From now on, this id is another message's.
+    async fn reuse_id(&self, table: &str, id: i64) {
+        let other = Uuid::new_v4();
+        self.execute(&format!(
+            "UPDATE {table} SET message_id = '{other}' WHERE id = {id}"
+        ))
+        .await;
+    }
+}
+
+pub(super) async fn no_statement_of_the_relay_hits_a_reused_id<DB: Tested>() {
+    let f = Fixture::<DB>::new("").await;
+    let mut tx = f.pool.begin_plain().await.expect("begins");
+    for body in ["1", "2", "3"] {
+        tx.publish(Message::new("letter", body))
+            .await
+            .expect("written");
+    }
+    tx.commit().await.expect("commits");
+    let (read, listed) = (
+        f.pool.read(9, &[]).await.expect("readable"),
+        f.waiting(None).await,
+    );
+    let end = read[0].newest.clone().expect("a first page");
+    let rows: Vec<_> = read.into_iter().map(|waiting| waiting.row).collect();
+    let rest = async || {
+        f.pool
+            .read_on(rows[0].id, &end, 9, &[])
+            .await
+            .expect("readable")
+            .len()
+    };
+    assert_eq!(rest().await, 2);
+
+    for row in &rows[1..] {
+        f.reuse_id("accede_outbox", row.id).await;
+    }
+    assert_eq!(rest().await, 0, "the pass begins again");
+    let unsent = f.pool.glance(9, &[], &rows).await.expect("readable");
+    assert_eq!(unsent.len(), 2);
+    for repair in [Repair::Retry, give_up()] {
+        let refused = message::repair(&f.url, &listed[1], &repair)
+            .await
+            .expect_err("gone");
+        assert!(
+            refused.to_string().contains("no longer in accede_outbox"),
+            "{refused}"
+        );
+    }
+    f.pool.set_aside(&rows[2], "too large").await.expect("runs");
+    f.pool.delete(&rows).await.expect("runs");
+    assert_eq!(
+        f.outbox().await,
+        ["2", "3"].map(|body| (body.to_owned(), Fate::Send))
+    );
+}
+
+pub(super) async fn no_statement_of_a_reader_hits_a_reused_id<DB: Tested>() {
+    let f = Fixture::<DB>::new("").await;
+    let message = MessageDelivery::from(Message::new("letter", "1").into_wire());
+    f.pool
+        .park("mail", &message, &Setback::BEHIND)
+        .await
+        .expect("parked");
+    let due = async || f.pool.due("mail", None).await.expect("readable").pop();
+    let former = due().await.expect("it is due").row;
+    f.reuse_id("accede_parked", former.id).await;
+    let stuck = Setback {
+        pause: None,
+        ..Setback::BEHIND
+    };
+    f.pool.park_again(&former, &stuck).await.expect("runs");
+    f.pool.unpark(former).await.expect("runs");
+    let newer = due().await.expect("it is still due").row;
+    f.pool.unpark(newer).await.expect("runs");
+    assert!(due().await.is_none());
+}

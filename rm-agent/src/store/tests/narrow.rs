@@ -1,0 +1,111 @@
+//! Undo records that hold only what the branch changed, and what that means for changes of others.
+
+use super::{Fixture, stuck, xa::Server, xid};
+use crate::store::phase_two::finish::UndoPolicy;
+
+const STOCK: &str = "
+CREATE TABLE stock (product INT PRIMARY KEY, code VARCHAR(9) UNIQUE, count INT, price INT,
+  note VARCHAR(20), twice INT GENERATED ALWAYS AS (count * 2) STORED);
+INSERT INTO stock (product, code, count, price, note)
+  VALUES (1, 'a', 10, 1, 'one'), (2, 'b', 20, 2, 'two'), (3, 'c', 30, 3, NULL);";
+
+const EMPTY: &str = "UPDATE stock SET count = 0 WHERE product = 1";
+
+impl<DB: Server> Fixture<DB> {
+    async fn whole_stock(&self) -> Vec<String> {
+        let all = "SELECT product, code, count, price, note, twice FROM stock ORDER BY product";
+        self.rows(all).await
+    }
+}
+
+pub(super) async fn what_others_wrote_beside_a_branch_stays<DB: Server>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(
+        xid(1),
+        &[
+            "UPDATE stock SET count = count - 1 WHERE product < 3",
+            "UPDATE stock SET price = price + 1 WHERE product = 2",
+            "UPDATE stock SET count = count - 1 WHERE product = 2",
+        ],
+    )
+    .await
+    .expect("commits");
+    f.execute("UPDATE stock SET note = 'theirs'").await;
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(
+        f.whole_stock().await,
+        [
+            "1,a,10,1,theirs,20",
+            "2,b,20,2,theirs,40",
+            "3,c,30,3,theirs,60"
+        ]
+    );
+}
+
+pub(super) async fn what_others_wrote_over_a_branch_is_stuck<DB: Server>() {
+    for column in ["count = 5", "code = 'z'"] {
+        let f = Fixture::<DB>::new(STOCK).await;
+        f.branch(xid(1), &[EMPTY]).await.expect("commits");
+        let theirs = format!("UPDATE stock SET note = 'n', {column} WHERE product = 1");
+        f.execute(&theirs).await;
+        let dirty = f.dump("stock").await;
+        let (_, difference, repair) = stuck(f.roll_back(xid(1), 1).await);
+        assert!(difference.contains("now "), "{difference}");
+        assert!(!difference.contains("note"), "{difference}");
+        assert_eq!(f.dump("stock").await, dirty);
+        f.execute(&repair).await;
+        assert_eq!(f.whole_stock().await[0], "1,a,10,1,n,20");
+        f.roll_back(xid(1), 1).await.expect("as before");
+    }
+}
+
+pub(super) async fn whole_images_find_every_change_of_others<DB: Server>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.full_images()).await;
+    f.branch(xid(1), &[EMPTY]).await.expect("commits");
+    f.execute("UPDATE stock SET note = 'theirs' WHERE product = 1")
+        .await;
+    let (_, difference, _) = stuck(f.roll_back(xid(1), 1).await);
+    let part = "after the branch one, now theirs";
+    assert!(difference.contains(part), "{difference}");
+    f.execute("DELETE FROM stock WHERE product = 1").await;
+    let (_, _, repair) = stuck(f.roll_back(xid(1), 1).await);
+    f.execute(&repair).await;
+    assert_eq!(f.whole_stock().await[0], "1,a,10,1,one,20");
+}
+
+pub(super) async fn a_row_that_others_deleted_is_not_made_up<DB: Server>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(xid(1), &[EMPTY]).await.expect("commits");
+    f.execute("DELETE FROM stock WHERE product = 1").await;
+    let (_, difference, repair) = stuck(f.roll_back(xid(1), 1).await);
+    assert!(difference.contains("are lost with the row"), "{difference}");
+    assert_eq!(repair, "", "no statement could restore them");
+    let (reason, ..) = stuck(f.roll_back_by(xid(1), 1, UndoPolicy::Forced).await);
+    assert!(reason.contains("only some of its columns"), "{reason}");
+    let accepted = f.roll_back_by(xid(1), 1, UndoPolicy::AcceptCurrent).await;
+    accepted.expect("accepted");
+    assert_eq!(f.whole_stock().await.len(), 2);
+}
+
+pub(super) async fn what_a_trigger_changed_is_recorded_too<DB: Server>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.allow_trigger("stock", "touch")).await;
+    f.execute(DB::TOUCH).await;
+    let before = f.dump("stock").await;
+    f.branch(xid(1), &[EMPTY]).await.expect("commits");
+    assert_eq!(f.whole_stock().await[0], "1,a,0,1,touched,0");
+    f.execute(DB::UNTOUCH).await;
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.dump("stock").await, before);
+}
+
+/// It changes columns that the record does not hold.
+pub(super) async fn a_trigger_that_meddles_with_the_undo_is_noticed<DB: Server>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(xid(1), &[EMPTY]).await.expect("commits");
+    f.execute(DB::TOUCH).await;
+    let dirty = f.dump("stock").await;
+    let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
+    let part = "a trigger or a generated column";
+    assert!(reason.contains(part), "{reason}");
+    assert_eq!(f.dump("stock").await, dirty);
+}

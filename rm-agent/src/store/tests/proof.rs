@@ -1,0 +1,384 @@
+//! The proof: what a branch accepts is undone to the byte.
+//!
+//! Generates schemas, rows and statements from a seed, runs them as branches and, as plain SQL, in a
+//! shadow copy; ends each global transaction by commit or rollback and compares whole tables byte for
+//! byte.
+//!
+//! `ACCEDE_TEST_STATEMENTS` says how many statements must have run, `ACCEDE_TEST_SEED` where to begin,
+//! `ACCEDE_TEST_PROOF` into which folder the result is written.
+
+use std::{collections::BTreeMap, fmt::Write as _};
+
+use accede_proto::Xid;
+
+use super::{
+    Fixture, Tested, random::Random, registrar::TestRegistrar, roll_back_as_agents_do, xid,
+};
+use crate::{
+    Error,
+    store::{
+        AtPool, AtTransaction,
+        dialect::Driver as _,
+        phase_two::{
+            finish::{BranchKey, PhaseTwo, UndoPolicy},
+            ledger,
+        },
+    },
+};
+
+/// Statements of an ordinary test run.
+const STATEMENTS: u64 = 400;
+/// Global transactions over one schema.
+const TRANSACTIONS: usize = 8;
+
+/// A statement with the name of its shape.
+pub(in crate::store) struct Statement {
+    pub(in crate::store) shape: &'static str,
+    pub(in crate::store) sql: String,
+    /// What its two parameters stand for.
+    pub(in crate::store) parameters: Option<(Option<&'static str>, i32)>,
+    /// The last number that it gave to a row is told.
+    pub(in crate::store) numbers: bool,
+}
+
+/// The shape of statements that begin and end transactions.
+pub(in crate::store) const CONTROL: &str = "control";
+
+impl Statement {
+    pub(in crate::store) fn new(shape: &'static str, sql: String) -> Self {
+        Self {
+            shape,
+            sql,
+            parameters: None,
+            numbers: true,
+        }
+    }
+}
+
+/// What a statement did: its counts and its rows, in no order.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::store) struct Effect<V> {
+    pub(in crate::store) affected: u64,
+    /// The last number that it gave to a row, where that is told.
+    pub(in crate::store) inserted: i64,
+    pub(in crate::store) rows: Vec<Vec<V>>,
+}
+
+/// What a statement did, or the error that it met.
+pub(in crate::store) type Did<V> = Result<Effect<V>, sqlx::Error>;
+
+/// A schema twice: one is worked on through branches, its shadow by plain SQL.
+pub(in crate::store) trait World: Sized {
+    type Database: Tested;
+    /// What a row shows in a column.
+    type Value: std::fmt::Debug + Eq;
+
+    /// Makes a schema and its copies, with the same rows in both.
+    async fn new(fixture: &Fixture<Self::Database>, random: &mut Random) -> Self;
+
+    /// The text that made the schema.
+    fn schema(&self) -> &str;
+    fn pool(&self) -> &AtPool<Self::Database>;
+    fn registrar(&self) -> &TestRegistrar;
+
+    /// The statements of a branch.
+    fn choose(&self, random: &mut Random) -> Vec<Statement>;
+
+    async fn run(tx: &mut AtTransaction<Self::Database>, statement: &Statement)
+    -> Did<Self::Value>;
+    async fn run_in_shadow(&mut self, statement: &Statement) -> Did<Self::Value>;
+
+    /// Whether both mean the same although they differ.
+    fn is_alike(_: &str, _here: &Effect<Self::Value>, _there: &Effect<Self::Value>) -> bool {
+        false
+    }
+
+    /// Whether both may have failed, or one of them, for a reason that is not defined.
+    fn may_fail(here: &Did<Self::Value>, there: &Did<Self::Value>) -> bool;
+
+    /// Whether the commit found what the shadow finds in the end.
+    fn is_found_late(_: &sqlx::Error) -> bool {
+        false
+    }
+
+    /// Each table's name, and its rows in both copies.
+    async fn tables(&mut self) -> Vec<(String, [Vec<String>; 2])>;
+
+    /// Makes alike what a rollback leaves different by design.
+    async fn align(&mut self) {}
+
+    async fn close(self);
+}
+
+/// What became of the statements.
+#[derive(Default)]
+struct Counts {
+    ran: u64,
+    refused: u64,
+    /// The database refused them, here and in the shadow.
+    failed: u64,
+    shapes: BTreeMap<&'static str, [u64; 3]>,
+    committed: u64,
+    rolled_back: u64,
+    left_undo_rows: u64,
+    left_locks: u64,
+    mismatches: Vec<String>,
+}
+
+/// How one statement ended.
+enum End {
+    Ran,
+    Refused,
+    Failed,
+}
+
+pub(in crate::store) fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is a number"))
+    })
+}
+
+/// Texts that fill tables with a few rows.
+pub(in crate::store) fn fill<T>(tables: &[T], fill: impl FnMut(&T) -> String) -> Vec<String> {
+    tables.iter().cycle().take(8).map(fill).collect()
+}
+
+/// Proves it for one database; `name` is what its result is called.
+pub(in crate::store) async fn prove<W: World>(setup: &str, name: &str) {
+    let fixture = Fixture::new(setup).await;
+    let wanted = setting("ACCEDE_TEST_STATEMENTS", STATEMENTS);
+    let first = setting("ACCEDE_TEST_SEED", 1);
+    let mut counts = Counts::default();
+    for seed in first.. {
+        round::<W>(&fixture, seed, &mut counts).await;
+        if !counts.mismatches.is_empty() || counts.left_locks + counts.left_undo_rows > 0 {
+            report(&counts, name);
+            panic!(
+                "repeat with ACCEDE_TEST_SEED={seed} ACCEDE_TEST_STATEMENTS=1 cargo test \
+                 -p accede-rm-agent --lib {}\n{}\n{} undo rows and {} locks are left",
+                std::thread::current().name().unwrap_or("what_is_accepted"),
+                counts.mismatches.join("\n\n"),
+                counts.left_undo_rows,
+                counts.left_locks
+            );
+        }
+        if counts.ran >= wanted {
+            break;
+        }
+        let made = counts.ran + counts.refused + counts.failed;
+        assert!(
+            made < 100 || counts.ran * 2 > made,
+            "of {made} statements only {} ran: this proves nothing",
+            counts.ran
+        );
+    }
+    report(&counts, name);
+}
+
+/// One schema with its transactions.
+async fn round<W: World>(fixture: &Fixture<W::Database>, seed: u64, counts: &mut Counts) {
+    let mut random = Random::new(seed);
+    let mut world = W::new(fixture, &mut random).await;
+    for number in 0..TRANSACTIONS {
+        let branches: Vec<Vec<Statement>> = (0..1 + random.below(2))
+            .map(|_| world.choose(&mut random))
+            .collect();
+        let commit = random.once_in(3);
+        let before = counts.mismatches.len();
+        let xid = xid(1 + number as u64);
+        transaction(&mut world, xid, &branches, commit, counts).await;
+        if counts.mismatches.len() > before {
+            counts.mismatches.push(world.schema().to_owned());
+            break;
+        }
+    }
+    world.close().await;
+}
+
+/// Runs a global transaction of some branches and ends it either way.
+async fn transaction<W: World>(
+    world: &mut W,
+    xid: Xid,
+    branches: &[Vec<Statement>],
+    mut commit: bool,
+    counts: &mut Counts,
+) {
+    let control = |sql: &str| Statement::new(CONTROL, sql.to_owned());
+    let begun = world.run_in_shadow(&control("BEGIN")).await;
+    begun.expect("begins");
+    for statements in branches {
+        if let Err(reason) = branch(world, xid, statements, counts).await {
+            counts.mismatches.extend(reason);
+            commit = false;
+            break;
+        }
+    }
+    let end = if commit { "COMMIT" } else { "ROLLBACK" };
+    world.run_in_shadow(&control(end)).await.expect("ends");
+    finish(world, xid, commit, counts).await;
+    for (table, [live, shadow]) in world.tables().await {
+        if live != shadow {
+            counts.mismatches.push(format!(
+                "after {end} {table} differs\n{}\nthere are\n{}\nmissing are\n{}",
+                texts(branches),
+                missing_in(&shadow, &live),
+                missing_in(&live, &shadow)
+            ));
+        }
+    }
+    world.align().await;
+}
+
+/// Runs a branch and the same in the shadow. An error ends the transaction; it holds what did not go
+/// alike.
+async fn branch<W: World>(
+    world: &mut W,
+    xid: Xid,
+    statements: &[Statement],
+    counts: &mut Counts,
+) -> Result<(), Option<String>> {
+    let mut tx = world.pool().begin_in(xid).await.expect("begins");
+    let mut open = false;
+    for statement in statements {
+        match statement.shape {
+            "SAVEPOINT" => open = true,
+            "RELEASE" => open = false,
+            _ => {}
+        }
+        let shape = counts.shapes.entry(statement.shape).or_default();
+        match run_both(world, &mut tx, statement).await {
+            Ok(End::Ran) => {
+                shape[0] += 1;
+                counts.ran += 1;
+            }
+            Ok(End::Refused) => {
+                shape[1] += 1;
+                counts.refused += 1;
+            }
+            Ok(End::Failed) => {
+                shape[2] += 1;
+                counts.failed += 1;
+                // A savepoint takes the failure back, here as there.
+                let back = Statement::new("ROLLBACK TO", "ROLLBACK TO one".to_owned());
+                if open && run_both(world, &mut tx, &back).await.is_ok() {
+                    continue;
+                }
+                tx.rollback().await.expect("rolls back");
+                return Err(None);
+            }
+            Err(mismatch) => {
+                tx.rollback().await.expect("rolls back");
+                return Err(Some(format!("{mismatch}\n{}", texts_of(statements))));
+            }
+        }
+    }
+    match tx.commit().await {
+        Ok(()) => Ok(()),
+        Err(error) if W::is_found_late(&error) => Err(None),
+        Err(error) => Err(Some(format!("commit: {error}\n{}", texts_of(statements)))),
+    }
+}
+
+/// Runs a statement in the branch and in the shadow; an error says how they differ.
+async fn run_both<W: World>(
+    world: &mut W,
+    tx: &mut AtTransaction<W::Database>,
+    statement: &Statement,
+) -> Result<End, String> {
+    let sql = &statement.sql;
+    let here = W::run(tx, statement).await;
+    let own = here.as_ref().err().and_then(Error::from_sqlx);
+    if matches!(own, Some(Error::Statement { .. } | Error::Table { .. })) {
+        return Ok(End::Refused);
+    }
+    let there = world.run_in_shadow(statement).await;
+    match (&here, &there) {
+        (Ok(one), Ok(other)) if one == other || W::is_alike(sql, one, other) => Ok(End::Ran),
+        (Ok(one), Ok(other)) => Err(format!("{sql}\ndid {one:?}\nshould do {other:?}")),
+        _ if W::may_fail(&here, &there) => Ok(End::Failed),
+        _ => Err(format!("{sql}\nended as {here:?}\nshould end as {there:?}")),
+    }
+}
+
+/// What the coordinator does once the transaction is decided.
+async fn finish<W: World>(world: &mut W, xid: Xid, commit: bool, counts: &mut Counts) {
+    let (pool, registrar) = (world.pool(), world.registrar());
+    let mut branches = registrar.done_branches(xid);
+    branches.sort_unstable();
+    let keys = branches.into_iter().rev();
+    let keys: Vec<BranchKey> = keys.map(|branch| BranchKey { xid, branch }).collect();
+    if commit {
+        counts.committed += 1;
+        let deleted = ledger::delete_undo(pool, &keys).await;
+        deleted.expect("undo records are deleted");
+    } else {
+        counts.rolled_back += 1;
+        for &key in &keys {
+            // Both ways must leave the same bytes.
+            let undone = match counts.rolled_back.is_multiple_of(2) {
+                true => roll_back_as_agents_do(pool, key, true).await,
+                false => W::Database::roll_back(pool, key, true, UndoPolicy::Check).await,
+            };
+            if let Err(error) = undone {
+                counts.mismatches.push(format!("not undone: {error:?}"));
+            }
+        }
+    }
+    registrar.finish(xid);
+    counts.left_locks += registrar.held_locks() as u64;
+    registrar.release();
+    let left = "SELECT COUNT(*) FROM undo_log WHERE log_status = 0";
+    let left: i64 = super::numbers(pool.phase_two(), left).await.iter().sum();
+    counts.left_undo_rows += left.cast_unsigned();
+    let mut connection = pool.phase_two().acquire().await.expect("a connection");
+    let emptied = W::Database::send(&mut connection, "DELETE FROM undo_log".to_owned()).await;
+    emptied.map(drop).expect("emptied");
+}
+
+/// Says what was done; the line for machines goes to a file.
+fn report(counts: &Counts, database: &str) {
+    let mut text = format!(
+        "{} statements ran, {} were refused, {} failed in the database; {} transactions committed, {} rolled back\n",
+        counts.ran, counts.refused, counts.failed, counts.committed, counts.rolled_back
+    );
+    for (shape, [ran, refused, failed]) in &counts.shapes {
+        let _ = writeln!(
+            text,
+            "{ran:6} ran {refused:5} refused {failed:5} failed  {shape}"
+        );
+    }
+    println!("{text}");
+    let line = format!(
+        "{{\"database\":\"{database}\",\"statements\":{},\"mismatches\":{},\"left_undo_rows\":{},\"left_locks\":{}}}\n",
+        counts.ran,
+        counts.mismatches.len(),
+        counts.left_undo_rows,
+        counts.left_locks
+    );
+    if let Some(folder) = std::env::var_os("ACCEDE_TEST_PROOF") {
+        let folder = std::path::PathBuf::from(folder);
+        std::fs::create_dir_all(&folder).expect("the folder is writable");
+        for (ending, content) in [("json", line), ("txt", text)] {
+            let written = std::fs::write(folder.join(format!("{database}.{ending}")), content);
+            written.expect("the result is written");
+        }
+    }
+}
+
+fn texts(branches: &[Vec<Statement>]) -> String {
+    let all: Vec<String> = branches.iter().map(|branch| texts_of(branch)).collect();
+    all.join("\n-- next branch\n")
+}
+
+fn texts_of(statements: &[Statement]) -> String {
+    let all: Vec<&str> = statements.iter().map(|s| s.sql.as_str()).collect();
+    all.join(";\n")
+}
+
+/// The rows that only the second one has, shortened.
+fn missing_in(one: &[String], other: &[String]) -> String {
+    let rows = other.iter().filter(|row| !one.contains(row));
+    let texts: Vec<String> = rows.map(|row| row.chars().take(600).collect()).collect();
+    texts.join("\n")
+}

@@ -1,0 +1,314 @@
+//! How branches are undone, and what is in the way of that.
+
+use std::time::Duration;
+
+use super::{Fixture, STOCK, Tested, key, registrar::Event, run, stuck, xa::Server, xid};
+use crate::{
+    Error,
+    store::{
+        AtPool,
+        phase_two::{
+            finish::{BranchKey, Ledger, LeftoverKind, PhaseTwoError, UndoPolicy},
+            ledger,
+        },
+    },
+};
+
+pub(super) async fn a_branch_is_undone_once<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let before = f.dump("stock").await;
+    f.branch(
+        xid(1),
+        &[
+            "UPDATE stock SET count = count - 1 WHERE product < 3",
+            "DELETE FROM stock WHERE product = 2",
+            "INSERT INTO stock VALUES (9, 9, 'b')",
+            "UPDATE stock SET code = 'z' WHERE product = 1",
+            "INSERT INTO stock VALUES (2, 1, 'a')",
+        ],
+    )
+    .await
+    .expect("commit");
+    assert_ne!(f.dump("stock").await, before);
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.dump("stock").await, before);
+    f.execute("UPDATE stock SET count = 99").await;
+    let now = f.dump("stock").await;
+    let again = f.roll_back(xid(1), 1).await;
+    again.expect("the marker says that it was done");
+    assert_eq!(f.dump("stock").await, now);
+    assert_eq!(f.undo_rows().await, 1);
+}
+
+pub(super) async fn commits_delete_the_records<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    for number in 1..=3 {
+        f.registrar.release();
+        f.branch(xid(number), &["UPDATE stock SET count = count + 1"])
+            .await
+            .expect("commit");
+    }
+    let keys: Vec<BranchKey> = (1..=3).map(key).collect();
+    assert_eq!(
+        ledger::delete_undo(&f.pool, &keys[..2]).await,
+        Ok(Vec::new())
+    );
+    let again = ledger::delete_undo(&f.pool, &keys).await;
+    assert_eq!(again.as_deref(), Ok(&keys[..2]), "a repeat finds no record");
+    assert_eq!(f.undo_rows().await, 0);
+}
+
+pub(super) async fn rows_that_others_changed_are_reported_with_their_repair<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let before = f.dump("stock").await;
+    f.branch(
+        xid(1),
+        &[
+            "UPDATE stock SET count = 1, code = 'it''s' WHERE product = 1",
+            "DELETE FROM stock WHERE product = 2",
+            "INSERT INTO stock VALUES (4, 4, 'd')",
+        ],
+    )
+    .await
+    .expect("commit");
+    f.execute("UPDATE stock SET count = 99 WHERE product = 1")
+        .await;
+    let dirty = f.dump("stock").await;
+    let (reason, difference, repair) = stuck(f.roll_back(xid(1), 1).await);
+    assert!(reason.contains("takes no row locks"), "{reason}");
+    for part in ["product=1", "count: before 10, after the branch 1, now 99"] {
+        assert!(difference.contains(part), "{difference}");
+    }
+    assert_eq!(f.dump("stock").await, dirty, "nothing was undone");
+    // The prepared statement does what the undo would have done.
+    f.execute(&repair).await;
+    assert_eq!(f.dump("stock").await, before);
+    let again = f.roll_back(xid(1), 1).await;
+    again.expect("all rows are as before");
+}
+
+pub(super) async fn an_operator_may_force_or_accept<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let before = f.dump("stock").await;
+    for (number, policy) in [(1, UndoPolicy::Forced), (2, UndoPolicy::AcceptCurrent)] {
+        f.registrar.release();
+        f.branch(
+            xid(number),
+            &[
+                "UPDATE stock SET count = 1 WHERE product = 1",
+                "DELETE FROM stock WHERE product = 2",
+            ],
+        )
+        .await
+        .expect("commit");
+        f.execute("UPDATE stock SET count = 99 WHERE product = 1")
+            .await;
+        let current = f.dump("stock").await;
+        let ordered = f.roll_back_by(xid(number), 1, policy).await;
+        ordered.expect("as ordered");
+        let expected = match policy {
+            UndoPolicy::Forced => &before,
+            _ => &current,
+        };
+        assert_eq!(&f.dump("stock").await, expected);
+        let again = f.roll_back(xid(number), 1).await;
+        again.expect("the marker is there");
+    }
+}
+
+pub(super) async fn a_lost_or_damaged_record_is_stuck<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
+    assert!(reason.contains("undo record is gone"), "{reason}");
+    assert_eq!(f.undo_rows().await, 0, "no marker hides it");
+    let accepted = f.roll_back_by(xid(1), 1, UndoPolicy::AcceptCurrent).await;
+    accepted.expect("accepted");
+
+    f.branch(xid(2), &["DELETE FROM stock"])
+        .await
+        .expect("commit");
+    let damage = DB::bytes(&[9, 0]);
+    f.execute(&format!(
+        "UPDATE undo_log SET rollback_info = {damage} WHERE log_status = 0"
+    ))
+    .await;
+    let (reason, ..) = stuck(f.roll_back(xid(2), 1).await);
+    assert!(reason.contains("damaged or of a newer version"), "{reason}");
+}
+
+pub(super) async fn an_undo_never_cascades_to_rows_of_others<DB: Tested>() {
+    let f = Fixture::<DB>::new(
+        "CREATE TABLE parent (id INTEGER PRIMARY KEY);
+         CREATE TABLE child (id INTEGER PRIMARY KEY, p INTEGER,
+           FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE);
+         CREATE TABLE strict (id INTEGER PRIMARY KEY, p INTEGER,
+           FOREIGN KEY (p) REFERENCES parent (id));",
+    )
+    .await;
+    // Children of the same branch go first.
+    f.branch(
+        xid(1),
+        &[
+            "INSERT INTO parent VALUES (1)",
+            "INSERT INTO child VALUES (1, 1)",
+            "INSERT INTO strict VALUES (1, 1)",
+        ],
+    )
+    .await
+    .expect("commit");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.dumps(&["parent", "child", "strict"]).await, [[""; 0]; 3]);
+
+    f.registrar.release();
+    f.branch(xid(2), &["INSERT INTO parent VALUES (2)"])
+        .await
+        .expect("commit");
+    f.execute("INSERT INTO child VALUES (7, 2)").await;
+    let (reason, ..) = stuck(f.roll_back(xid(2), 1).await);
+    assert!(reason.contains("reference"), "{reason}");
+    assert_eq!(f.dump("child").await.len(), 1);
+    f.execute("DELETE FROM child; INSERT INTO strict VALUES (7, 2)")
+        .await;
+    stuck(f.roll_back(xid(2), 1).await);
+    f.execute("DELETE FROM strict").await;
+    f.roll_back(xid(2), 1).await.expect("nothing references it");
+    assert!(f.dump("parent").await.is_empty());
+}
+
+pub(super) async fn listed_columns_keep_what_others_wrote<DB: Tested>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.merge_column("stock", "code")).await;
+    f.branch(xid(1), &["UPDATE stock SET count = 0 WHERE product = 1"])
+        .await
+        .expect("commit");
+    f.execute("UPDATE stock SET code = 'theirs' WHERE product = 1")
+        .await;
+    f.roll_back(xid(1), 1).await.expect("merged");
+    assert_eq!(f.stock().await[0], "1,10,theirs");
+}
+
+pub(super) async fn two_rollbacks_at_once_and_many_branches_do_not_deadlock<DB: Tested>() {
+    let rows: Vec<String> = (1..=40).map(|id| format!("({id}, 0)")).collect();
+    let f = Fixture::<DB>::new(&format!(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t VALUES {};",
+        rows.join(", ")
+    ))
+    .await;
+    let before = f.dump("t").await;
+    for number in 1..=40_u64 {
+        let sql = format!("UPDATE t SET v = 1 WHERE id = {number}");
+        f.branch(xid(number), &[&sql]).await.expect("commit");
+    }
+    let all = (1..=40).flat_map(|number| [number, number]).map(|number| {
+        let f = &f;
+        async move { f.roll_back(xid(number), 1).await }
+    });
+    for result in futures_util::future::join_all(all).await {
+        result.expect("undone, or done by the other one");
+    }
+    assert_eq!(f.dump("t").await, before);
+}
+
+pub(super) async fn leftovers_are_listed_and_markers_purged<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    for number in 1..=3 {
+        let sql = format!("UPDATE stock SET count = 0 WHERE product = {number}");
+        f.branch(xid(number), &[&sql]).await.expect("commit");
+    }
+    f.roll_back(xid(2), 1).await.expect("undone");
+    let pool = f.pool.phase_two();
+    let list = async |age, after, limit| {
+        let found = ledger::leftovers(pool, Ledger::UNDO, age, after, limit).await;
+        let found = found.expect("readable").into_iter();
+        found.map(|left| (left.key, left.kind)).collect::<Vec<_>>()
+    };
+    use LeftoverKind::{Marker, Undo};
+    let all = [(key(1), Undo), (key(2), Marker), (key(3), Undo)];
+    // A row of this very millisecond is not old yet.
+    while list(Duration::ZERO, None, 10).await != all {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(list(Duration::ZERO, Some(key(1)), 1).await, all[1..2]);
+    assert!(list(Duration::from_secs(60), None, 10).await.is_empty());
+    let keys = [key(1), key(2), key(3), key(4)];
+    let markers = async || {
+        let purged = ledger::purge_markers(&f.pool, Ledger::UNDO, &keys).await;
+        purged.expect("purged");
+        f.undo_rows().await
+    };
+    // It stays as long as an older local transaction is open, of another test say.
+    while markers().await != 2 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(list(Duration::ZERO, None, 10).await, [all[0], all[2]]);
+}
+
+pub(super) async fn a_database_belongs_to_one_cluster<DB: Tested>() {
+    let f = Fixture::<DB>::new("").await;
+    let pool = f.pool.phase_two();
+    let meta = ledger::read_meta(pool).await.expect("readable");
+    assert_eq!(meta.cluster_id, None);
+    ledger::claim_cluster(pool, [7; 16]).await.expect("free");
+    let again = ledger::claim_cluster(pool, [7; 16]).await;
+    again.expect("a repeat");
+    let error = ledger::claim_cluster(pool, [8; 16]).await;
+    let error = error.expect_err("taken");
+    assert!(matches!(error, Error::OtherCluster { .. }));
+    for part in ["07070707-", "08080808-"] {
+        assert!(error.to_string().contains(part), "{error}");
+    }
+    let again = ledger::read_meta(pool).await.expect("readable");
+    assert_eq!(again.database_id, meta.database_id);
+}
+
+pub(super) async fn a_database_that_is_away_is_unavailable<DB: Tested>() {
+    let registrar = std::sync::Arc::new(super::registrar::TestRegistrar::default());
+    let builder = AtPool::<DB>::builder(DB::AWAY)
+        .resource("gone")
+        .acquire_timeout(Duration::from_millis(100));
+    let pool = builder.build(registrar);
+    let pool = pool.expect("no connection is needed yet");
+    let error = pool.check().await.expect_err("nobody is there");
+    assert!(matches!(error, Error::Database { .. }), "{error}");
+    let error = ledger::delete_undo(&pool, &[key(1)]).await;
+    let error = error.expect_err("gone");
+    assert!(
+        matches!(error, PhaseTwoError::Unavailable { .. }),
+        "{error}"
+    );
+}
+
+pub(super) async fn a_locked_row_is_tried_again_later<DB: Server>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(xid(1), &["UPDATE stock SET count = 1"])
+        .await
+        .expect("commit");
+    let mut other = f.pool.begin_plain().await.expect("begins");
+    run(
+        &mut other,
+        "SELECT * FROM stock WHERE product = 2 FOR UPDATE",
+    )
+    .await
+    .expect("locks");
+    let error = f.roll_back(xid(1), 1).await.expect_err("locked");
+    assert!(
+        matches!(&error, PhaseTwoError::Failed { reason } if reason.contains("tried again")),
+        "{error}"
+    );
+    other.rollback().await.expect("lets go");
+    f.roll_back(xid(1), 1).await.expect("free");
+}
+
+pub(super) async fn a_pool_of_one_connection_cannot_block_a_rollback<DB: Server>() {
+    let f = Fixture::<DB>::with(STOCK, |builder| builder.max_connections(1)).await;
+    f.branch(xid(1), &["UPDATE stock SET count = 0 WHERE product = 1"])
+        .await
+        .expect("commit");
+    let mut tx = f.pool.begin_in(xid(2)).await.expect("the only connection");
+    run(&mut tx, "UPDATE stock SET count = 5 WHERE product = 2")
+        .await
+        .expect("update");
+    let undone = f.roll_back(xid(1), 1).await;
+    undone.expect("it has connections of its own");
+    tx.commit().await.expect("commit");
+    assert!(f.registrar.events().contains(&Event::Done(xid(2), 1)));
+}

@@ -1,0 +1,218 @@
+//! XA: a database with products, and a pool whose branches the database prepares.
+
+pub(in crate::store) mod beside_at;
+pub(in crate::store) mod interrupted;
+pub(in crate::store) mod open;
+pub(in crate::store) mod prepared;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use sqlx::{Pool, pool::PoolOptions};
+use tokio::time::timeout;
+
+use super::{Fixture, Tested, key, run, xid};
+use crate::{
+    Error,
+    store::{
+        AtPool, AtPoolBuilder, XaPool,
+        dialect::Concurrent,
+        phase_two::{
+            finish::{BranchKey, PhaseTwoError, UndoPolicy, XaPhaseTwo},
+            ledger,
+        },
+    },
+};
+
+/// A database whose sessions write side by side, and which can prepare what they did.
+pub(in crate::store) trait Server: Tested + Concurrent {
+    /// Asks a session for its number.
+    const SESSION: &'static str;
+
+    /// Sets the isolation level of a session, without the level.
+    const SET_LEVEL: &'static str;
+
+    /// Ends a session, as an operator would; returns when it has ended.
+    fn terminate(pool: &Pool<Self>, session: i64) -> BoxFuture<'_, ()>;
+
+    /// A trigger `die` that ends the session which inserts such a row.
+    fn dies_on_insert(table: &str, condition: &str) -> String;
+
+    /// Drops the trigger.
+    fn survives(table: &str) -> String;
+
+    /// Makes a trigger `touch` that writes into the column `note` of a changed row of `stock`.
+    const TOUCH: &'static str;
+
+    /// Drops it.
+    const UNTOUCH: &'static str;
+
+    /// A function `note` that writes a row into `heap` and returns 1.
+    const NOTE: &'static str;
+
+    /// The command that rolls back what is prepared, without its name.
+    const ROLL_BACK_PREPARED: &'static str;
+
+    /// Names that look like ours, or not at all.
+    fn foreign_names(url: &str, ours: &str) -> Vec<String>;
+
+    /// Prepares a transaction of somebody else's, and closes its session.
+    fn prepare_foreign<'a>(url: &'a str, name: &'a str, sql: &'a str) -> BoxFuture<'a, ()>;
+
+    /// What the database calls a prepared branch, which was registered with this payload.
+    fn name<'a>(pool: &'a AtPool<Self>, key: BranchKey, payload: &'a [u8])
+    -> BoxFuture<'a, String>;
+}
+
+const STOCK: &str = "
+CREATE TABLE stock (product BIGINT PRIMARY KEY, count BIGINT NOT NULL);
+INSERT INTO stock VALUES (1, 10), (2, 20);
+CREATE TABLE heap (note TEXT);";
+
+pub(in crate::store) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
+
+/// The products, and what is left of them.
+pub(in crate::store) const BEFORE: [&str; 2] = ["1,10", "2,20"];
+pub(in crate::store) const TAKEN: [&str; 2] = ["1,9", "2,20"];
+
+/// Long enough for whatever must happen.
+pub(super) const SOON: Duration = Duration::from_secs(60);
+
+pub(in crate::store) struct XaFixture<DB: Server> {
+    pub(in crate::store) f: Fixture<DB>,
+    pub(in crate::store) xa: XaPool<DB>,
+}
+
+/// Options of a pool whose transactions have this isolation level.
+pub(in crate::store) fn at_level<DB: Server>(level: &'static str) -> PoolOptions<DB> {
+    PoolOptions::new().after_connect(move |connection, _| {
+        let set = DB::send(connection, format!("{} {level}", DB::SET_LEVEL));
+        Box::pin(async move { set.await.map(drop) })
+    })
+}
+
+/// What ends the branches of a pool.
+pub(in crate::store) fn ends<DB: Server>(pool: &AtPool<DB>) -> &dyn XaPhaseTwo {
+    DB::prepares(pool).expect("it prepares")
+}
+
+/// Runs a statement in a branch and has it prepared.
+pub(in crate::store) async fn prepare<DB: Server>(
+    xa: &XaPool<DB>,
+    number: u64,
+    sql: &str,
+) -> Result<(), sqlx::Error> {
+    let mut tx = xa.begin_in(xid(number)).await?;
+    run(&mut tx, sql).await?;
+    tx.commit().await
+}
+
+impl<DB: Server> XaFixture<DB> {
+    pub(in crate::store) async fn new() -> Self {
+        Self::with(|builder| builder).await
+    }
+
+    pub(in crate::store) async fn with(
+        configure: impl FnOnce(AtPoolBuilder<DB>) -> AtPoolBuilder<DB>,
+    ) -> Self {
+        let f = Fixture::with(STOCK, configure).await;
+        // Databases share a server, and so the names of what is prepared there.
+        let cluster = *uuid::Uuid::new_v4().as_bytes();
+        let tied = ledger::claim_cluster(f.pool.phase_two(), cluster).await;
+        tied.expect("tied");
+        let xa = f.pool.xa();
+        Self { f, xa }
+    }
+
+    pub(in crate::store) async fn prepare(
+        &self,
+        number: u64,
+        sql: &str,
+    ) -> Result<(), sqlx::Error> {
+        prepare(&self.xa, number, sql).await
+    }
+
+    /// What a branch was registered with.
+    pub(in crate::store) fn payload(&self, number: u64) -> Bytes {
+        match self.f.registrar.payload(xid(number), 1) {
+            none if none.is_empty() => Bytes::from_static(&[0; 8]),
+            payload => payload,
+        }
+    }
+
+    pub(in crate::store) async fn commit_by(
+        &self,
+        pool: &AtPool<DB>,
+        number: u64,
+    ) -> Result<(), PhaseTwoError> {
+        let payload = self.payload(number);
+        ends(pool).commit_prepared(key(number), &payload).await
+    }
+
+    pub(in crate::store) async fn commit(&self, number: u64) -> Result<(), PhaseTwoError> {
+        self.commit_by(&self.f.pool, number).await
+    }
+
+    pub(in crate::store) async fn roll_back_by(
+        &self,
+        pool: &AtPool<DB>,
+        number: u64,
+        policy: UndoPolicy,
+    ) -> Result<(), PhaseTwoError> {
+        let payload = self.payload(number);
+        let rolled_back = ends(pool).roll_back_prepared(key(number), &payload, policy);
+        rolled_back.await
+    }
+
+    pub(in crate::store) async fn roll_back(&self, number: u64) -> Result<(), PhaseTwoError> {
+        self.roll_back_by(&self.f.pool, number, UndoPolicy::Check)
+            .await
+    }
+
+    /// Repeats the order while a session that still ends is in its way, as the coordinator does.
+    async fn roll_back_patiently(&self, number: u64) {
+        let rolled_back = async {
+            while let Err(error) = self.roll_back(number).await {
+                assert!(matches!(error, PhaseTwoError::Failed { .. }), "{error}");
+            }
+        };
+        let rolled_back = timeout(SOON, rolled_back).await;
+        rolled_back.expect("rolled back or barred");
+    }
+
+    /// How many prepared transactions this database has.
+    pub(in crate::store) async fn prepared(&self) -> u64 {
+        let found = ends(&self.f.pool).prepared(Duration::ZERO, 100).await;
+        found.expect("reads").ours
+    }
+
+    pub(in crate::store) async fn stock(&self) -> Vec<String> {
+        let stock = "SELECT product, count FROM stock ORDER BY product";
+        self.f.rows(stock).await
+    }
+
+    pub(in crate::store) async fn fences(&self) -> Vec<i64> {
+        let fences = "SELECT status FROM accede_fence ORDER BY xid, branch_id";
+        self.f.numbers(fences).await
+    }
+
+    pub(in crate::store) async fn name(&self, number: u64) -> String {
+        let payload = self.payload(number);
+        DB::name(&self.f.pool, key(number), &payload).await
+    }
+}
+
+/// A session that could still say that it was ended has not committed; of one that broke nobody
+/// knows.
+pub(super) fn assert_tells_the_truth(f: &Fixture<impl Tested>, error: &sqlx::Error) {
+    use super::registrar::Event::{Doomed, Registered, Withdrawn};
+
+    match (&f.registrar.take_events()[..], Error::from_sqlx(error)) {
+        ([Registered(..), Doomed(..)], Some(Error::CommitUnknown { .. })) => {}
+        ([Registered(..), Withdrawn(..)], None) => {
+            assert!(error.as_database_error().is_some(), "{error}");
+        }
+        (events, _) => panic!("{events:?}: {error}"),
+    }
+}

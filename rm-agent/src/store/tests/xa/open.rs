@@ -1,0 +1,395 @@
+//! Branches of XA that are kept open: committed in one phase, prepared when they must be, barred when
+//! they are gone.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{BEFORE, SOON, Server, TAKE, XaFixture, ends};
+use crate::{
+    clock, limits,
+    store::{
+        AtPool,
+        phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
+        tests::{
+            key, proxy,
+            registrar::{Answer, Event},
+            run, stuck, xid,
+        },
+        xa::open::{End, KeepsOpen as _, end_all},
+    },
+};
+
+/// Runs a statement in a branch; the number of its session.
+async fn branch<DB: Server>(pool: &AtPool<DB>, number: u64, sql: &str) -> Result<i64, sqlx::Error> {
+    let mut tx = pool.xa().begin_in(xid(number)).await?;
+    let session = sqlx::query(DB::SESSION).fetch_one(&mut tx).await?;
+    run(&mut tx, sql).await?;
+    tx.commit().await?;
+    DB::read_int(&session, 0)
+}
+
+impl<DB: Server> XaFixture<DB> {
+    /// With a pool that keeps branches open.
+    pub(in crate::store) async fn keeping() -> Self {
+        let ground = Self::new().await;
+        *ground.f.registrar.keeps_open.lock() = true;
+        ground.f.pool.kept_open().allow(usize::MAX);
+        ground
+    }
+
+    /// Another agent, which keeps no branches open.
+    fn another(&self) -> AtPool<DB> {
+        let url = &self.f.url;
+        self.f.another(url, |builder| builder.max_connections(4))
+    }
+
+    /// Another agent, which keeps some.
+    fn another_keeping(&self, url: &str, connections: u32) -> AtPool<DB> {
+        let pool = self
+            .f
+            .another(url, |builder| builder.max_connections(connections));
+        pool.kept_open().allow(usize::MAX);
+        pool
+    }
+
+    /// Opens a branch that stays open; its session.
+    pub(in crate::store) async fn open(&self, number: u64) -> i64 {
+        let open = self.f.pool.kept_open().len();
+        let session = branch(&self.f.pool, number, TAKE).await;
+        assert_eq!(self.f.pool.kept_open().len(), open + 1);
+        session.expect("kept open")
+    }
+
+    async fn end(&self, pool: &AtPool<DB>, number: u64, end: End) -> Result<Ended, PhaseTwoError> {
+        let payload = self.payload(number);
+        match end {
+            End::Prepare => ends(pool).prepare_open(key(number), &payload).await,
+            End::CommitOnePhase => ends(pool).commit_open(key(number), &payload).await,
+        }
+    }
+
+    async fn one_phase(&self, pool: &AtPool<DB>, number: u64) -> Result<Ended, PhaseTwoError> {
+        self.end(pool, number, End::CommitOnePhase).await
+    }
+
+    async fn vote(&self, pool: &AtPool<DB>, number: u64) -> Result<Ended, PhaseTwoError> {
+        self.end(pool, number, End::Prepare).await
+    }
+
+    /// Repeats an order while a session is in its way, as the coordinator does.
+    pub(in crate::store) async fn end_patiently(
+        &self,
+        pool: &AtPool<DB>,
+        number: u64,
+        end: End,
+    ) -> Result<Ended, PhaseTwoError> {
+        let repeat = async {
+            loop {
+                match self.end(pool, number, end).await {
+                    Err(PhaseTwoError::Failed { .. }) => {}
+                    result => return result,
+                }
+            }
+        };
+        let ended = timeout(SOON, repeat).await;
+        ended.expect("it gets out of the way")
+    }
+
+    /// What is left of the first product.
+    async fn left(&self) -> i64 {
+        let left = "SELECT count FROM stock WHERE product = 1";
+        self.f.number(left).await
+    }
+}
+
+/// Why an order was refused.
+pub(in crate::store) fn refused(ended: Result<Ended, PhaseTwoError>) -> String {
+    match ended {
+        Ok(Ended::Refused(why)) => why,
+        other => panic!("expected a no, got {other:?}"),
+    }
+}
+
+pub(in crate::store::tests) async fn the_only_branch_of_xa_commits_in_one_phase_however_often<
+    DB: Server,
+>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    g.open(1).await;
+    assert_eq!(g.left().await, 10);
+    assert_eq!(g.prepared().await, 0);
+    for pool in [&g.f.pool, &g.f.pool, &g.another()] {
+        assert_eq!(g.one_phase(pool, 1).await, Ok(Ended::Finished));
+        assert_eq!(g.left().await, 9);
+        assert_eq!(g.fences().await, [1]);
+    }
+    assert_eq!(g.prepared().await, 0);
+    assert_eq!(
+        g.f.registrar.take_events(),
+        [Event::Registered(xid(1), 1, 0), Event::Over(xid(1), 1)]
+    );
+    // Its connection serves others again.
+    branch(&g.f.pool, 2, "SELECT 1").await.expect("reads");
+}
+
+pub(in crate::store::tests) async fn one_phase_costs_as_much_as_a_local_transaction<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    let (url, trips) = proxy::start(&g.f.url).await;
+    let pool = g.another_keeping(&url, 4);
+    let (mut least, mut least_after) = (usize::MAX, usize::MAX);
+    for number in 1..8 {
+        trips.take();
+        branch(&pool, number, TAKE).await.expect("kept open");
+        least = least.min(trips.take());
+        assert_eq!(g.one_phase(&pool, number).await, Ok(Ended::Finished));
+        least_after = least_after.min(trips.take());
+    }
+    assert_eq!(least, 3, "BEGIN, what session it is, UPDATE");
+    assert_eq!(least_after, 1, "the fence's row and COMMIT");
+}
+
+pub(in crate::store::tests) async fn another_branch_makes_an_open_one_prepare<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    g.open(1).await;
+    for pool in [&g.f.pool, &g.f.pool, &g.another()] {
+        assert_eq!(g.vote(pool, 1).await, Ok(Ended::Prepared));
+        assert_eq!(g.prepared().await, 1);
+    }
+    assert_eq!(g.left().await, 10);
+    g.commit(1).await.expect("committed");
+    assert_eq!(g.left().await, 9);
+    let (reason, ..) = stuck(g.vote(&g.f.pool, 1).await);
+    assert!(reason.contains("by hand"), "{reason}");
+    // Prepared, then decided alone after all.
+    g.open(2).await;
+    assert_eq!(g.vote(&g.f.pool, 2).await, Ok(Ended::Prepared));
+    assert_eq!(g.one_phase(&g.f.pool, 2).await, Ok(Ended::Finished));
+    assert_eq!(g.left().await, 8);
+}
+
+pub(in crate::store::tests) async fn a_rollback_reaches_an_open_branch<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    g.open(1).await;
+    g.roll_back(1).await.expect("rolled back");
+    assert!(g.fences().await.is_empty(), "nothing of it can come");
+    assert_eq!(g.left().await, 10);
+    // A repeat finds nothing, and bars it.
+    g.roll_back(1).await.expect("barred");
+    assert_eq!(g.fences().await, [3]);
+    assert!(refused(g.one_phase(&g.f.pool, 1).await).contains("is gone"));
+    g.f.execute(TAKE).await;
+}
+
+pub(in crate::store::tests) async fn an_open_branch_whose_session_is_gone_is_a_no<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    for (number, end) in [(1, End::CommitOnePhase), (2, End::Prepare)] {
+        let session = g.open(number).await;
+        DB::terminate(g.f.pool.plain(), session).await;
+        refused(g.end_patiently(&g.f.pool, number, end).await);
+    }
+    for number in [1, 2] {
+        let why = refused(g.one_phase(&g.f.pool, number).await);
+        assert!(why.contains("the database has rolled it back"), "{why}");
+        refused(g.vote(&g.f.pool, number).await);
+    }
+    assert_eq!(g.fences().await, [3, 3]);
+    assert_eq!(g.left().await, 10);
+    // The rollback of the third goes through as well.
+    let session = g.open(3).await;
+    DB::terminate(g.f.pool.plain(), session).await;
+    g.roll_back(3).await.expect("barred");
+    assert_eq!(g.fences().await, [3, 3, 3]);
+}
+
+pub(in crate::store::tests) async fn an_agent_without_its_session_bars_an_open_branch<
+    DB: Server,
+>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    let elsewhere = g.another();
+    g.open(1).await;
+    refused(g.one_phase(&elsewhere, 1).await);
+    assert_eq!(g.fences().await, [3]);
+    // The open one comes late.
+    let why = refused(g.one_phase(&g.f.pool, 1).await);
+    assert!(why.contains("rolled back"), "{why}");
+    g.open(2).await;
+    refused(g.vote(&elsewhere, 2).await);
+    end_all(&g.f.pool).await;
+    assert!(g.f.registrar.events().contains(&Event::Doomed(xid(2), 1)));
+    assert_eq!(g.prepared().await, 0);
+    assert_eq!(g.left().await, 10);
+}
+
+pub(in crate::store::tests) async fn agents_that_end_an_open_branch_at_once_agree<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    let elsewhere = g.another();
+    let mut taken = 0;
+    for number in 1..30 {
+        g.open(number).await;
+        // Who comes first changes.
+        let here = async {
+            if number % 3 == 0 {
+                tokio::task::yield_now().await;
+            }
+            g.end_patiently(&g.f.pool, number, End::CommitOnePhase)
+                .await
+        };
+        let there = g.end_patiently(&elsewhere, number, End::CommitOnePhase);
+        let ends = match number % 2 {
+            0 => tokio::join!(here, there),
+            _ => {
+                let (there, here) = tokio::join!(there, here);
+                (here, there)
+            }
+        };
+        match ends {
+            (Ok(Ended::Finished), Ok(Ended::Finished)) => taken += 1,
+            (Ok(Ended::Refused(_)), Ok(Ended::Refused(_))) => {}
+            other => panic!("they differ: {other:?}"),
+        }
+        assert_eq!(g.left().await, 10 - taken);
+    }
+}
+
+/// The rows that bar some never keep others from ending.
+pub(in crate::store::tests) async fn open_neighbours_do_not_meet<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    let elsewhere = g.another();
+    for number in 10..22 {
+        let insert = "INSERT INTO heap VALUES ('x')";
+        let open = branch(&g.f.pool, number, insert).await;
+        open.expect("kept open");
+    }
+    let commit = (10..22).map(|number| async move {
+        let ended = g.one_phase(&g.f.pool, number).await;
+        assert_eq!(ended, Ok(Ended::Finished), "{number}");
+    });
+    // Second branches, of which there is no trace.
+    let elsewhere = &elsewhere;
+    let bar = (10..22).map(|number| async move {
+        let key = BranchKey {
+            branch: 2,
+            ..key(number)
+        };
+        let barred = ends(elsewhere).roll_back_prepared(key, &[0; 8], UndoPolicy::Check);
+        barred.await.expect("barred");
+    });
+    tokio::join!(join_all(commit), join_all(bar));
+    assert_eq!(g.fences().await, [1, 3].repeat(12));
+}
+
+pub(in crate::store::tests) async fn an_open_branch_that_waits_for_too_long_is_prepared<
+    DB: Server,
+>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    g.open(1).await;
+    let prepared = async {
+        while g.prepared().await == 0 {
+            sleep(limits::XA_OPEN_LOOK).await;
+        }
+    };
+    timeout(10 * limits::XA_KEPT_OPEN, prepared)
+        .await
+        .expect("it does not stay open");
+    let ended = g.end_patiently(&g.another(), 1, End::CommitOnePhase).await;
+    assert_eq!(ended, Ok(Ended::Finished));
+    assert_eq!(g.left().await, 9);
+    assert!(g.f.registrar.events().contains(&Event::Done(xid(1), 1)));
+}
+
+pub(in crate::store::tests) async fn whoever_needs_the_connection_of_an_open_branch_gets_it<
+    DB: Server,
+>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    let pool = g.another_keeping(&g.f.url, 2);
+    branch(&pool, 1, TAKE).await.expect("kept open");
+    assert_eq!(pool.kept_open().len(), 1);
+    let _busy = pool.plain().acquire().await.expect("there is one");
+    let started = clock::now();
+    branch(&pool, 2, "SELECT 1").await.expect("gets one");
+    assert!(
+        clock::now() - started < limits::XA_KEPT_OPEN,
+        "it is waited for"
+    );
+    assert_eq!(pool.kept_open().len(), 0);
+}
+
+pub(in crate::store::tests) async fn a_shutdown_prepares_what_is_open<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    g.open(1).await;
+    end_all(&g.f.pool).await;
+    assert_eq!(g.prepared().await, 1);
+    assert!(g.f.registrar.events().contains(&Event::Done(xid(1), 1)));
+    branch(&g.f.pool, 2, "UPDATE stock SET count = 0 WHERE product = 2")
+        .await
+        .expect("prepared at once");
+    assert_eq!(g.prepared().await, 2);
+    for number in [1, 2] {
+        g.roll_back(number).await.expect("rolled back");
+    }
+}
+
+pub(in crate::store::tests) async fn the_deadline_counts_for_the_vote_and_not_for_the_only_branch<
+    DB: Server,
+>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    for _ in 0..2 {
+        g.f.registrar.answer(Answer::GiveUp(Duration::ZERO));
+    }
+    g.open(1).await;
+    refused(g.vote(&g.f.pool, 1).await);
+    g.open(2).await;
+    assert_eq!(g.one_phase(&g.f.pool, 2).await, Ok(Ended::Finished));
+}
+
+pub(in crate::store::tests) async fn an_answer_that_is_lost_is_found_in_the_database<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    let (url, trips) = proxy::start(&g.f.url).await;
+    for (number, end, ended) in [
+        (1, End::CommitOnePhase, Ended::Finished),
+        (2, End::Prepare, Ended::Prepared),
+    ] {
+        let pool = g.another_keeping(&url, 4);
+        branch(&pool, number, TAKE).await.expect("kept open");
+        trips.lose_answers(true);
+        // The database does what it is told, and nobody hears of it.
+        let unheard = g.end(&pool, number, end).await;
+        assert!(
+            matches!(unheard, Err(PhaseTwoError::Unavailable { .. })),
+            "{unheard:?}"
+        );
+        trips.lose_answers(false);
+        assert_eq!(g.end_patiently(&pool, number, end).await, Ok(ended));
+    }
+    assert_eq!(g.left().await, 9);
+    assert_eq!(g.prepared().await, 1);
+    let ended = g.end_patiently(&g.another(), 2, End::CommitOnePhase).await;
+    assert_eq!(ended, Ok(Ended::Finished));
+    assert_eq!(g.left().await, 8);
+}
+
+pub(in crate::store::tests) async fn a_foreign_fence_is_nobodys_guess<DB: Server>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    g.open(1).await;
+    refused(g.one_phase(&g.another(), 1).await);
+    end_all(&g.f.pool).await;
+    g.f.execute("UPDATE accede_fence SET status = 9").await;
+    for end in [End::CommitOnePhase, End::Prepare] {
+        let (reason, ..) = stuck(g.end(&g.f.pool, 1, end).await);
+        assert!(reason.contains("status 9"), "{reason}");
+    }
+}
+
+pub(in crate::store::tests) async fn an_open_branch_that_dies_in_the_last_message_is_a_no<
+    DB: Server,
+>() {
+    let g = &XaFixture::<DB>::keeping().await;
+    g.f.execute(&DB::dies_on_insert("accede_fence", "NEW.status = 1"))
+        .await;
+    for (number, end) in [(1, End::CommitOnePhase), (2, End::Prepare)] {
+        g.open(number).await;
+        refused(g.end_patiently(&g.f.pool, number, end).await);
+    }
+    assert_eq!(g.stock().await, BEFORE);
+}

@@ -1,0 +1,315 @@
+//! Branches that are prepared, then ended by orders.
+
+use std::time::Duration;
+
+use sqlx::Row as _;
+
+use super::{BEFORE, Server, TAKE, TAKEN, XaFixture, ends, prepare};
+use crate::{
+    Error, RefusalCode, global_lock,
+    store::{
+        phase_two::{
+            finish::{BranchKey, Ledger, UndoPolicy},
+            ledger,
+        },
+        tests::{
+            Fixture, On, inside, key, own, proxy,
+            registrar::{Answer, Event},
+            run, stuck, xid,
+        },
+    },
+};
+
+pub(in crate::store::tests) async fn a_prepared_branch_commits_however_often<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    g.prepare(1, TAKE).await.expect("prepared");
+    assert_eq!(
+        g.f.registrar.take_events(),
+        [Event::Registered(xid(1), 1, 0), Event::Done(xid(1), 1)]
+    );
+    assert_eq!(g.prepared().await, 1);
+    assert_eq!(g.stock().await, BEFORE, "unseen");
+    assert!(g.fences().await.is_empty(), "its fence is unseen, too");
+    for _ in 0..3 {
+        g.commit(1).await.expect("committed");
+        assert_eq!(g.stock().await, TAKEN);
+        assert_eq!(g.fences().await, [1]);
+        assert_eq!(g.prepared().await, 0);
+    }
+    // Nothing reverses it.
+    let (reason, ..) = stuck(g.roll_back(1).await);
+    assert!(reason.contains("was committed here"), "{reason}");
+    stuck(g.roll_back_by(&g.f.pool, 1, UndoPolicy::Forced).await);
+    g.roll_back_by(&g.f.pool, 1, UndoPolicy::AcceptCurrent)
+        .await
+        .expect("an operator accepted it");
+    assert_eq!(g.stock().await, TAKEN);
+}
+
+pub(in crate::store::tests) async fn a_prepared_branch_rolls_back_however_often<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    g.prepare(1, TAKE).await.expect("prepared");
+    for _ in 0..3 {
+        g.roll_back(1).await.expect("rolled back");
+        assert_eq!(g.stock().await, BEFORE);
+        assert_eq!(g.prepared().await, 0);
+    }
+    let (reason, ..) = stuck(g.commit(1).await);
+    assert!(reason.contains("it was rolled back here"), "{reason}");
+    // Somebody rolled back by hand, and nothing tells of it.
+    let (reason, ..) = stuck(g.commit(7).await);
+    assert!(
+        reason.contains("neither a prepared transaction"),
+        "{reason}"
+    );
+    assert!(reason.contains(&g.name(7).await), "{reason}");
+}
+
+pub(in crate::store::tests) async fn what_only_read_is_not_a_branch_of_xa<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    g.f.execute(DB::NOTE).await;
+    for sql in [
+        "SELECT count FROM stock",
+        // What found no row to change.
+        "UPDATE stock SET count = 0 WHERE product = 77",
+        "DELETE FROM stock WHERE product = 77",
+    ] {
+        g.prepare(1, sql).await.expect("nothing");
+        assert!(g.f.registrar.take_events().is_empty(), "{sql}");
+        assert_eq!(g.prepared().await, 0);
+    }
+    // Nor is what sent nothing.
+    let tx = g.xa.begin_in(xid(1)).await.expect("begins");
+    tx.commit().await.expect("nothing");
+    assert!(g.f.registrar.take_events().is_empty());
+    // A function that writes, and locks that must last.
+    for (number, sql) in [
+        (2, "SELECT note()"),
+        (3, "SELECT * FROM stock WHERE product = 2 FOR UPDATE"),
+        (4, "UPDATE stock SET count = note() WHERE product = 1"),
+        (
+            5,
+            "UPDATE stock SET count = 0 WHERE product = 1 AND note() = 0",
+        ),
+    ] {
+        g.prepare(number, sql).await.expect("prepared");
+        assert_eq!(g.f.registrar.take_events().len(), 2, "{sql}");
+        assert_eq!(g.prepared().await, 1, "{sql}");
+        g.commit(number).await.expect("committed");
+    }
+    assert_eq!(g.f.dump("heap").await.len(), 3);
+}
+
+pub(in crate::store::tests) async fn statements_run_untouched_and_control_is_refused<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
+    for sql in [
+        "INSERT INTO heap VALUES ('a')",
+        "SAVEPOINT here",
+        "DELETE FROM stock",
+        "ROLLBACK TO here",
+        "UPDATE stock SET count = 5 WHERE product = 2",
+    ] {
+        sqlx::raw_sql(sql).execute(&mut tx).await.expect(sql);
+    }
+    for (sql, command) in [
+        ("COMMIT", "COMMIT"),
+        ("rollback", "ROLLBACK"),
+        ("SELECT 1; BEGIN", "BEGIN"),
+    ] {
+        let refused = sqlx::raw_sql(sql).execute(&mut tx).await;
+        let error = refused.map(drop).expect_err("refused");
+        assert!(
+            matches!(own(&error), Error::TransactionControl { command: said } if said == command),
+            "{sql}: {error}"
+        );
+    }
+    let row = sqlx::query("SELECT product, count FROM stock WHERE product = 2")
+        .fetch_one(&mut tx)
+        .await
+        .expect("reads its own writes");
+    assert_eq!(DB::read_int(&row, 1).expect("a number"), 5);
+    assert_eq!(row.len(), 2, "no column of ours");
+    tx.commit().await.expect("prepared");
+    g.commit(1).await.expect("committed");
+    assert_eq!(g.stock().await, ["1,10", "2,5"]);
+}
+
+pub(in crate::store::tests) async fn xa_costs_three_trips_and_one_in_phase_two<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    let (url, trips) = proxy::start(&g.f.url).await;
+    let pool = g.f.another(&url, |builder| builder);
+    let xa = pool.xa();
+    let (mut least, mut least_after) = (usize::MAX, usize::MAX);
+    for number in 1..8 {
+        trips.take();
+        prepare(&xa, number, TAKE).await.expect("prepared");
+        least = least.min(trips.take());
+        g.commit_by(&pool, number).await.expect("committed");
+        least_after = least_after.min(trips.take());
+    }
+    assert_eq!(least, 3, "its begin, UPDATE, its prepare");
+    assert_eq!(least_after, 1);
+    let mut reading = usize::MAX;
+    for number in 10..14 {
+        trips.take();
+        prepare(&xa, number, "SELECT 1").await.expect("read");
+        reading = reading.min(trips.take());
+    }
+    // PostgreSQL is asked whether a function has written.
+    let asks = usize::from(DB::ON == On::Postgres);
+    assert_eq!(reading, 3 + asks);
+}
+
+pub(in crate::store::tests) async fn outside_of_a_global_transaction_xa_is_a_plain_one<
+    DB: Server,
+>() {
+    let g = XaFixture::<DB>::new().await;
+    let mut tx = g.xa.begin().await.expect("begins");
+    assert_eq!(tx.xid(), None);
+    run(&mut tx, TAKE).await.expect("updates");
+    let error = sqlx::raw_sql("COMMIT").execute(&mut tx).await;
+    assert!(error.is_err(), "ended by its methods only");
+    tx.commit().await.expect("commits");
+    assert_eq!(g.stock().await, TAKEN);
+    let tx = g.xa.begin().await.expect("begins");
+    tx.rollback().await.expect("rolls back");
+    // A scope that promises to check row locks.
+    let error = global_lock(async { g.xa.begin().await.expect_err("refused") }).await;
+    assert!(error.to_string().contains("use the AT pool"), "{error}");
+    assert!(g.f.registrar.take_events().is_empty());
+    // The task's own transaction.
+    let of_task = inside(xid(9), async { g.xa.begin().await.expect("begins").xid() }).await;
+    assert_eq!(of_task, Some(xid(9)));
+}
+
+pub(in crate::store::tests) async fn xa_repeats_what_failed_for_a_passing_reason<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    let passing = RefusalCode::HolderRollingBack;
+    g.f.registrar.answer(Answer::Refuse(passing));
+    let mut runs = 0;
+    let work = g.xa.run(|tx| {
+        runs += 1;
+        Box::pin(async move { run(tx, TAKE).await })
+    });
+    inside(xid(1), work).await.expect("prepared");
+    assert_eq!(runs, 2);
+    g.commit(1).await.expect("committed");
+    assert_eq!(g.stock().await, TAKEN);
+}
+
+pub(in crate::store::tests) async fn xa_needs_a_cluster_and_fences<DB: Server>() {
+    let f = Fixture::<DB>::new(super::STOCK).await;
+    let error = prepare(&f.pool.xa(), 1, TAKE).await.expect_err("no name");
+    assert!(
+        error.to_string().contains("not tied to a cluster"),
+        "{error}"
+    );
+    let told = f.registrar.take_events();
+    assert!(
+        matches!(told[..], [] | [Event::Registered(..), Event::Withdrawn(..)]),
+        "{told:?}"
+    );
+    let f = Fixture::<DB>::new("DROP TABLE accede_fence").await;
+    let error = f.pool.xa().begin_in(xid(1)).await.expect_err("no fences");
+    for part in ["accede_fence", "accede schema create"] {
+        assert!(error.to_string().contains(part), "{error}");
+    }
+    let age = Duration::ZERO;
+    let found = ledger::leftovers(f.pool.phase_two(), Ledger::FENCES, age, None, 9);
+    assert!(found.await.expect("none").is_empty());
+}
+
+pub(in crate::store::tests) async fn fences_of_ended_branches_of_xa_go<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    g.prepare(1, TAKE).await.expect("prepared");
+    g.commit(1).await.expect("committed");
+    g.roll_back(2).await.expect("barred");
+    assert_eq!(g.fences().await, [1, 3]);
+    // It stays as long as an older statement runs anywhere on the server, of another test say.
+    while g.fences().await != [3] {
+        ledger::purge_markers(&g.f.pool, Ledger::FENCES, &[key(1)])
+            .await
+            .expect("deleted");
+    }
+}
+
+/// Branches that cross with the rollbacks of their neighbours never wait for each other.
+pub(in crate::store::tests) async fn fences_of_neighbours_do_not_meet<DB: Server>() {
+    let g = XaFixture::<DB>::with(|builder| builder.max_connections(8)).await;
+    let products: Vec<String> = (100..160).map(|id| format!("({id}, 1)")).collect();
+    let products = products.join(", ");
+    g.f.execute(&format!("INSERT INTO stock VALUES {products}"))
+        .await;
+    let mut work = tokio::task::JoinSet::new();
+    for number in 100..160 {
+        let (xa, pool) = (g.xa.clone(), g.f.pool.clone());
+        work.spawn(async move {
+            let sql = format!("UPDATE stock SET count = 0 WHERE product = {number}");
+            prepare(&xa, number, &sql).await.map_err(|e| e.to_string())
+        });
+        // The order for another one, of which there is no trace.
+        work.spawn(async move {
+            let key = BranchKey {
+                branch: 2,
+                ..key(number)
+            };
+            let rolled_back = ends(&pool).roll_back_prepared(key, &[0; 8], UndoPolicy::Check);
+            rolled_back.await.map_err(|e| e.to_string())
+        });
+    }
+    while let Some(done) = work.join_next().await {
+        done.expect("ran").expect("nothing meets");
+    }
+    for number in 100..160 {
+        g.commit(number).await.expect("committed");
+    }
+    assert_eq!(g.fences().await.len(), 120);
+}
+
+pub(in crate::store::tests) async fn prepared_branches_leave_connections_to_others<DB: Server>() {
+    let g = XaFixture::<DB>::with(|builder| builder.max_connections(2)).await;
+    for number in 1..6 {
+        let sql = format!("INSERT INTO stock VALUES ({number} + 10, 1)");
+        g.prepare(number, &sql).await.expect("prepared");
+    }
+    for number in 1..6 {
+        g.commit(number).await.expect("committed");
+    }
+    assert_eq!(g.stock().await.len(), 7);
+}
+
+/// What a pool's own names for prepared transactions are not.
+pub(in crate::store::tests) async fn foreign_prepared_transactions_are_nobodys_business<
+    DB: Server,
+>() {
+    let g = XaFixture::<DB>::new().await;
+    g.prepare(1, TAKE).await.expect("prepared");
+    let ours = g.name(1).await;
+    let foreign = DB::foreign_names(&g.f.url, &ours);
+    for name in &foreign {
+        DB::prepare_foreign(&g.f.url, name, "INSERT INTO heap VALUES ('x')").await;
+    }
+    let found = ends(&g.f.pool).prepared(Duration::ZERO, 10).await;
+    let found = found.expect("reads");
+    assert_eq!(found.ours, 1);
+    assert!(found.used > foreign.len() as u64);
+    assert_eq!(found.old.len(), 1);
+    assert_eq!((found.old[0].xid, &found.old[0].name), (xid(1), &ours));
+    let young = ends(&g.f.pool).prepared(Duration::from_secs(3600), 10);
+    let young = young.await.expect("reads");
+    assert_eq!((young.ours, young.old.len()), (1, 0));
+    g.roll_back(1).await.expect("rolled back");
+    for name in &foreign {
+        // Still there. Some servers let go of it when its session has ended.
+        let roll_back = format!("{} {name}", DB::ROLL_BACK_PREPARED);
+        let gone = async {
+            while g.f.try_execute(&roll_back).await.is_err() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(super::SOON, gone)
+            .await
+            .expect("untouched");
+    }
+}

@@ -1,0 +1,78 @@
+//! What a branch knows beside its open local transaction.
+
+use std::time::{Duration, Instant};
+
+use accede_proto::Xid;
+
+use crate::store::{dialect::Dialect, pool::AtPool, xa::Ending};
+use crate::{at::undo::Changes, clock, context::Kind, limits};
+
+/// What a branch keeps beside its open local transaction.
+pub(in crate::store) struct Branch<DB: Dialect> {
+    /// `None`: a local transaction outside of any, which only looks at row locks.
+    pub(in crate::store) xid: Option<Xid>,
+    pub(in crate::store) ending: Ending,
+    started: Instant,
+    patience: Duration,
+    /// When the answer to BEGIN was received.
+    pub(in crate::store) begun: Option<Instant>,
+    /// The session in the database that runs it, as BEGIN's answer told.
+    pub(in crate::store) backend: Option<i64>,
+    pub(in crate::store) changes: Changes,
+    /// It has written messages, whose fate its undo record tells.
+    pub(in crate::store) publishes: bool,
+    pub(in crate::store) own: DB::Branch,
+}
+
+impl<DB: Dialect> Branch<DB> {
+    /// Nothing if the local transaction runs untouched.
+    pub(in crate::store) fn new(kind: Kind, pool: &AtPool<DB>, ending: Ending) -> Option<Self> {
+        let changes = match (kind, ending) {
+            (Kind::Plain | Kind::ReadOnly, _) => return None,
+            (Kind::Checked(_), _) | (_, Ending::Prepared) => Changes::locks_only(),
+            (Kind::Branch(_), Ending::Recorded) => {
+                let changes = Changes::default().narrow(!pool.full_images());
+                if DB::KEEPS_WAYS {
+                    changes.keep_ways()
+                } else {
+                    changes
+                }
+            }
+        };
+        Some(Self {
+            xid: kind.xid(),
+            ending,
+            started: clock::now(),
+            patience: kind.patience(pool.lock_wait()),
+            begun: None,
+            backend: None,
+            changes,
+            publishes: false,
+            own: DB::Branch::default(),
+        })
+    }
+
+    /// What is left of the branch's patience.
+    pub(in crate::store) fn remaining(&self) -> Duration {
+        self.patience
+            .saturating_sub(clock::now().saturating_duration_since(self.started))
+    }
+
+    pub(in crate::store) fn wait_limit(&self) -> Duration {
+        self.remaining().saturating_sub(limits::LOCK_WAIT_MARGIN)
+    }
+
+    /// How long after its BEGIN it may commit, if it must within `give_up` after `sent`.
+    pub(in crate::store) fn left(&self, sent: Instant, give_up: Duration) -> Duration {
+        let begun = self.begun.expect("a branch with changes has begun");
+        left(begun, sent, give_up)
+    }
+}
+
+/// How long after BEGIN a transaction may commit that must within `give_up` after `sent`; the answer
+/// to its BEGIN was received at `begun`.
+pub(in crate::store) fn left(begun: Instant, sent: Instant, give_up: Duration) -> Duration {
+    // The database began before its answer arrived: rather too early than too late.
+    let after = sent.saturating_duration_since(begun) + give_up;
+    after.saturating_sub(begun.saturating_duration_since(sent))
+}

@@ -1,0 +1,117 @@
+//! Asks the coordinator about rows that a local transaction has locked or changed.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::branch::Branch;
+use crate::store::{
+    dialect::{Dialect, Step},
+    pool::AtPool,
+};
+use crate::{
+    at::statement::Wait,
+    error::Error,
+    limits,
+    registrar::{LockKey, RefusalCode, Refused, RowCheck, RowLocks},
+};
+
+/// What a local transaction asks, as a branch or outside of any global transaction.
+pub(in crate::store) struct LockCheck<'a, DB: Dialect> {
+    pub(in crate::store) pool: &'a AtPool<DB>,
+    pub(in crate::store) branch: &'a Branch<DB>,
+    pub(in crate::store) wait: Wait,
+}
+
+impl<DB: Dialect> LockCheck<'_, DB> {
+    /// Looks at the row locks of each row that a locking read has shown. With SKIP LOCKED, those that
+    /// another transaction holds are left out.
+    pub(in crate::store) async fn filter(
+        &self,
+        mut steps: Vec<Step<DB>>,
+        rows: &[Vec<LockKey>],
+    ) -> Result<Vec<Step<DB>>, Error> {
+        let held = self.rows(rows).await?;
+        if !held.is_empty() {
+            let mut number = 0;
+            steps.retain(|step| {
+                let is_row = step.is_right();
+                number += usize::from(is_row);
+                !(is_row && held.contains(&(number - 1)))
+            });
+        }
+        Ok(steps)
+    }
+
+    /// Asks about all rows at once. With SKIP LOCKED the positions of those that
+    /// another transaction holds are found by halves.
+    async fn rows(&self, rows: &[Vec<LockKey>]) -> Result<BTreeSet<usize>, Error> {
+        let mut held = BTreeSet::new();
+        let mut parts: Vec<_> = std::iter::once(0..rows.len()).collect();
+        while let Some(part) = parts.pop() {
+            let keys: BTreeSet<LockKey> = rows[part.clone()].iter().flatten().cloned().collect();
+            match self.ask(keys).await {
+                Ok(()) => {}
+                Err(Error::Refused(refused)) if self.wait == Wait::Skip && is_held(&refused) => {
+                    if part.len() == 1 {
+                        held.insert(part.start);
+                    } else {
+                        let middle = part.start + part.len() / 2;
+                        parts.push(part.start..middle);
+                        parts.push(middle..part.end);
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(held)
+    }
+
+    /// Asks about all that a local transaction has changed or relies on.
+    pub(in crate::store) async fn all(&self, locks: RowLocks) -> Result<(), Error> {
+        self.ask(locks.exclusive).await?;
+        if let Some(check) = self.request(locks.shared)? {
+            self.pool.registrar().check_shared_locks(check).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks about these rows.
+    async fn ask(&self, keys: impl IntoIterator<Item = LockKey>) -> Result<(), Error> {
+        if let Some(check) = self.request(keys.into_iter().collect())? {
+            self.pool.registrar().check_locks(check).await?;
+        }
+        Ok(())
+    }
+
+    fn request(&self, keys: Vec<LockKey>) -> Result<Option<RowCheck>, Error> {
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        if keys.len() > limits::MAX_ROW_LOCKS {
+            return Err(Error::TooLarge {
+                what: format!("the number of rows to look at, {}", keys.len()),
+                limit: limits::MAX_ROW_LOCKS,
+            });
+        }
+        let wait_limit = match self.wait {
+            Wait::Block => self.branch.wait_limit(),
+            Wait::Fail | Wait::Skip => Duration::ZERO,
+        };
+        Ok(Some(RowCheck {
+            xid: self.branch.xid,
+            resource: self.pool.resource().into(),
+            row_locks: keys,
+            wait_limit,
+        }))
+    }
+}
+
+/// Whether the row is simply locked by another transaction.
+fn is_held(refused: &Refused) -> bool {
+    matches!(
+        refused.code,
+        RefusalCode::LockWaitTimedOut
+            | RefusalCode::HolderRollingBack
+            | RefusalCode::HolderBlocked
+            | RefusalCode::Deadlock
+    )
+}

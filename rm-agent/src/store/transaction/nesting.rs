@@ -1,0 +1,52 @@
+//! Makes `begin()` on the connection of a handler a savepoint.
+//!
+//! The agent begins and commits in one message with other statements, so sqlx does not know that a
+//! transaction is open. It would send BEGIN and COMMIT for a nested one, and commit half of the
+//! handler's work. Telling sqlx takes a round trip, so a connection stays told from one transaction
+//! to the next, until the application can get it.
+
+use sqlx::{Connection as _, SqlSafeStr as _, pool::PoolConnection};
+use sqlx_core::transaction::TransactionManager as _;
+
+use crate::limits;
+use crate::store::dialect::Driver;
+
+/// Tells sqlx that a transaction is open on this connection.
+pub(in crate::store) async fn enter<DB: Driver>(
+    connection: &mut DB::Connection,
+) -> Result<(), sqlx::Error> {
+    if connection.is_in_transaction() {
+        return Ok(());
+    }
+    DB::TransactionManager::begin(connection, Some("SELECT 1".into_sql_str())).await
+}
+
+/// Gives a connection without an open transaction back to a pool that the application uses, too.
+pub(in crate::store) fn leave<DB: Driver>(connection: PoolConnection<DB>) {
+    if !connection.is_in_transaction() {
+        return;
+    }
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+        return drop(connection.detach());
+    };
+    let mut leaving = Leaving(connection);
+    runtime.spawn(tokio::time::timeout(
+        limits::DROP_ROLLBACK_TIMEOUT,
+        async move {
+            // sqlx forgets a transaction only when it has ended one.
+            DB::send(&mut leaving.0, "BEGIN".to_owned()).await?;
+            DB::TransactionManager::rollback(&mut leaving.0).await
+        },
+    ));
+}
+
+/// Closes a connection that sqlx still believes to be in a transaction.
+struct Leaving<DB: Driver>(PoolConnection<DB>);
+
+impl<DB: Driver> Drop for Leaving<DB> {
+    fn drop(&mut self) {
+        if self.0.is_in_transaction() {
+            self.0.close_on_drop();
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Tells the coordinator the truth about a branch's end.
+
+use std::sync::Arc;
+
+use accede_proto::Xid;
+
+use crate::store::pool::{
+    admission,
+    connection::{Lendable, PooledConnection},
+};
+use crate::{error::Error, registrar::Registrar};
+
+/// Why a local transaction did not commit.
+#[derive(Debug)]
+pub(crate) struct NotCommitted {
+    pub(crate) error: Error,
+    /// It certainly rolled back.
+    pub(crate) certain: bool,
+}
+
+/// Tells the coordinator how a registered branch ended, also when the future
+/// that commits it is dropped half-way.
+pub(crate) struct Outcome {
+    registrar: Arc<dyn Registrar>,
+    xid: Xid,
+    branch: u32,
+    /// The message that commits may have left.
+    pub(crate) sent: bool,
+    told: bool,
+}
+
+impl std::fmt::Debug for Outcome {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Outcome")
+            .field("xid", &self.xid)
+            .field("branch", &self.branch)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Outcome {
+    pub(crate) fn new(registrar: Arc<dyn Registrar>, xid: Xid, branch: u32) -> Self {
+        Self {
+            registrar,
+            xid,
+            branch,
+            sent: false,
+            told: false,
+        }
+    }
+
+    /// Tells how the message that ends phase one went, and frees the connection.
+    ///
+    /// # Errors
+    /// The same, if it did not commit.
+    pub(in crate::store) async fn settle<DB: Lendable>(
+        self,
+        held: &mut PooledConnection<DB>,
+        ended: Result<(), NotCommitted>,
+    ) -> Result<(), Error> {
+        let Err(NotCommitted { error, certain }) = ended else {
+            held.clean();
+            self.done();
+            return Ok(());
+        };
+        if certain {
+            self.withdrawn();
+            // The connection is closed if this fails, which rolls back as well.
+            let _ = held.roll_back().await;
+        } else {
+            self.doomed(error.to_string());
+        }
+        Err(error)
+    }
+
+    pub(crate) fn done(mut self) {
+        self.told = true;
+        admission::note_branch(self.xid);
+        self.registrar.done(self.xid, self.branch);
+    }
+
+    pub(crate) fn withdrawn(mut self) {
+        self.told = true;
+        self.registrar.withdrawn(self.xid, self.branch);
+    }
+
+    /// An order's answer tells it.
+    pub(crate) fn told_by_order(mut self) {
+        self.told = true;
+        self.registrar.over(self.xid, self.branch);
+    }
+
+    pub(crate) fn doomed(mut self, detail: String) {
+        self.told = true;
+        self.registrar.doomed(self.xid, self.branch, detail);
+    }
+}
+
+impl Drop for Outcome {
+    fn drop(&mut self) {
+        match (self.told, self.sent) {
+            (true, _) => {}
+            // Its connection is rolled back or closed; it can never commit.
+            (false, false) => self.registrar.withdrawn(self.xid, self.branch),
+            (false, true) => {
+                let detail = "the future that committed the branch was dropped".to_owned();
+                self.registrar.doomed(self.xid, self.branch, detail);
+            }
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! The savepoints of a local transaction, and what they take back.
+
+use super::{AtConnection, state::State, statement::Statement};
+use crate::at::{
+    savepoint::SavepointCommand,
+    undo::{Changes, Mark},
+};
+use crate::store::dialect::{Dialect, Steps};
+
+/// A part of an [`AtTransaction`](super::AtTransaction) that can be rolled back alone.
+/// Made by [`AtTransaction::begin`](super::AtTransaction::begin).
+///
+/// Statements run on it as they run on the transaction. Rolling it back drops what
+/// the branch recorded since: images and row locks. It also makes a transaction
+/// usable again that a statement broke after the savepoint, unless the database
+/// rolled back all of it. Dropping it rolls it back before the transaction does
+/// anything else.
+#[derive(Debug)]
+pub struct AtSavepoint<'t, DB: Dialect> {
+    transaction: &'t mut AtConnection<DB>,
+    name: String,
+    /// How many savepoints are around it.
+    depth: usize,
+    ended: bool,
+}
+
+impl<DB: Dialect> Drop for AtSavepoint<'_, DB> {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.transaction.savepoints.drop_from(self.depth);
+        }
+    }
+}
+
+hands_on!(AtSavepoint<'_>: transaction, AtConnection, Dialect);
+
+impl<DB: Dialect> AtSavepoint<'_, DB> {
+    /// Keeps what was done since, as a part of the transaction.
+    ///
+    /// # Errors
+    /// When the transaction cannot go on, or the connection broke.
+    pub async fn commit(mut self) -> Result<(), sqlx::Error> {
+        self.transaction.roll_back_dropped().await?;
+        let release = SavepointCommand::Release(self.name.clone());
+        self.transaction.run_savepoint(release).await?;
+        self.ended = true;
+        Ok(())
+    }
+
+    /// Rolls back what was done since; the transaction goes on.
+    ///
+    /// # Errors
+    /// When the connection broke.
+    pub async fn rollback(mut self) -> Result<(), sqlx::Error> {
+        self.ended = true;
+        self.transaction.savepoints.drop_from(self.depth);
+        self.transaction.roll_back_dropped().await
+    }
+
+    /// Opens a savepoint inside this one.
+    ///
+    /// # Errors
+    /// When the transaction cannot go on, or the connection broke.
+    pub async fn begin(&mut self) -> Result<AtSavepoint<'_, DB>, sqlx::Error> {
+        self.transaction.begin().await
+    }
+
+    pub(in crate::store) fn connection(&mut self) -> &mut DB::Connection {
+        self.transaction.connection()
+    }
+
+    pub(in crate::store) async fn start(
+        &mut self,
+        statement: Statement<DB>,
+    ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        self.transaction.start(statement).await
+    }
+}
+
+impl<DB: Dialect> AtConnection<DB> {
+    /// Opens a savepoint: a part of this transaction that can be rolled back alone.
+    ///
+    /// # Errors
+    /// When the transaction cannot go on, or the connection broke.
+    pub async fn begin(&mut self) -> Result<AtSavepoint<'_, DB>, sqlx::Error> {
+        self.roll_back_dropped().await?;
+        self.write_deferred().await?;
+        let depth = self.savepoints.depth();
+        // Users' names cannot begin like this.
+        let name = format!("accede_savepoint_{depth}");
+        self.run_savepoint(SavepointCommand::Set(name.clone()))
+            .await?;
+        Ok(AtSavepoint {
+            transaction: self,
+            name,
+            depth,
+            ended: false,
+        })
+    }
+
+    /// Sets, releases or returns to a savepoint. Returning to one is possible after
+    /// a failure, too: it drops whatever a failed or cancelled statement did.
+    pub(in crate::store) async fn run_savepoint(
+        &mut self,
+        command: SavepointCommand,
+    ) -> Result<DB::QueryResult, sqlx::Error> {
+        let returns = matches!(command, SavepointCommand::RollBackTo(_));
+        let was_open = self.state == State::Open;
+        match std::mem::replace(&mut self.state, State::Busy) {
+            State::Open => {}
+            State::Idle if self.branch.is_some() => self.begin_branch().await?,
+            State::Idle => {
+                self.state = State::Idle;
+                self.begin_plainly().await?;
+                self.state = State::Busy;
+            }
+            State::Broken(_) if returns && !self.savepoints.is_empty() => {}
+            State::Busy if returns && !self.savepoints.is_empty() && self.held.can_go_on() => {}
+            State::Busy => return Err(self.stay_cancelled()),
+            State::Broken(reason) => return Err(self.stay_broken(&reason)),
+        }
+        let text = command.write(DB::quote);
+        match DB::send(self.held.get(), text).await {
+            Ok(done) => {
+                let mut nothing = Changes::default();
+                let branch = self.branch.as_mut();
+                let changes = branch.map_or(&mut nothing, |branch| &mut branch.changes);
+                self.savepoints.follow(&command, changes);
+                DB::after_savepoint(self, &command).await?;
+                self.state = State::Open;
+                self.retryable = false;
+                Ok(done)
+            }
+            // There is none of that name.
+            Err(error) if was_open && DB::fails_alone(&error) => {
+                self.state = State::Open;
+                Err(error)
+            }
+            Err(error) => {
+                // The reason may be an earlier failure, with which the savepoint went.
+                let retryable = self.retryable;
+                let error = self.break_by(error);
+                self.retryable |= retryable;
+                Err(error)
+            }
+        }
+    }
+
+    /// A savepoint that was dropped is rolled back before anything else happens.
+    pub(in crate::store) async fn roll_back_dropped(&mut self) -> Result<(), sqlx::Error> {
+        let Some(name) = self.savepoints.dropped() else {
+            return Ok(());
+        };
+        self.run_savepoint(SavepointCommand::RollBackTo(name.clone()))
+            .await?;
+        self.run_savepoint(SavepointCommand::Release(name)).await?;
+        Ok(())
+    }
+}
+
+/// The savepoints that are open, with what the branch had changed then.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Savepoints {
+    open: Vec<(String, Mark)>,
+    /// How many were there when one was dropped without an end: those above go
+    /// before anything else happens.
+    keep: Option<usize>,
+    /// A new one takes the name of an older one away.
+    replaces: bool,
+}
+
+/// No savepoint has this name.
+const NAMELESS: &str = "";
+
+impl Savepoints {
+    /// `replaces`: as in MariaDB, a new one deletes an older one of its name.
+    pub(in crate::store) fn new(replaces: bool) -> Self {
+        Self {
+            replaces,
+            ..Self::default()
+        }
+    }
+
+    pub(in crate::store) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// How many are open.
+    pub(in crate::store) fn depth(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Those from this depth on were dropped.
+    pub(in crate::store) fn drop_from(&mut self, depth: usize) {
+        self.keep = Some(self.keep.map_or(depth, |keep| keep.min(depth)));
+    }
+
+    /// The name of the outermost one that was dropped.
+    pub(in crate::store) fn dropped(&mut self) -> Option<String> {
+        let keep = self.keep.take()?;
+        self.open.get(keep).map(|(name, _)| name.clone())
+    }
+
+    /// Does to the changes what the database did to the rows.
+    pub(in crate::store) fn follow(&mut self, command: &SavepointCommand, changes: &mut Changes) {
+        let find =
+            |open: &[(String, Mark)], name: &str| open.iter().rposition(|(known, _)| known == name);
+        match command {
+            SavepointCommand::Set(name) => {
+                if self.replaces
+                    && let Some(older) = find(&self.open, name)
+                {
+                    // Its place stays, so that the others keep theirs.
+                    NAMELESS.clone_into(&mut self.open[older].0);
+                }
+                self.open.push((name.clone(), changes.mark()));
+            }
+            SavepointCommand::RollBackTo(name) => {
+                if let Some(position) = find(&self.open, name) {
+                    changes.take_back(self.open[position].1);
+                    changes.release(self.open.len() - position - 1);
+                    self.open.truncate(position + 1);
+                }
+            }
+            SavepointCommand::Release(name) => {
+                if let Some(position) = find(&self.open, name) {
+                    changes.release(self.open.len() - position);
+                    self.open.truncate(position);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! sqlx's `Executor` for transactions and pools, so that user code stays
+//! `sqlx::query("…").bind(…).execute(&mut tx)`.
+
+use std::sync::Arc;
+
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use sqlx::{Database, Either, Execute, SqlSafeStr as _, SqlStr, error::BoxDynError};
+use sqlx_core::describe::Describe;
+
+use super::{AtConnection, AtTransaction, savepoint::AtSavepoint};
+use crate::store::{
+    dialect::{Concurrent, Dialect, Driver, Step, Steps},
+    pool::AtPool,
+    tables::{fence::FencedTransaction, own_tables::OwnTables},
+    xa::transaction::{XaConnection, XaTransaction},
+};
+use crate::{error::Error, limits};
+
+/// A statement taken out of whatever the user built.
+#[derive(Debug)]
+pub(in crate::store) struct Statement<DB: Database> {
+    pub(in crate::store) sql: SqlStr,
+    arguments: Option<DB::Arguments>,
+    persistent: bool,
+}
+
+impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
+    fn clone(&self) -> Self {
+        Self {
+            sql: self.sql.clone(),
+            arguments: self.arguments.clone(),
+            persistent: self.persistent,
+        }
+    }
+}
+
+impl<DB: Driver> Statement<DB> {
+    /// Runs to its end. Each row is shown to `look` as it comes, so that what is too large is
+    /// noticed before it is in memory; rows are kept if `keep` says so.
+    pub(in crate::store) async fn run(
+        self,
+        connection: &mut DB::Connection,
+        keep: bool,
+        mut look: impl FnMut(&DB::Row) -> Result<(), sqlx::Error>,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
+        let mut steps = Vec::new();
+        let mut count = 0;
+        let mut rows = DB::fetch_many(connection, self);
+        while let Some(step) = rows.try_next().await? {
+            if let Either::Right(row) = &step {
+                count += 1;
+                if count > limits::MAX_ROWS_PER_BRANCH {
+                    return Err(Error::TooLarge {
+                        what: format!("the statement's number of rows, over {}", count - 1),
+                        limit: limits::MAX_ROWS_PER_BRANCH,
+                    }
+                    .into());
+                }
+                look(row)?;
+            }
+            if keep || step.is_left() {
+                steps.push(step);
+            }
+        }
+        Ok(steps)
+    }
+}
+
+impl<DB: Database> Statement<DB> {
+    pub(in crate::store) fn take<'q>(mut query: impl Execute<'q, DB>) -> Result<Self, sqlx::Error> {
+        let arguments = query.take_arguments().map_err(sqlx::Error::Encode)?;
+        let persistent = query.persistent();
+        Ok(Self {
+            sql: query.sql(),
+            arguments,
+            persistent,
+        })
+    }
+
+    /// A statement of this library's own.
+    pub(in crate::store) fn own(sql: String, arguments: DB::Arguments) -> Self {
+        Self {
+            sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
+            arguments: Some(arguments),
+            persistent: true,
+        }
+    }
+
+    /// Whether the driver sends it in two messages: one that prepares it, and one that runs it.
+    pub(in crate::store) fn has_arguments(&self) -> bool {
+        self.arguments.is_some()
+    }
+
+    /// Its single statements, if its text has several; `split` knows the database's SQL. Only without
+    /// parameters: the database takes one statement with them.
+    pub(in crate::store) fn split(
+        &self,
+        split: fn(&str) -> Option<Vec<&str>>,
+    ) -> Option<Vec<Self>> {
+        if self.arguments.is_some() {
+            return None;
+        }
+        let texts = split(self.sql.as_str())?;
+        let piece = |text: &str| Self {
+            sql: sqlx::AssertSqlSafe(text.to_owned()).into_sql_str(),
+            arguments: None,
+            persistent: self.persistent,
+        };
+        Some(texts.into_iter().map(piece).collect())
+    }
+
+    /// The same with another text, through the protocol whose values are binary.
+    pub(in crate::store) fn with_images(self, sql: &Arc<str>) -> Self {
+        Self {
+            sql: sqlx::AssertSqlSafe(Arc::clone(sql)).into_sql_str(),
+            arguments: Some(self.arguments.unwrap_or_default()),
+            persistent: self.persistent,
+        }
+    }
+
+    /// The same with another text and other values.
+    pub(in crate::store) fn with_text(&self, sql: String, arguments: DB::Arguments) -> Self {
+        Self {
+            persistent: self.persistent,
+            ..Self::own(sql, arguments)
+        }
+    }
+}
+
+impl<DB: Database<Arguments: Clone>> Statement<DB> {
+    /// The user's parameters.
+    pub(in crate::store) fn arguments(&self) -> DB::Arguments {
+        self.arguments.clone().unwrap_or_default()
+    }
+
+    /// A query of this library's own with the user's parameters, whose numbers it names.
+    pub(in crate::store) fn asking(&self, sql: String) -> Self {
+        Self {
+            sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
+            arguments: self.arguments.clone(),
+            persistent: false,
+        }
+    }
+}
+
+impl<DB: Database> Execute<'_, DB> for Statement<DB> {
+    fn sql(self) -> SqlStr {
+        self.sql
+    }
+
+    fn statement(&self) -> Option<&DB::Statement> {
+        None
+    }
+
+    fn take_arguments(&mut self) -> Result<Option<DB::Arguments>, BoxDynError> {
+        Ok(self.arguments.take())
+    }
+
+    fn persistent(&self) -> bool {
+        self.persistent
+    }
+}
+
+/// The first row of a finished or running statement.
+pub(in crate::store) async fn first_row<DB: Database>(
+    mut steps: BoxStream<'_, Result<Step<DB>, sqlx::Error>>,
+) -> Result<Option<DB::Row>, sqlx::Error> {
+    let mut first = None;
+    // Read to the end: an error may follow the row.
+    while let Some(step) = steps.try_next().await? {
+        if let (Either::Right(row), None) = (step, &first) {
+            first = Some(row);
+        }
+    }
+    Ok(first)
+}
+
+/// Makes sqlx's `Executor` of types whose statements go through `start`. What neither writes nor locks
+/// goes to the connection itself.
+macro_rules! executor {
+    ($($database:ident, $type:ty: |$this:ident| $connection:expr;)*) => {
+        $(impl<'c, DB: $database> sqlx::Executor<'c> for $type {
+            type Database = DB;
+
+            fn fetch_many<'e, 'q: 'e, E>(self, query: E) -> Steps<'e, DB>
+            where
+                'c: 'e,
+                E: 'q + Execute<'q, DB>,
+            {
+                let statement = Statement::take(query);
+                stream::once(async move { self.start(statement?).await })
+                    .try_flatten()
+                    .boxed()
+            }
+
+            fn fetch_optional<'e, 'q: 'e, E>(
+                self,
+                query: E,
+            ) -> BoxFuture<'e, Result<Option<DB::Row>, sqlx::Error>>
+            where
+                'c: 'e,
+                E: 'q + Execute<'q, DB>,
+            {
+                let statement = Statement::take(query);
+                Box::pin(async move { first_row::<DB>(self.start(statement?).await?).await })
+            }
+
+            fn prepare_with<'e>(
+                self,
+                sql: SqlStr,
+                parameters: &'e [DB::TypeInfo],
+            ) -> BoxFuture<'e, Result<DB::Statement, sqlx::Error>>
+            where
+                'c: 'e,
+            {
+                let $this = self;
+                Box::pin(async move {
+                    let connection = &mut *$connection;
+                    DB::prepare_with(connection, sql, parameters).await
+                })
+            }
+
+            fn describe<'e>(self, sql: SqlStr) -> BoxFuture<'e, Result<Describe<DB>, sqlx::Error>>
+            where
+                'c: 'e,
+            {
+                let $this = self;
+                Box::pin(async move { DB::describe(&mut *$connection, sql).await })
+            }
+        })*
+    };
+}
+
+executor! {
+    Dialect, &'c mut AtConnection<DB>: |connection| connection.connection();
+    Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.connection();
+    Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| savepoint.connection();
+    Dialect, &'c AtPool<DB>: |pool| pool.plain().acquire().await?;
+    OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.connection();
+    Concurrent, &'c mut XaConnection<DB>: |connection| connection.connection();
+    Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.connection();
+}
