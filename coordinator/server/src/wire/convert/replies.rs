@@ -1,0 +1,185 @@
+//! From the state machine to the wire: replies and orders.
+
+use accede_core::{self as core, BranchId, Mode, RollBackReason, Xid};
+use accede_proto::v1::{self, Refusal, roll_back_reason};
+use bytes::Bytes;
+
+use super::saga;
+use crate::wire::refusal;
+
+pub(crate) fn lease(lease: &core::Lease, cluster: &Bytes) -> v1::Lease {
+    v1::Lease {
+        worker: u32::from(lease.worker.0),
+        floor_ms: lease.floor_ms,
+        ceiling_ms: lease.ceiling_ms,
+        ttl_ms: lease.ttl_ms,
+        cluster_id: cluster.clone(),
+        begun_through: lease.begun_through.map_or(0, Xid::get),
+    }
+}
+
+pub(crate) fn registered(branch: BranchId, give_up_ms: u32, keep_open: bool) -> v1::Registered {
+    v1::Registered {
+        branch: branch.0,
+        give_up_ms,
+        keep_open,
+    }
+}
+
+pub(crate) fn decision(decision: core::Decision) -> v1::Decision {
+    match decision {
+        core::Decision::Commit => v1::Decision::Commit,
+        core::Decision::RollBack => v1::Decision::RollBack,
+    }
+}
+
+pub(crate) fn status(status: core::Status) -> v1::Status {
+    match status {
+        core::Status::Active => v1::Status::Active,
+        core::Status::PreCommitted => v1::Status::PreCommitted,
+        core::Status::Delegated => v1::Status::Delegated,
+        core::Status::Committing => v1::Status::Committing,
+        core::Status::Committed => v1::Status::Committed,
+        core::Status::RollingBack => v1::Status::RollingBack,
+        core::Status::RolledBack => v1::Status::RolledBack,
+        core::Status::Stuck(_) => v1::Status::Stuck,
+    }
+}
+
+pub(crate) fn reason(reason: &RollBackReason) -> v1::RollBackReason {
+    use roll_back_reason::Code;
+    let (code, detail) = match reason {
+        RollBackReason::Requested(said) => (Code::Requested, said.clone()),
+        RollBackReason::TimedOut => (Code::TimedOut, String::new()),
+        RollBackReason::BranchUnfinished(branch) => (
+            Code::BranchUnfinished,
+            format!(
+                "branch {} did not report its local commit in time",
+                branch.0
+            ),
+        ),
+        RollBackReason::LeaseEnded => (Code::LeaseEnded, String::new()),
+        RollBackReason::LockLost => (Code::LockLost, String::new()),
+        RollBackReason::StepFailed(_, said) => (Code::StepFailed, said.clone()),
+        RollBackReason::BranchFailed(branch, said) => {
+            (Code::BranchFailed, format!("branch {}: {said}", branch.0))
+        }
+        RollBackReason::LocalCommitUnknown(branch, said) => (
+            Code::LocalCommitUnknown,
+            format!("branch {}: {said}", branch.0),
+        ),
+    };
+    v1::RollBackReason {
+        code: code.into(),
+        detail,
+    }
+}
+
+/// What was decided, as the answer to a commit or roll back.
+pub(crate) fn decided(
+    xid: Xid,
+    decided: core::Decision,
+    why: Option<&RollBackReason>,
+) -> v1::Outcome {
+    let status = match decided {
+        core::Decision::Commit => v1::Status::Committing,
+        core::Decision::RollBack => v1::Status::RollingBack,
+    };
+    v1::Outcome {
+        xid: xid.get(),
+        status: status.into(),
+        decision: decision(decided).into(),
+        reason: why.map(reason),
+    }
+}
+
+/// Where a transaction stands.
+pub(crate) fn outcome(state: &core::State, xid: Xid) -> Result<v1::Outcome, Refusal> {
+    let Some(transaction) = state.transaction(xid) else {
+        let why = match state.whereabouts(xid) {
+            core::Whereabouts::NotBegun => core::Rejection::NotBegun,
+            core::Whereabouts::Known | core::Whereabouts::Forgotten => core::Rejection::Forgotten,
+        };
+        return Err(refusal::of_rejection(&why, Some(xid), None));
+    };
+    Ok(v1::Outcome {
+        xid: xid.get(),
+        status: status(transaction.status()).into(),
+        decision: transaction
+            .decision()
+            .map_or(v1::Decision::Unspecified, decision)
+            .into(),
+        reason: transaction.reason().map(reason),
+    })
+}
+
+/// Which of these transactions have ended.
+pub(crate) fn ended(state: &core::State, xids: &[Xid]) -> v1::Ended {
+    use v1::ended::State as Wire;
+    let state = |xid: &Xid| match state.transaction(*xid) {
+        Some(transaction) if transaction.ended_at().is_some() => Wire::Ended,
+        Some(_) => Wire::Open,
+        None => match state.whereabouts(*xid) {
+            core::Whereabouts::NotBegun => Wire::NeverBegun,
+            core::Whereabouts::Known | core::Whereabouts::Forgotten => Wire::Ended,
+        },
+    };
+    v1::Ended {
+        states: xids.iter().map(|xid| state(xid).into()).collect(),
+    }
+}
+
+/// How these transactions stand, for participants of 3PC.
+pub(crate) fn standing(state: &core::State, xids: &[Xid]) -> v1::Standing {
+    use core::alone::{Knows, Standing};
+    use v1::standing::State as Wire;
+    let wire = |xid: &Xid| match state.standing(*xid) {
+        // Silence is what nobody can answer.
+        Standing::Known(Knows::Undecided | Knows::Silence) => Wire::Undecided,
+        Standing::Known(Knows::PreCommitted) => Wire::PreCommitted,
+        Standing::Known(Knows::Committing) => Wire::Committing,
+        Standing::Known(Knows::RollingBack) => Wire::RollingBack,
+        Standing::NeverBegun => Wire::NeverBegun,
+        Standing::Forgotten => Wire::Forgotten,
+    };
+    v1::Standing {
+        states: xids.iter().map(|xid| wire(xid).into()).collect(),
+    }
+}
+
+pub(crate) fn order(order: &core::Order) -> v1::Order {
+    let action = match order.action {
+        core::Action::Commit => v1::Action::Commit,
+        core::Action::RollBack => v1::Action::RollBack,
+        core::Action::RollBackForced => v1::Action::RollBackForced,
+        core::Action::Accept => v1::Action::Accept,
+        core::Action::PreCommit => v1::Action::PreCommit,
+        core::Action::Run => v1::Action::Run,
+        core::Action::Prepare => v1::Action::Prepare,
+        core::Action::CommitOnePhase => v1::Action::CommitOnePhase,
+    };
+    v1::Order {
+        xid: order.xid.get(),
+        branch: order.branch.0,
+        resource: (*order.resource).to_owned(),
+        mode: mode(order.mode).into(),
+        action: action.into(),
+        attempt: order.attempt.0,
+        epoch: order.epoch.0,
+        was_done: order.was_done,
+        payload: Bytes::copy_from_slice(&order.payload),
+        step: order.step.as_deref().map(saga::step_order),
+    }
+}
+
+pub(crate) fn mode(mode: Mode) -> v1::Mode {
+    match mode {
+        Mode::At => v1::Mode::At,
+        Mode::Xa => v1::Mode::Xa,
+        Mode::Tcc => v1::Mode::Tcc,
+        Mode::Saga => v1::Mode::Saga,
+        Mode::ThreePhase => v1::Mode::ThreePhase,
+        Mode::Message => v1::Mode::Message,
+        Mode::Lock => v1::Mode::Lock,
+    }
+}
