@@ -101,3 +101,25 @@ pub fn database_status(error: &sqlx::Error) -> Status {
     tracing::warn!(error = text, "the local transaction failed");
     Status::new(code, text)
 }
+
+/// Serves these routes until the process is asked to stop, then stops the agent. Health checks are
+/// served beside them, and need no transaction.
+///
+/// # Errors
+/// If the address cannot be listened on.
+pub async fn serve(
+    routes: tonic::service::Routes,
+    listen: std::net::SocketAddr,
+    agent: RmAgent,
+) -> Result<(), tonic::transport::Error> {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    let reporting = tokio::spawn(report_health(reporter, agent.clone()));
+    tracing::info!(%listen, "serving");
+    tonic::transport::Server::builder()
+        .add_routes(routes.add_service(health))
+        .serve_with_shutdown(listen, asked_to_stop())
+        .await?;
+    reporting.abort();
+    agent.shutdown().await;
+    Ok(())
+}

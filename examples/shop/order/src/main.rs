@@ -8,13 +8,13 @@ use accede_rm_agent::{RmAgent, propagate::IncomingXid};
 use clap::Parser;
 use shop_api::{
     mode::{self, ShopMode},
-    service::{asked_to_stop, database_status, report_health, start_logging},
+    service::{database_status, serve, start_logging},
     v1::{
         CreateOrderRequest, CreateOrderResponse,
         orders_server::{Orders, OrdersServer},
     },
 };
-use tonic::{Request, Response, Status, transport::Server};
+use tonic::{Request, Response, Status, service::Routes};
 
 use store::Store;
 
@@ -120,18 +120,8 @@ async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let agent = RmAgent::builder("order").coordinator(options.coordinator);
     let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
-
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let reporting = tokio::spawn(report_health(reporter, agent.clone()));
-    tracing::info!(listen = %options.listen, "serving");
     let orders = OrdersServer::new(OrderService { store });
-    Server::builder()
-        .add_service(health)
-        // Not around the server: health checks need no transaction.
-        .add_service(IncomingXid::strict(orders))
-        .serve_with_shutdown(options.listen, asked_to_stop())
-        .await?;
-    reporting.abort();
-    agent.shutdown().await;
+    let routes = Routes::default().add_service(IncomingXid::strict(orders));
+    serve(routes, options.listen, agent).await?;
     Ok(())
 }

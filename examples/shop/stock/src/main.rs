@@ -12,13 +12,13 @@ use accede_rm_agent::{RmAgent, propagate::IncomingXid};
 use clap::Parser;
 use shop_api::{
     mode::{self, ShopMode},
-    service::{asked_to_stop, database_status, report_health, start_logging},
+    service::{database_status, serve, start_logging},
     v1::{
         DeductRequest, DeductResponse,
         stock_server::{Stock, StockServer},
     },
 };
-use tonic::{Request, Response, Status, transport::Server};
+use tonic::{Request, Response, Status, service::Routes};
 
 use store::Store;
 
@@ -98,18 +98,8 @@ async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let agent = RmAgent::builder("stock").coordinator(options.coordinator);
     let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
-
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let reporting = tokio::spawn(report_health(reporter, agent.clone()));
-    tracing::info!(listen = %options.listen, "serving");
     let stock = StockServer::new(StockService { store });
-    Server::builder()
-        .add_service(health)
-        // Not around the server: health checks need no transaction.
-        .add_service(IncomingXid::strict(stock))
-        .serve_with_shutdown(options.listen, asked_to_stop())
-        .await?;
-    reporting.abort();
-    agent.shutdown().await;
+    let routes = Routes::default().add_service(IncomingXid::strict(stock));
+    serve(routes, options.listen, agent).await?;
     Ok(())
 }
