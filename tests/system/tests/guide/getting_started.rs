@@ -142,6 +142,7 @@ impl Reader {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guide_leads_where_it_says() -> anyhow::Result<()> {
+    let _building = repository::BUILDING.lock().await;
     let project = repository::project();
     let programs = binary().parent().context("it lies in a folder")?;
 

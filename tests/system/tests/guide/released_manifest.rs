@@ -31,6 +31,7 @@ fn run(command: &mut Command, folder: &Path) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn version_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
+    let _building = repository::BUILDING.lock().await;
     let home = tempfile::tempdir()?;
     // The example's dependencies, which the tutorial builds anyway.
     let example = ["example", "rust", "app", "--from", &repository::URL];

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
+use tokio::sync::Mutex;
 
 /// Kept between runs, so that the libraries are built once.
 const KEPT: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/guide");
@@ -18,6 +19,10 @@ pub(crate) static URL: LazyLock<String> = LazyLock::new(|| {
     make(&project(), &at).expect("the working tree can be committed");
     format!("file://{}", at.display())
 });
+
+/// Held by each test that builds. Cargo locks the target directory, so the other test's commands
+/// would time out.
+pub(crate) static BUILDING: Mutex<()> = Mutex::const_new(());
 
 /// The root of the working tree.
 pub(crate) fn project() -> PathBuf {
