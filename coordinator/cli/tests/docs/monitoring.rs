@@ -72,7 +72,7 @@ fn alert_rules_are_those_of_the_console() {
         rules.extend(
             lines
                 .iter()
-                .filter(|line| !line.ends_with(' '))
+                .filter(|line| !line.ends_with(' ') && !line.ends_with(r#" """#))
                 .map(|line| format!("      {line}\n")),
         );
     }
