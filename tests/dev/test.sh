@@ -30,7 +30,9 @@ lint() {
     # Advisories change from day to day. They are checked by hand before a release.
     cargo deny --all-features check bans licenses sources --hide-inclusion-graph
     cargo clippy "${linted[@]}" --all-targets -- -D warnings
-    RUSTDOCFLAGS='-D warnings' cargo doc "${linted[@]}" --no-deps
+    # The example switches on the features of dev-dependencies, so that Clippy's work is reused.
+    RUSTDOCFLAGS='-D warnings' cargo doc "${linted[@]}" --no-deps --keep-going --lib --example=booking \
+        --bin={accede,accede-bench,shop-{account,demo,front,order,stock}}
 }
 
 # nicely INCREMENT COMMAND…
