@@ -7,6 +7,8 @@ width=2
 results=$logs/results
 # The process groups of the running steps, and of those in the background.
 running=() background=()
+# The names of all steps that were started.
+started=()
 
 begin_steps() {
     rm -rf "$logs"
@@ -69,6 +71,7 @@ wait_for_steps() {
 
 spawn_step() {
     [ ! -t 2 ] || say "…        $1"
+    started+=("$1")
     set -m
     run_step "$@" &
     set +m
@@ -95,7 +98,15 @@ step_in_background() {
     background+=("$!")
 }
 
-all_passed() { ! grep -q ^FAILED "$results"; }
+# Call it when no step runs. One that was killed has written no result, and has failed.
+all_passed() {
+    local name ended
+    ended=$(cut -d ' ' -f 3- "$results")
+    for name in "${started[@]}"; do
+        grep -qxF -- "$name" <<<"$ended" || echo "FAILED 0 $name" >>"$results"
+    done
+    ! grep -q ^FAILED "$results"
+}
 
 # Waits for all steps. Shows what failed and a table; with --json, those go to stderr and one line to stdout.
 finish() {
