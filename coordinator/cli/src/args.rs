@@ -2,6 +2,7 @@
 
 mod access;
 mod cluster;
+mod example;
 mod lock;
 mod message;
 mod settings;
@@ -19,6 +20,7 @@ use clap_complete::Shell;
 pub(crate) use self::{
     access::{NewCertificates, NewToken, Tls, Token},
     cluster::{Cluster, DataDir, Recover, Restore},
+    example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
     message::{Message, Relay, Which},
     subscription::{Remove, Subscription},
@@ -93,10 +95,6 @@ Examples:
   accede dev --listen 127.0.0.1:7800 --log-filter info")]
     Dev(Settings),
     /// Generate a small project with two services that share a transaction.
-    #[command(after_help = "\
-Example:
-  accede example rust trips --from https://example.org/accede.git
-  cd trips && cargo run --bin wallet")]
     Example(Example),
     /// Validate the settings of `serve`, and print each setting and its source.
     #[command(after_help = "\
@@ -164,38 +162,6 @@ Examples:
         /// The output directory; created if absent.
         folder: PathBuf,
     },
-}
-
-/// `example`.
-#[derive(Debug, Args)]
-pub(crate) struct Example {
-    /// The project's programming language.
-    pub(crate) language: Language,
-    /// The directory to create for the project.
-    pub(crate) folder: PathBuf,
-    /// The source of Accede's libraries: the URL of its repository, as for `cargo install --git`,
-    /// or the path of a clone.
-    #[arg(long, value_name = "URL|FOLDER")]
-    pub(crate) from: String,
-    /// The kind of database that both services use.
-    #[arg(long, value_enum, value_name = "KIND", default_value_t = ExampleDatabase::Sqlite)]
-    pub(crate) database: ExampleDatabase,
-}
-
-/// Languages that there are examples in.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Language {
-    /// Rust, with axum, reqwest and sqlx.
-    Rust,
-}
-
-/// Databases that there are examples for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ExampleDatabase {
-    /// SQLite files; no server is needed.
-    Sqlite,
-    /// The databases "wallet" and "booking" on a PostgreSQL server.
-    Postgres,
 }
 
 /// What to do with transactions.
