@@ -1,0 +1,59 @@
+/** The base of the errors that report what became of a global transaction. */
+export class AccedeError extends Error {}
+
+/** No transaction was begun, and the work did not run. */
+export class BeginError extends AccedeError {
+  override readonly name = "BeginError";
+}
+
+const EXPLANATIONS: Partial<Record<string, string>> = {
+  REQUESTED: "the application requested it",
+  TIMED_OUT: "it timed out before a decision",
+  BRANCH_UNFINISHED: "a branch never reported its local commit",
+  LOCAL_COMMIT_UNKNOWN: "a service could not determine whether its local commit succeeded",
+  BRANCH_FAILED: "a branch could be neither prepared nor committed",
+};
+
+/** The work succeeded, but the coordinator decided to roll back. None of its changes persist. */
+export class RolledBackError extends AccedeError {
+  override readonly name = "RolledBackError";
+
+  constructor(
+    readonly xid: string,
+    /** The coordinator's code, such as `TIMED_OUT`. */
+    readonly reason: string,
+    readonly detail: string,
+  ) {
+    const why = (EXPLANATIONS[reason] ?? reason) + (detail ? ` (${detail})` : "");
+    super(`transaction ${xid} was rolled back: ${why}`);
+  }
+}
+
+/** The transaction may have committed. Do not repeat its work before `outcome(xid)` has told. */
+export class OutcomeUnknownError extends AccedeError {
+  override readonly name = "OutcomeUnknownError";
+
+  constructor(
+    readonly xid: string,
+    cause: unknown,
+  ) {
+    super(
+      `the outcome of transaction ${xid} is unknown: ${messageOf(cause)}. It may have committed; ` +
+        `call outcome(xid) or run \`accede tx why ${xid}\` before you repeat its work`,
+      { cause },
+    );
+  }
+}
+
+/** Describes anything that can be thrown. */
+export function messageOf(error: unknown): string {
+  // Node reports a failed connection to a host with several addresses without a message.
+  if (error instanceof AggregateError && !error.message) {
+    return error.errors.map(messageOf).join(", ");
+  }
+  try {
+    return String(error instanceof Error ? error.message || error.name : error);
+  } catch {
+    return "an error that has no text";
+  }
+}

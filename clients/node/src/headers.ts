@@ -1,0 +1,49 @@
+import type { IncomingHttpHeaders } from "node:http";
+
+import type { Scope } from "./context.js";
+import { messageOf } from "./errors.js";
+import { parseXid, quoted } from "./xid.js";
+
+export const XID_HEADER = "x-accede-xid";
+const SEATA_HEADER = "tx_xid";
+/** The time left before the transaction times out. */
+const DEADLINE_HEADER = "x-accede-deadline-ms";
+const MAX_DEADLINE_MS = 2 ** 32 - 1;
+
+export const TRANSACTION_HEADERS: readonly string[] = [XID_HEADER, SEATA_HEADER, DEADLINE_HEADER];
+
+export function writeHeaders({ xid, deadline }: Scope): Record<string, string> {
+  if (deadline === undefined) return { [XID_HEADER]: xid };
+  const left = Math.max(0, Math.floor(deadline - performance.now()));
+  return { [XID_HEADER]: xid, [DEADLINE_HEADER]: String(left) };
+}
+
+/** Returns the transaction that a request names. Throws if its headers are invalid. */
+export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
+  const named = [XID_HEADER, SEATA_HEADER].flatMap((name) => read(headers, name, parseXid));
+  const [xid, other] = new Set(named);
+  if (xid === undefined) return undefined;
+  if (other !== undefined) {
+    throw new Error(
+      `the request names two transactions, ${xid} and ${other}: ` +
+        "a proxy or client added a header that was already set",
+    );
+  }
+  const left = read(headers, DEADLINE_HEADER, parseMilliseconds);
+  return left.length === 0 ? { xid } : { xid, deadline: performance.now() + Math.min(...left) };
+}
+
+function read<T>(headers: IncomingHttpHeaders, name: string, parse: (text: string) => T): T[] {
+  // Node joins the values of a repeated header with commas.
+  const values = [headers[name] ?? []].flat().flatMap((value) => value.split(","));
+  try {
+    return values.map((value) => parse(value.trim()));
+  } catch (cause) {
+    throw new Error(`header ${name}: ${messageOf(cause)}; correct or omit the header`, { cause });
+  }
+}
+
+function parseMilliseconds(text: string): number {
+  if (/^[0-9]+$/.test(text) && Number(text) <= MAX_DEADLINE_MS) return Number(text);
+  throw new Error(`${quoted(text)} is not a number of milliseconds that fits in 32 bits`);
+}

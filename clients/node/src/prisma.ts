@@ -1,0 +1,67 @@
+import { currentScope, type Scope } from "./context.js";
+import { once, wrap } from "./hook.js";
+import { instrumentPg } from "./pg.js";
+
+/** Prisma's batching of requests. */
+interface Loader {
+  readonly options: unknown;
+  request(...args: unknown[]): unknown;
+}
+
+interface Adapter {
+  underlyingDriver(): Parameters<typeof instrumentPg>[0];
+}
+
+/** Prisma has no public way to reach these. */
+interface Internals {
+  _clientVersion?: string;
+  _engineConfig?: { adapter?: { adapterName?: string; connect(): Promise<Adapter> } };
+  _requestHandler?: { dataloader?: Loader };
+}
+
+/**
+ * Makes every query of a new `PrismaClient` run under the XID of the task that awaits it, and
+ * returns the client. It needs Prisma 7 and `@prisma/adapter-pg`.
+ */
+export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): T {
+  const { _clientVersion: version, _engineConfig, _requestHandler } = client as Internals;
+  const factory = _engineConfig?.adapter;
+  const loader = _requestHandler?.dataloader;
+  // Earlier versions run queries in a native engine, which calls back in no task's context.
+  if (!version?.startsWith("7.") || !loader?.options) {
+    throw new TypeError(
+      `instrumentPrisma takes a PrismaClient of Prisma 7, not ${String(version)}`,
+    );
+  }
+  if (factory?.adapterName !== "@prisma/adapter-pg") {
+    throw new TypeError("instrumentPrisma needs the driver adapter @prisma/adapter-pg");
+  }
+  once(factory, () => {
+    wrap(factory, "connect", async (_, args, connect) => {
+      const adapter = (await connect(...args)) as Adapter;
+      instrumentPg(adapter.underlyingDriver());
+      return adapter;
+    });
+  });
+  once(loader, () => {
+    separateBatches(loader);
+  });
+  return client;
+}
+
+/**
+ * Prisma collects each `findUnique`, `$transaction([…])` and query of an interactive transaction
+ * until the end of the tick, and then starts them all in the context of the first caller. With a
+ * loader for each global transaction, that caller has the same XID as the others.
+ */
+function separateBatches(shared: Loader): void {
+  const Loader = shared.constructor as new (options: unknown) => Loader;
+  const loaders = new WeakMap<Scope, Loader>();
+  wrap(shared, "request", (_, args, request) => {
+    const scope = currentScope();
+    if (!scope) return request(...args);
+    const loader = loaders.get(scope) ?? new Loader(shared.options);
+    loaders.set(scope, loader);
+    return loader.request(...args);
+  });
+}

@@ -1,0 +1,107 @@
+import http from "node:http";
+import https from "node:https";
+import { text } from "node:stream/consumers";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { messageOf } from "./errors.js";
+import type { Credentials, Settings } from "./settings.js";
+
+const FIRST_PAUSE_MS = 20;
+const LONGEST_PAUSE_MS = 1000;
+const TRANSIENT_REFUSALS = new Set([
+  "OVERLOADED",
+  "LIMIT_REACHED",
+  "NOT_LEADER",
+  "SHUTTING_DOWN",
+  "UNKNOWN_OUTCOME",
+]);
+
+export type Json = Partial<Record<string, unknown>>;
+
+/** The coordinator will not do this, and a retry does not help. */
+class Refused extends Error {}
+
+/** Makes the JSON calls of `accede.v1.Transactions`, at whichever address responds. */
+export class Transport {
+  readonly #settings: Settings;
+  // Not the global agents, which can be set to use the environment's HTTP proxy.
+  readonly #plain = new http.Agent({ keepAlive: true });
+  readonly #secure = new https.Agent({ keepAlive: true });
+  /** The index of the address that responded last. */
+  #preferred = 0;
+
+  constructor(settings: Settings) {
+    this.#settings = settings;
+  }
+
+  /** Repeats the call until `read` accepts a response, it is refused, or the time is up. */
+  async call<T>(method: string, body: Json, forMs: number, read: (body: Json) => T): Promise<T> {
+    const { addresses } = this.#settings;
+    const credentials = await this.#settings.credentials();
+    const deadline = performance.now() + forMs;
+    // An address that stays silent must leave time for the others, or for a new connection.
+    const attemptMs = Math.ceil(forMs / Math.max(2, addresses.length));
+    const problems = new Map<string, string>();
+    for (let pause = FIRST_PAUSE_MS; ; pause = Math.min(2 * pause, LONGEST_PAUSE_MS)) {
+      const all = [...addresses.entries()];
+      for (const [index, address] of all.splice(this.#preferred).concat(all)) {
+        const url = new URL(`/accede.v1.Transactions/${method}`, address);
+        try {
+          const result = read(await this.#post(url, body, credentials, attemptMs));
+          this.#preferred = index;
+          return result;
+        } catch (error) {
+          const problem = `${address.origin}: ${messageOf(error)}`;
+          if (error instanceof Refused) throw new Error(problem, { cause: error });
+          problems.set(address.origin, problem);
+        }
+      }
+      if (performance.now() + pause >= deadline) throw new Error([...problems.values()].join("; "));
+      await sleep(pause);
+    }
+  }
+
+  async #post(url: URL, body: Json, credentials: Credentials, timeoutMs: number): Promise<Json> {
+    const { token, ...tls } = credentials;
+    const signal = AbortSignal.timeout(timeoutMs);
+    const headers = {
+      "content-type": "application/json",
+      ...(token ? { authorization: `Bearer ${token}` } : {}),
+    };
+    const options = { method: "POST", headers, signal };
+    const request =
+      url.protocol === "https:"
+        ? https.request(url, { ...options, ...tls, agent: this.#secure })
+        : http.request(url, { ...options, agent: this.#plain });
+    try {
+      const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
+        request.on("response", resolve).on("error", reject).end(JSON.stringify(body));
+      });
+      return decode(response.statusCode ?? 0, await text(response));
+    } catch (error) {
+      throw signal.aborted ? new Error(`no response within ${String(timeoutMs)} ms`) : error;
+    }
+  }
+}
+
+function decode(status: number, response: string): Json {
+  const body = parseObject(response);
+  if (status === 200 && body) return body;
+  const message =
+    typeof body?.message === "string"
+      ? body.message
+      : `HTTP ${String(status)}, and the response is not a coordinator's`;
+  const isFinal =
+    typeof body?.refusal === "string"
+      ? !TRANSIENT_REFUSALS.has(body.refusal)
+      : [400, 401, 403].includes(status);
+  throw isFinal ? new Refused(message) : new Error(message);
+}
+
+function parseObject(json: string): Json | undefined {
+  try {
+    return Object(JSON.parse(json)) as Json;
+  } catch {
+    return undefined;
+  }
+}

@@ -1,0 +1,26 @@
+import { once, wrap } from "./hook.js";
+import { instrumentPg } from "./pg.js";
+
+interface DataSource {
+  readonly options: { readonly type: string };
+  readonly driver: { obtainMasterConnection(): unknown; master?: unknown };
+}
+
+/**
+ * Makes every query of a TypeORM `DataSource` run under the XID of the task that sends it, and
+ * returns the data source. Call it before or after `initialize`.
+ */
+export function instrumentTypeOrm<T extends DataSource>(dataSource: T): T {
+  const { driver, options } = dataSource;
+  if (options.type !== "postgres") {
+    throw new TypeError(`instrumentTypeOrm needs the type "postgres", not "${options.type}"`);
+  }
+  once(driver, () => {
+    // Each `initialize` creates a new pool.
+    wrap(driver, "obtainMasterConnection", ({ master }, args, obtain) => {
+      if (master) instrumentPg(master as Parameters<typeof instrumentPg>[0]);
+      return obtain(...args);
+    });
+  });
+  return dataSource;
+}
