@@ -1,0 +1,148 @@
+"""Begins and ends transactions, with retries and failover."""
+
+from __future__ import annotations
+
+import functools
+import logging
+import os
+import time
+from collections.abc import Sequence
+from typing import Any, Literal
+
+from ._credentials import Credentials, File
+from ._errors import CannotBeginError, OutcomeUnknownError, RolledBackError
+from ._member import CallError, Member
+from ._xid import parse_xid
+
+Outcome = Literal["active", "committed", "rolled back"]
+
+# Seconds for which each call is retried. A commit outlasts a restart or a change of leader, whereas
+# a transaction whose rollback is lost still rolls back at its timeout.
+_PATIENCE = {"Begin": 5.0, "Commit": 30.0, "RollBack": 5.0, "GetOutcome": 10.0}
+_MIN_ATTEMPT_SECONDS = 2.0
+_FIRST_PAUSE_SECONDS = 0.02
+_MAX_PAUSE_SECONDS = 1.0
+_MAX_REASON_BYTES = 512
+_OUTCOMES: dict[object, Outcome] = {
+    "DECISION_COMMIT": "committed",
+    "DECISION_ROLL_BACK": "rolled back",
+}
+_CAUSES = {
+    "REQUESTED": "the application requested it",
+    "TIMED_OUT": "it timed out before a decision",
+    "BRANCH_UNFINISHED": "a branch never reported its local commit",
+    "LOCAL_COMMIT_UNKNOWN": "a service could not determine whether its local commit succeeded",
+    "STEP_FAILED": "a step of its saga failed",
+    "BRANCH_FAILED": "a branch could be neither prepared nor committed",
+}
+
+_log = logging.getLogger("accede")
+
+
+class Coordinator:
+    """The coordinator's addresses and the credentials for it. Threads and tasks can share one.
+
+    An omitted argument comes from ACCEDE_COORDINATOR or the matching ACCEDE_CLIENT_* variable.
+    `addresses` is a list, or one text with commas. No connection is opened before the first call.
+    """
+
+    def __init__(
+        self,
+        addresses: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        token_file: File | None = None,
+        ca: File | None = None,
+        certificate: File | None = None,
+        key: File | None = None,
+    ) -> None:
+        if not (token or token_file):
+            token, token_file = _variable("CLIENT_TOKEN"), _variable("CLIENT_TOKEN_FILE")
+        credentials = Credentials(
+            token,
+            token_file,
+            ca or _variable("CLIENT_CA"),
+            certificate or _variable("CLIENT_CERTIFICATE"),
+            key or _variable("CLIENT_KEY"),
+        )
+        if addresses is None:
+            addresses = _variable("COORDINATOR") or "http://127.0.0.1:7700"
+        listed = addresses if isinstance(addresses, str) else ",".join(addresses)
+        self._members = [Member(address.strip(), credentials) for address in listed.split(",")]
+        self._preferred = 0
+
+    def begin(self, name: str, timeout: float = 60) -> str:
+        """Begins a transaction and returns its XID. Most code should use `transaction` instead."""
+        try:
+            # A retry after a lost response leaves an empty transaction, which times out.
+            response = self._call("Begin", {"name": name, "timeout_ms": round(timeout * 1000)})
+        except CallError as error:
+            raise CannotBeginError(f"cannot begin transaction {name!r}: {error}") from None
+        return f"{int(response['xid']):016x}"
+
+    def commit(self, xid: str) -> None:
+        """Returns once the decision is to commit. Raises RolledBackError or OutcomeUnknownError."""
+        response = self._ask("Commit", xid)
+        if _outcome(response) == "rolled back":
+            reason = response.get("reason") or {}
+            cause, detail = reason.get("code", "CODE_UNSPECIFIED"), reason.get("detail")
+            text = _CAUSES.get(cause, cause) + (f" ({detail})" if detail else "")
+            raise RolledBackError(xid, cause, text)
+
+    def roll_back(self, xid: str, reason: str) -> None:
+        """Requests a rollback. A failure is only logged, so that it hides no other error."""
+        line = " ".join("".join(c if c.isprintable() else " " for c in reason[:4096]).split())
+        short = line.encode()[:_MAX_REASON_BYTES].decode(errors="ignore")
+        try:
+            if _outcome(self._ask("RollBack", xid, reason=short)) == "committed":
+                _log.error("cannot roll back transaction %s: another client has committed it", xid)
+        except OutcomeUnknownError as error:
+            _log.warning("transaction %s will roll back at its timeout: %s", xid, error.reason)
+
+    def outcome(self, xid: str) -> Outcome:
+        """Returns the transaction's state, or raises OutcomeUnknownError."""
+        return _outcome(self._ask("GetOutcome", xid))
+
+    def _ask(self, method: str, xid: str, **fields: str) -> dict[str, Any]:
+        try:
+            return self._call(method, {"xid": str(int(parse_xid(xid), 16)), **fields})
+        except CallError as error:
+            raise OutcomeUnknownError(xid, str(error)) from None
+
+    def _call(self, method: str, request: dict[str, Any]) -> dict[str, Any]:
+        patience = _PATIENCE[method]
+        give_up = time.monotonic() + patience
+        # A member that hangs must leave time for the others.
+        attempt_seconds = max(_MIN_ATTEMPT_SECONDS, patience / 3)
+        at, pause, left = self._preferred, _FIRST_PAUSE_SECONDS, patience
+        while True:
+            try:
+                response = self._members[at].call(method, request, min(left, attempt_seconds))
+                if method == "Commit" and _outcome(response) == "active":
+                    raise CallError("the coordinator has not decided yet", passing=True)
+            except CallError as error:
+                left = give_up - time.monotonic() - pause
+                if not error.passing or left <= pause:
+                    raise
+            else:
+                return response
+            at = self._preferred = (at + 1) % len(self._members)
+            time.sleep(pause)
+            pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+
+
+@functools.cache
+def default_coordinator() -> Coordinator:
+    """Reads the environment at the first transaction, when a `.env` file has been loaded."""
+    try:
+        return Coordinator()
+    except ValueError as error:
+        raise CannotBeginError(f"ACCEDE_COORDINATOR: {error}") from None
+
+
+def _outcome(response: dict[str, Any]) -> Outcome:
+    return _OUTCOMES.get(response.get("decision"), "active")
+
+
+def _variable(name: str) -> str | None:
+    return os.environ.get(f"ACCEDE_{name}") or None

@@ -1,0 +1,42 @@
+"""The package's errors. Their arguments stay in `args`, so that task queues can pickle them."""
+
+
+class AccedeError(Exception):
+    """The base class of this package's errors."""
+
+
+class InvalidXidError(AccedeError, ValueError):
+    """A text is not an XID, or a request's transaction headers are invalid."""
+
+
+class CannotBeginError(AccedeError):
+    """No transaction was begun, and its code did not run."""
+
+
+class RolledBackError(AccedeError):
+    """The code succeeded, but the transaction rolled back. None of its changes persist."""
+
+    def __init__(self, xid: str, cause: str, reason: str) -> None:
+        super().__init__(xid, cause, reason)
+        self.xid = xid
+        self.cause = cause
+        """The coordinator's code, such as `TIMED_OUT`."""
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return f"transaction {self.xid} was rolled back: {self.reason}"
+
+
+class OutcomeUnknownError(AccedeError):
+    """The transaction may have committed. Do not treat it as failed, and do not repeat its work."""
+
+    def __init__(self, xid: str, reason: str) -> None:
+        super().__init__(xid, reason)
+        self.xid = xid
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return (
+            f"the outcome of transaction {self.xid} is unknown: {self.reason}; "
+            f"it may have committed, so run `accede tx why {self.xid}` before you repeat the work"
+        )

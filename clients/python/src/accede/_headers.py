@@ -1,0 +1,101 @@
+"""Reads and writes the HTTP headers that carry a transaction."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Mapping, MutableMapping
+from typing import Any
+
+from ._context import Scope, current_scope
+from ._errors import InvalidXidError
+from ._xid import parse_xid
+
+_XID = "x-accede-xid"
+_SEATA_XID = "tx_xid"
+_DEADLINE = "x-accede-deadline-ms"
+_SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
+_MAX_DEADLINE_MS = 2**32 - 1
+
+REFUSAL_TYPE = "text/plain; charset=utf-8"
+
+
+def outgoing_headers() -> dict[str, str]:
+    """Returns the headers that make a request part of the current transaction, if there is one."""
+    scope = current_scope()
+    if scope.xid is None:
+        return {}
+    if scope.deadline is None:
+        return {_XID: scope.xid}
+    left_ms = max(0, int((scope.deadline - time.monotonic()) * 1000))
+    return {_XID: scope.xid, _DEADLINE: str(left_ms)}
+
+
+def remove_headers(headers: MutableMapping[str, Any]) -> None:
+    for name in (_XID, _SEATA_XID, _DEADLINE):
+        headers.pop(name, None)
+
+
+def write_headers(headers: MutableMapping[str, Any]) -> bool:
+    """Replaces the transaction headers if there is a current transaction, and says if it did."""
+    own = outgoing_headers()
+    if own:
+        remove_headers(headers)
+        headers.update(own)
+    return bool(own)
+
+
+def read_headers(header: Callable[[str], str | None], method: str, strict: bool) -> Scope:
+    """Returns a request's scope. `header` gives a header's values, joined by commas.
+
+    Raises InvalidXidError for a request that must be refused: outside its transaction, its writes
+    would survive a rollback.
+    """
+
+    def values(name: str) -> list[str]:
+        joined = header(name)
+        return [] if joined is None else [value.strip(" \t") for value in joined.split(",")]
+
+    xids = {_read_xid(name, value) for name in (_XID, _SEATA_XID) for value in values(name)}
+    if len(xids) > 1:
+        first, second, *_ = sorted(xids)
+        raise InvalidXidError(
+            f"the request names two transactions, {first} and {second}: "
+            "a proxy or client added a header that was already set"
+        )
+    if xids:
+        return Scope(xids.pop(), min(map(_read_deadline, values(_DEADLINE)), default=None))
+    if strict and method not in _SAFE_METHODS:
+        raise InvalidXidError(
+            f"this service requires a transaction, and the request has no header {_XID}; nothing "
+            "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
+            "made in another thread or outside any transaction"
+        )
+    return Scope()
+
+
+def read_environ(environ: Mapping[str, Any], strict: bool) -> Scope:
+    """Like `read_headers`, for a WSGI environment or Django's `request.META`."""
+    return read_headers(
+        lambda name: environ.get("HTTP_" + name.upper().replace("-", "_")),
+        environ["REQUEST_METHOD"],
+        strict,
+    )
+
+
+def _read_xid(name: str, value: str) -> str:
+    try:
+        return parse_xid(value)
+    except InvalidXidError as error:
+        raise InvalidXidError(
+            f"header {name}: {error}; send the XID of the caller's transaction, or omit the header"
+        ) from None
+
+
+def _read_deadline(value: str) -> float:
+    if not re.fullmatch("[0-9]{1,20}", value) or int(value) > _MAX_DEADLINE_MS:
+        raise InvalidXidError(
+            f"header {_DEADLINE}: {value[:40]!a} is not a number of milliseconds "
+            f"between 0 and {_MAX_DEADLINE_MS}"
+        )
+    return time.monotonic() + int(value) / 1000
