@@ -177,7 +177,13 @@ impl Planner {
         Ok((fires, need.or(of_key)))
     }
 
-    /// Whether an undo can keep this trigger from firing.
+    /// Whether an undo can keep the table's triggers from firing.
+    pub(super) async fn can_suppress(&self, table: &Table) -> Result<bool, Error> {
+        let obstacle = self.obstacle_to_disabling(&table.schema, &table.name);
+        Ok(obstacle.await?.is_none())
+    }
+
+    /// Refuses a trigger that an undo cannot keep from firing.
     pub(super) async fn check_suppressible(
         &self,
         table: &Table,

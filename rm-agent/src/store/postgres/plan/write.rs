@@ -144,13 +144,8 @@ impl Planning<'_> {
         let allowed = &self.planner.shared.allowed;
         allowed.check_reversible(table, trigger)?;
         let is_allowed = allowed.allows(table, trigger);
-        let can_be_exact = is_allowed
-            && self.setup().await?.installed
-            && self
-                .planner
-                .check_suppressible(table, trigger)
-                .await
-                .is_ok();
+        let can_be_exact =
+            is_allowed && self.setup().await?.installed && self.planner.can_suppress(table).await?;
         if is_allowed && !can_be_exact {
             self.hides_writes = true;
             self.planner.warn_of_hidden_writes(table, trigger);
