@@ -19,6 +19,8 @@ mod global_lock;
 pub mod idempotency;
 pub mod limits;
 pub mod message;
+#[doc(hidden)]
+pub mod proxied;
 mod registrar;
 pub mod saga;
 #[cfg(feature = "schema")]

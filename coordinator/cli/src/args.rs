@@ -5,6 +5,7 @@ mod cluster;
 mod example;
 mod lock;
 mod message;
+mod proxy;
 mod settings;
 mod subscription;
 
@@ -22,7 +23,8 @@ pub(crate) use self::{
     cluster::{Cluster, DataDir, Recover, Restore},
     example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
-    message::{Message, Relay, Which},
+    message::{AgentOf, Message, Relay, Which},
+    proxy::{Proxy, ProxyMode},
     subscription::{Remove, Subscription},
 };
 use crate::{client::Target, console, text, tx::Named, view};
@@ -124,6 +126,8 @@ Examples:
     /// Inspect and repair waiting messages, in the coordinator or in a database.
     #[command(subcommand)]
     Message(Message),
+    /// Let services in any language use AT or XA, by relaying their PostgreSQL connections.
+    Proxy(Proxy),
     /// Send the outbox messages of a database whose services have no agent.
     Relay(Relay),
     /// Prepare a database for AT mode, or move it to another coordinator.

@@ -18,6 +18,7 @@ mod lock_run;
 mod manual;
 mod message;
 mod output;
+mod proxy;
 mod relay;
 mod resource;
 mod schema;
@@ -84,7 +85,11 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
         let settings = check_config::load(given)?;
         return start(settings.worker_threads)?.block_on(serve::run(settings, output));
     }
-    start(1)?.block_on(async {
+    let threads = match &cli.command {
+        Verb::Proxy(given) => given.threads.get(),
+        _ => 1,
+    };
+    start(threads)?.block_on(async {
         match cli.command {
             Verb::Serve(_) => unreachable!("returned above"),
             Verb::Dev(given) => dev::run(&given, output).await,
@@ -109,6 +114,7 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
                 subscription::run(what, Coordinator::connect(&cli.coordinator).await?, output).await
             }
             Verb::Message(what) => message::run(what, &cli.coordinator, output).await,
+            Verb::Proxy(given) => proxy::run(&given, &cli.coordinator.addresses, output).await,
             Verb::Relay(given) => relay::run(&given, &cli.coordinator.addresses, output).await,
             Verb::Schema(what) => schema::run(&what, &cli.coordinator, output).await,
             Verb::Cluster(what) => cluster::run(what, &cli.coordinator, output).await,

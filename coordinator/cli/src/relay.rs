@@ -2,13 +2,13 @@
 
 use accede_proto::v1::ListMessagesRequest;
 use accede_rm_agent::{
-    Error, RmAgent,
+    RmAgent, RmAgentBuilder,
     message::{Broker, waiting},
 };
 use accede_server::config::LogFormat;
 
 use crate::{
-    args::Relay,
+    args::{AgentOf, Relay},
     failure::Failure,
     output::Output,
     schema::failure,
@@ -20,27 +20,17 @@ use crate::{
 /// # Errors
 /// When the database is not prepared, its name is another's, or the broker would lose messages.
 pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Result<(), Failure> {
-    log_to_stderr(
-        "info",
-        if output.json {
-            LogFormat::Json
-        } else {
-            LogFormat::Text
-        },
-    )?;
-    let broker = given
-        .to
-        .as_deref()
-        .map(Broker::new)
-        .transpose()
-        .map_err(Failure::usage)?;
-    let name = given.name.as_deref().or_else(|| last_word(&given.url));
-    let name = name.ok_or_else(|| {
-        Failure::usage("the URL does not end with a database name; specify one with --name")
-    })?;
-    let agent = start(&given.url, name, coordinator, broker)
-        .await
-        .map_err(|error| failure(&error))?;
+    let url = &given.url;
+    let (agent, name) = agent_of(&given.agent, url, "relay", coordinator, output)?;
+    // An agent would wait in silence for a table that is missing.
+    let outbox = waiting(url, &ListMessagesRequest::default()).await;
+    outbox.map_err(|error| failure(&error))?;
+    let agent = match url.split(':').next() {
+        Some("sqlite") => agent.sqlite(name, url),
+        Some("mysql" | "mariadb") => agent.mariadb(name, url),
+        _ => agent.postgres(name, url),
+    };
+    let agent = agent.start().await.map_err(|error| failure(&error))?;
     let mut signals = Signals::new()?;
     tracing::info!(database = name, "sending messages");
     signals.next().await;
@@ -48,24 +38,31 @@ pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Res
     output.write(&serde_json::json!({"stopped": name}), "Stopped cleanly.")
 }
 
-async fn start(
-    url: &str,
-    name: &str,
+/// Starts the log, and returns an agent that has no database yet, with the name for the one at `url`.
+///
+/// # Errors
+/// When the broker's URL is invalid, or the database has no name.
+pub(crate) fn agent_of<'a>(
+    given: &'a AgentOf,
+    url: &'a str,
+    service: &str,
     coordinator: &str,
-    broker: Option<Broker>,
-) -> Result<RmAgent, Error> {
-    // An agent would wait in silence for a table that is missing.
-    waiting(url, &ListMessagesRequest::default()).await?;
-    let agent = RmAgent::builder("relay").coordinator(coordinator);
-    let agent = match url.split(':').next() {
-        Some("sqlite") => agent.sqlite(name, url),
-        Some("mysql" | "mariadb") => agent.mariadb(name, url),
-        _ => agent.postgres(name, url),
+    output: Output,
+) -> Result<(RmAgentBuilder, &'a str), Failure> {
+    let format = match output.json {
+        true => LogFormat::Json,
+        false => LogFormat::Text,
     };
-    match broker {
-        Some(broker) => agent.broker(broker).start().await,
-        None => agent.start().await,
+    log_to_stderr("info", format)?;
+    let mut agent = RmAgent::builder(service).coordinator(coordinator);
+    if let Some(broker) = &given.to {
+        agent = agent.broker(Broker::new(broker).map_err(Failure::usage)?);
     }
+    let name = given.name.as_deref().or_else(|| last_word(url));
+    let name = name.ok_or_else(|| {
+        Failure::usage("the URL does not end with a database name; specify one with --name")
+    })?;
+    Ok((agent, name))
 }
 
 /// Of the path, never of the password.

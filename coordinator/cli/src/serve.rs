@@ -161,7 +161,7 @@ impl Signals {
 
     /// The name of the next one that is not the last one once more: `timeout`, for example, sends
     /// each signal to the process and to its group, and the daemon gets both.
-    async fn again(&mut self) -> &'static str {
+    pub(crate) async fn again(&mut self) -> &'static str {
         sleep(SAME_SIGNAL).await;
         // A new listener only receives signals that arrive from now on.
         if let Ok(signals) = Self::new() {

@@ -84,18 +84,30 @@ impl<'a> Scanner<'a> {
         sql: &'a str,
         next: impl Fn(&mut Self) -> Result<(), LexError>,
     ) -> Result<Vec<Token>, LexError> {
+        let mut tokens = Vec::with_capacity(sql.len() / 4);
+        Self::scan(sql, next, |token| tokens.push(token))?;
+        Ok(tokens)
+    }
+
+    /// The same without keeping the tokens. `visit` also gets those before an error.
+    pub(in crate::at) fn scan(
+        sql: &'a str,
+        next: impl Fn(&mut Self) -> Result<(), LexError>,
+        mut visit: impl FnMut(Token),
+    ) -> Result<(), LexError> {
         let mut text = Self {
             sql,
             bytes: sql.as_bytes(),
             at: 0,
             depth: 0,
-            tokens: Vec::with_capacity(sql.len() / 4),
+            tokens: Vec::new(),
         };
         while text.at < text.bytes.len() {
             next(&mut text)?;
+            text.tokens.drain(..).for_each(&mut visit);
         }
         if text.depth == 0 {
-            Ok(text.tokens)
+            Ok(())
         } else {
             Err(LexError("an unmatched opening parenthesis or bracket"))
         }

@@ -111,10 +111,17 @@ pub(crate) struct Relay {
     /// The database: postgres://…, mysql://… for MariaDB and MySQL, or sqlite:///path/to/file.db.
     #[arg(env = "RELAY_DATABASE_URL", hide_env_values = true)]
     pub(crate) url: String,
+    #[command(flatten)]
+    pub(crate) agent: AgentOf,
+}
+
+/// The options of a command that is a database's agent.
+#[derive(Debug, Args)]
+pub(crate) struct AgentOf {
     /// The name that operators see for the database. Defaults to the last segment of its URL.
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// A broker to send to instead of the coordinator.
+    /// A broker to send outbox messages to instead of the coordinator.
     #[arg(
         long,
         value_name = "BROKER",

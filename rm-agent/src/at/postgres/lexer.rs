@@ -7,6 +7,11 @@ pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token>, LexError> {
     Scanner::tokenize(sql, next)
 }
 
+/// Visits the tokens of a text of any size.
+pub(crate) fn scan(sql: &str, visit: impl FnMut(Token)) -> Result<(), LexError> {
+    Scanner::scan(sql, next, visit)
+}
+
 fn starts_word(byte: u8) -> bool {
     byte.is_ascii_alphabetic() || byte == b'_' || byte >= 0x80
 }

@@ -45,6 +45,19 @@ const PREPARE: &str = concat!(
     "); "
 );
 
+/// The same for a session in which nothing is prepared.
+pub(super) fn insert_undo_record(table: &str) -> String {
+    format!(
+        concat!(
+            "INSERT INTO {} (xid, branch_id, rollback_info, log_status, log_created) \
+             VALUES ($1, $2, $3, 0, ",
+            in_time!("$4::interval"),
+            ")"
+        ),
+        table
+    )
+}
+
 /// Asks whether the session has it.
 pub(super) const IS_PREPARED: &str =
     "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'accede_undo')";
@@ -211,9 +224,10 @@ pub(super) fn rolled_back_for_sure(error: &sqlx::Error) -> bool {
     let Some(database) = error.as_database_error() else {
         return false;
     };
-    let Some(postgres) = database.try_downcast_ref::<sqlx::postgres::PgDatabaseError>() else {
-        return false;
-    };
-    matches!(postgres.severity(), sqlx::postgres::PgSeverity::Error)
-        && !(postgres.code().starts_with("57P") || postgres.code().starts_with("08"))
+    // The proxy's errors have no severity here; it reports a fatal one as a lost connection.
+    let postgres = database.try_downcast_ref::<sqlx::postgres::PgDatabaseError>();
+    postgres.is_none_or(|error| error.severity() == sqlx::postgres::PgSeverity::Error)
+        && database
+            .code()
+            .is_some_and(|code| !(code.starts_with("57P") || code.starts_with("08")))
 }

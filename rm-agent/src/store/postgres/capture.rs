@@ -6,11 +6,11 @@
 
 #[cfg(feature = "schema")]
 pub(super) mod install;
-mod notes;
+pub(super) mod notes;
 
 use std::collections::HashSet;
 
-use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::PgRow};
+use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::{
     AtConnection, Branch,
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{at::names::HOW_TO_PUBLISH, error::Error, store::transaction::watch::Watch};
 
-const SWITCH_ON: &str = "SET LOCAL accede.capture = 'on'";
+const SWITCH_ON: &str = "SET LOCAL accede.xid = 'library'";
 
 /// What `accede schema capture` has set up in a database.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct Setup {
 impl Setup {
     pub(super) async fn read(connection: &mut PgConnection) -> Result<Self, sqlx::Error> {
         let installed = sqlx::query_scalar(
-            "SELECT EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'take'
+            "SELECT EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'record'
                             AND pronamespace = pg_catalog.to_regnamespace('accede_capture'))",
         );
         if !installed.fetch_one(&mut *connection).await? {
@@ -48,7 +48,7 @@ impl Setup {
 }
 
 /// The capture in a branch that has switched it on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Capture {
     /// Restores the session's role and search path, which a function may have changed.
     restore_names: String,
@@ -83,7 +83,7 @@ impl AtConnection {
         // Deferred triggers may write too.
         let take = format!(
             "SET CONSTRAINTS ALL IMMEDIATE; {restore_names}\
-             SELECT kind, content, NULL FROM accede_capture.take({})",
+             SELECT kind, content FROM accede_capture.take('library', {})",
             branch.publishes
         );
         branch.own.names = Names::OfSession;
@@ -91,27 +91,20 @@ impl AtConnection {
         let watch = Watch::new(&self.pool, branch.xid, branch.backend);
         let rows = watch.over(take).await;
         let rows = rows.map_err(Error::database("committing the branch"))?;
-        // The rows with two columns are from restoring the names.
-        let taken = rows.iter().filter(|row| row.len() == 3).map(images);
-        let planner = self.pool.planner();
-        let recorded = match taken.collect::<Result<Vec<&str>, Error>>() {
-            Ok(chunks) => notes::record(planner, self.held.get(), &chunks, branch).await,
-            Err(error) => Err(error),
-        };
-        if matches!(recorded, Err(Error::TableChanged { .. })) {
-            planner.forget();
-        }
-        recorded
+        // Restoring the names returns a row too.
+        let taken = rows.iter().filter_map(|row| {
+            let kind = row.try_get("kind").ok()?;
+            let content = row.try_get("content");
+            let content = content.map_err(Error::database("reading the captured rows"));
+            Some(content.and_then(|content| images(kind, content)))
+        });
+        let chunks = taken.collect::<Result<Vec<&str>, Error>>()?;
+        notes::record(self.pool.planner(), self.held.get(), &chunks, branch).await
     }
 }
 
 /// The images in a row of `accede_capture.take`, or the problem that it reports.
-fn images(row: &PgRow) -> Result<&str, Error> {
-    let text = |column| {
-        let text = row.try_get::<&str, _>(column);
-        text.map_err(Error::database("reading the captured rows"))
-    };
-    let content = text(1)?;
+pub(super) fn images<'a>(kind: &str, content: &'a str) -> Result<&'a str, Error> {
     let refuse = |part: &str, advice: &str| {
         Err(Error::Table {
             table: content.to_owned(),
@@ -119,9 +112,17 @@ fn images(row: &PgRow) -> Result<&str, Error> {
             advice: advice.to_owned(),
         })
     };
-    match text(0)? {
+    match kind {
         "images" => Ok(content),
         "uncaptured" => Err(lacks_capture(content.to_owned())),
+        "uncapturable" => refuse(
+            "it is a foreign table or a system catalog, whose changes cannot be undone",
+            "write to it outside the global transaction",
+        ),
+        "encoding" => refuse(
+            "its rows were captured in a client encoding other than UTF8",
+            "connect with client_encoding=UTF8",
+        ),
         "outbox" => refuse("it is one of Accede's own tables", HOW_TO_PUBLISH),
         "altered" => refuse(
             "it was created, altered, truncated, dropped or locked exclusively, which cannot be \
@@ -129,9 +130,12 @@ fn images(row: &PgRow) -> Result<&str, Error> {
             "do that outside the global transaction, or use XA mode",
         ),
         _ => Err(Error::Statement {
-            part: "a function reset the setting accede.capture, so its changes were not recorded"
+            part: "the setting accede.xid was reset inside the branch, so its changes were not \
+                   recorded"
                 .to_owned(),
-            advice: "remove RESET ALL from the function, or use XA mode".to_owned(),
+            advice: "remove RESET ALL and SET LOCAL accede.xid from the local transaction and its \
+                     functions, or use XA mode"
+                .to_owned(),
         }),
     }
 }

@@ -18,6 +18,7 @@ pub(crate) mod phase_two;
 mod plan;
 mod pool;
 mod pooler;
+pub(crate) mod proxied;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;
 mod settings;

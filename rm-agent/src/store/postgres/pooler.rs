@@ -51,6 +51,8 @@ pub(super) static TO_FINISH: LazyLock<String> = LazyLock::new(|| {
         // A row that a policy hides must never be taken for one that is gone: where rows would be
         // hidden, the database then refuses the statement.
         ("row_security", "off".to_owned()),
+        // The role may have set it to `required`, under which the capture refuses writes.
+        ("accede.xid", "''".to_owned()),
     ];
     let settings = settings.map(|(name, value)| format!("; SET LOCAL {name} = {value}"));
     format!(

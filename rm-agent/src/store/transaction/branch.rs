@@ -1,11 +1,26 @@
 //! The state that a branch keeps in addition to its open local transaction.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use accede_proto::Xid;
+use accede_proto::{Xid, v1::Mode};
+use bytes::Bytes;
 
-use crate::store::{dialect::Dialect, pool::AtPool, xa::Ending};
-use crate::{at::undo::Changes, clock, context::Kind, limits};
+use super::outcome::Outcome;
+use crate::{
+    at::undo::Changes,
+    clock,
+    context::Kind,
+    limits,
+    registrar::{Refused, Registration, RowLocks},
+    store::{
+        dialect::{Dialect, Joined},
+        pool::AtPool,
+        xa::Ending,
+    },
+};
 
 /// What a branch keeps beside its open local transaction.
 pub(in crate::store) struct Branch<DB: Dialect> {
@@ -63,6 +78,43 @@ impl<DB: Dialect> Branch<DB> {
 
     pub(in crate::store) fn wait_limit(&self) -> Duration {
         self.remaining().saturating_sub(limits::LOCK_WAIT_MARGIN)
+    }
+
+    /// Registers the branch with its row locks. Its local transaction must end right afterwards.
+    pub(in crate::store) async fn register(
+        &self,
+        pool: &AtPool<DB>,
+        xid: Xid,
+        locks: RowLocks,
+        record: Vec<u8>,
+    ) -> Result<(Joined, Outcome), Refused> {
+        let registration = Registration {
+            xid,
+            resource: pool.resource().into(),
+            mode: match self.ending {
+                Ending::Recorded => Mode::At,
+                Ending::Prepared => Mode::Xa,
+            },
+            row_locks: locks.exclusive,
+            escrow_locks: locks.escrow,
+            payload: Bytes::new(),
+            wait_limit: self.wait_limit(),
+            can_keep_open: false,
+        };
+        let registrar = Arc::clone(pool.registrar());
+        let sent = clock::now();
+        let mut registered = registrar
+            .register_sharing(registration, locks.shared)
+            .await?;
+        registered.give_up = registered.give_up.min(limits::COMMIT_WITHIN);
+        let outcome = Outcome::new(registrar, xid, registered.branch);
+        let joined = Joined {
+            xid,
+            registered,
+            sent,
+            record,
+        };
+        Ok((joined, outcome))
     }
 
     /// How long after its BEGIN it may commit, if it must within `give_up` after `sent`.

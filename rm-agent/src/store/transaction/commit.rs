@@ -1,21 +1,16 @@
 //! Commits a local transaction: row locks, registration, undo record, then the commit itself. The
 //! steps are ordered so that the coordinator's view stays correct if one is canceled or fails.
 
-use std::sync::Arc;
-
-use accede_proto::{Xid, v1::Mode};
-use bytes::Bytes;
+use accede_proto::Xid;
 
 use super::{AtConnection, State};
 use crate::{
     at::{codec::UndoRecord, statement::Wait},
-    clock,
     error::{Error, is_retryable},
-    limits,
-    registrar::{Registration, RowLocks},
+    registrar::RowLocks,
     store::{
-        dialect::{Dialect, Joined, Written},
-        transaction::{branch::Branch, lock_check::LockCheck, outcome::Outcome, state::CANCELLED},
+        dialect::{Dialect, Written},
+        transaction::{branch::Branch, lock_check::LockCheck, state::CANCELLED},
         xa::Ending,
     },
 };
@@ -111,32 +106,12 @@ impl<DB: Dialect> AtConnection<DB> {
         locks: RowLocks,
         record: Vec<u8>,
     ) -> Result<(), Error> {
-        let registration = Registration {
-            xid,
-            resource: self.pool.resource().into(),
-            mode: Mode::At,
-            row_locks: locks.exclusive,
-            escrow_locks: locks.escrow,
-            payload: Bytes::new(),
-            wait_limit: branch.wait_limit(),
-            can_keep_open: false,
-        };
-        let registrar = Arc::clone(self.pool.registrar());
-        let sent = clock::now();
-        let mut registered = match registrar.register_sharing(registration, locks.shared).await {
+        let (joined, mut outcome) = match branch.register(&self.pool, xid, locks, record).await {
             Ok(registered) => registered,
             Err(refused) => {
                 let _ = self.held.roll_back().await;
                 return Err(refused.into());
             }
-        };
-        registered.give_up = registered.give_up.min(limits::COMMIT_WITHIN);
-        let mut outcome = Outcome::new(registrar, xid, registered.branch);
-        let joined = Joined {
-            xid,
-            registered,
-            sent,
-            record,
         };
         let committed = DB::commit(self, branch, joined, &mut outcome).await;
         outcome.settle(&mut self.held, committed).await

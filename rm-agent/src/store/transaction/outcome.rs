@@ -58,15 +58,28 @@ impl Outcome {
         held: &mut PooledConnection<DB>,
         ended: Result<(), NotCommitted>,
     ) -> Result<(), Error> {
-        let Err(NotCommitted { error, certain }) = ended else {
+        let is_rolled_back = ended.as_ref().is_err_and(|failed| failed.certain);
+        let result = self.report(ended);
+        if result.is_ok() {
             held.clean();
+        } else if is_rolled_back {
+            // The connection is closed if this fails, which rolls back as well.
+            let _ = held.roll_back().await;
+        }
+        result
+    }
+
+    /// Tells how the message that ends phase one went.
+    ///
+    /// # Errors
+    /// The same, if it did not commit.
+    pub(in crate::store) fn report(self, ended: Result<(), NotCommitted>) -> Result<(), Error> {
+        let Err(NotCommitted { error, certain }) = ended else {
             self.done();
             return Ok(());
         };
         if certain {
             self.withdrawn();
-            // The connection is closed if this fails, which rolls back as well.
-            let _ = held.roll_back().await;
         } else {
             self.doomed(error.to_string());
         }

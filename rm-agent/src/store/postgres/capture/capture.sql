@@ -12,17 +12,54 @@ LANGUAGE sql IMMUTABLE
 RETURN table_name = 'undo_log'
   OR starts_with(table_name, 'accede_') AND table_name NOT IN ('accede_inbox', 'accede_answer');
 
+-- The setting accede.xid switches the capture on. It holds one of:
+--   an XID      a branch of accede proxy, which must not commit without its undo record
+--   'library'   a branch of the Rust library
+--   'required'  no branch, in a session that must not write outside of one
+CREATE OR REPLACE FUNCTION accede_capture.branch() RETURNS text LANGUAGE sql STABLE
+RETURN nullif(nullif(current_setting('accede.xid', true), ''), 'required');
+
+CREATE OR REPLACE FUNCTION accede_capture.has_triggers(id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN 3 <= (SELECT count(*) FROM pg_catalog.pg_trigger t WHERE t.tgrelid = id
+               AND t.tgenabled = 'A' AND starts_with(t.tgname, 'accede_capture_'));
+END $$;
+
+-- Triggers that call this function do not look at accede.xid, and must be installed again.
+DROP FUNCTION IF EXISTS accede_capture.note CASCADE;
+
+CREATE OR REPLACE FUNCTION accede_capture.guard() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  RAISE feature_not_supported USING
+    MESSAGE = 'accede: a write in a global transaction cannot commit without its undo record',
+    HINT = 'Connect to accede proxy instead of the database, and send SET accede.xid as a statement of its own.';
+END $$;
+
 -- A trigger's WHEN condition calls this, because the condition runs at the moment of the change,
 -- whereas AFTER triggers run later and out of order. The images go into transaction-local settings,
 -- which savepoints roll back and which need no WAL. Each setting holds more than the one before, so
 -- that neither their number nor the cost of appending grows quickly.
-CREATE OR REPLACE FUNCTION accede_capture.note(home regclass, old_row bytea, new_row bytea)
+CREATE OR REPLACE FUNCTION accede_capture.record(home regclass, old_row bytea, new_row bytea)
 RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-  n integer := coalesce(nullif(current_setting('accede.chunks', true), ''), '1');
-  chunk text := set_config('accede.chunk' || n, concat(current_setting('accede.chunk' || n, true),
-    home::oid, ',', encode(old_row, 'hex'), ',', encode(new_row, 'hex'), ';'), true);
+  n integer := nullif(current_setting('accede.chunks', true), '');
+  chunk text;
 BEGIN
+  IF n IS NULL THEN
+    n := set_config('accede.chunks', '1', true);
+    IF current_setting('accede.xid') = 'required' THEN
+      RAISE feature_not_supported USING
+        MESSAGE = format('accede: a write to %s outside a global transaction, which this connection requires', home),
+        HINT = 'Check that the XID reaches this code. For a deliberate plain write, run SET LOCAL accede.xid = '''' first.';
+    ELSIF current_setting('accede.xid') <> 'library' THEN
+      -- COMMIT runs the query of a held cursor, unless release() has closed it. A deferred trigger
+      -- would not do, because SET CONSTRAINTS fires it early.
+      EXECUTE 'DECLARE accede_guard CURSOR WITH HOLD FOR SELECT accede_capture.guard()';
+      RAISE INFO USING MESSAGE = 'accede: first change', ERRCODE = 'AC000';
+    END IF;
+  END IF;
+  chunk := set_config('accede.chunk' || n, concat(current_setting('accede.chunk' || n, true),
+    home::oid, ',', encode(old_row, 'hex'), ',', encode(new_row, 'hex'), ';'), true);
   IF octet_length(chunk) > 1024 * n THEN
     IF n >= 512 OR octet_length(chunk) > 1 << 27 THEN
       RAISE program_limit_exceeded USING
@@ -34,17 +71,18 @@ BEGIN
   RETURN false;
 END $$;
 
--- Returns the images in the order of the changes, after any sign of a write that they do not show.
--- The transaction's own table locks reveal such writes.
-CREATE OR REPLACE FUNCTION accede_capture.take(publishes boolean)
-RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+-- The tables that the transaction may have written, as its own locks reveal them. Temporary and kept
+-- tables do not count.
+CREATE OR REPLACE FUNCTION accede_capture.written()
+RETURNS TABLE (id oid, kind text) LANGUAGE plpgsql AS $$
 DECLARE
-  held record;
+  held_mode text;
 BEGIN
-  IF current_setting('accede.capture', true) IS DISTINCT FROM 'on' THEN
-    RETURN QUERY VALUES ('off', '');
+  -- Only a write to a foreign table needs no transaction id.
+  IF pg_current_xact_id_if_assigned() IS NULL AND NOT EXISTS (SELECT FROM pg_catalog.pg_foreign_table) THEN
+    RETURN;
   END IF;
-  FOR held IN
+  FOR id, held_mode IN
     SELECT l.relation, l.mode FROM pg_lock_status() l
     WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation'
       AND l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
@@ -53,28 +91,99 @@ BEGIN
       WHEN c.relkind NOT IN ('r', 'p', 'f', 'm') OR c.relpersistence = 't' THEN NULL
       WHEN EXISTS (SELECT FROM accede_capture.kept k
                    WHERE k.name = coalesce(pg_partition_root(c.oid), c.oid)) THEN NULL
-      WHEN held.mode = 'AccessExclusiveLock' THEN 'altered'
-      WHEN c.relname = 'accede_outbox' AND NOT publishes THEN 'outbox'
-      WHEN accede_capture.is_own(c.relname) THEN NULL
-      WHEN 3 > (SELECT count(*) FROM pg_catalog.pg_trigger t WHERE t.tgrelid = c.oid
-                AND t.tgenabled = 'A' AND starts_with(t.tgname, 'accede_capture_')) THEN 'uncaptured'
-      END
-    INTO kind FROM pg_catalog.pg_class c WHERE c.oid = held.relation;
+      WHEN held_mode = 'AccessExclusiveLock' THEN 'altered'
+      WHEN c.relname = 'accede_outbox' THEN 'outbox'
+      WHEN accede_capture.is_own(c.relname) OR accede_capture.has_triggers(c.oid) THEN 'captured'
+      WHEN c.relkind = 'f' OR c.relnamespace = 'pg_catalog'::regnamespace THEN 'uncapturable'
+      ELSE 'uncaptured' END
+    INTO kind FROM pg_catalog.pg_class c WHERE c.oid = id;
     IF NOT FOUND THEN
-      RETURN QUERY VALUES ('altered', 'with oid ' || held.relation);
-    ELSIF kind IS NOT NULL THEN
-      content := held.relation::regclass;
+      kind := 'altered';
+    END IF;
+    IF kind IS NOT NULL THEN
+      RETURN NEXT;
+    END IF;
+  END LOOP;
+END $$;
+
+-- Returns the images in the order of the changes, after any sign of a write that they do not show.
+DROP FUNCTION IF EXISTS accede_capture.take(boolean);
+CREATE OR REPLACE FUNCTION accede_capture.take(branch text, publishes boolean)
+RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+DECLARE
+  written record;
+BEGIN
+  FOR written IN SELECT * FROM accede_capture.written() LOOP
+    kind := CASE
+      WHEN accede_capture.branch() IS DISTINCT FROM branch THEN 'off'
+      -- The images hold text in the client's encoding.
+      WHEN pg_client_encoding() <> 'UTF8' THEN 'encoding'
+      ELSE written.kind END;
+    IF kind <> 'captured' AND NOT (kind = 'outbox' AND publishes) THEN
+      content := written.id::regclass;
       RETURN NEXT;
     END IF;
   END LOOP;
   kind := 'images';
-  FOR n IN 1 .. coalesce(nullif(current_setting('accede.chunks', true), ''), '1')::integer LOOP
+  FOR n IN 1 .. coalesce(nullif(current_setting('accede.chunks', true), ''), '0')::integer LOOP
     content := coalesce(current_setting('accede.chunk' || n, true), '');
     RETURN NEXT;
   END LOOP;
 END $$;
 
-GRANT EXECUTE ON FUNCTION accede_capture.is_own, accede_capture.note, accede_capture.take TO PUBLIC;
+-- The proxy calls this ahead of a transaction's first statement, to make it a branch of the global
+-- transaction xid, or of none if that is NULL. Returns the server's process id.
+CREATE OR REPLACE FUNCTION accede_capture.join(xid text, lock_timeout_ms integer)
+RETURNS integer LANGUAGE plpgsql AS $$
+DECLARE
+  unused text;
+BEGIN
+  IF accede_capture.branch() IS DISTINCT FROM xid THEN
+    IF pg_current_xact_id_if_assigned() IS NOT NULL THEN
+      IF EXISTS (SELECT FROM accede_capture.written()) THEN
+        RAISE feature_not_supported USING
+          MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s',
+            coalesce('in global transaction ' || accede_capture.branch(), 'outside a global transaction'),
+            coalesce('in global transaction ' || xid, 'outside of it')),
+          HINT = 'Begin and commit the local transaction inside the global one.';
+      END IF;
+    END IF;
+    unused := set_config('accede.xid', xid, true);
+  END IF;
+  IF current_setting('lock_timeout')::interval NOT BETWEEN '1 ms' AND lock_timeout_ms * interval '1 ms' THEN
+    unused := set_config('lock_timeout', lock_timeout_ms::text, true);
+  END IF;
+  RETURN pg_backend_pid();
+END $$;
+
+-- The proxy's take(), which first runs the deferred triggers. If the proxy has seen no change, its
+-- COMMIT is already on the way, so anything to report is raised as an error.
+CREATE OR REPLACE FUNCTION accede_capture.collect(xid text, has_changes boolean)
+RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+BEGIN
+  IF pg_current_xact_id_if_assigned() IS NOT NULL THEN
+    SET CONSTRAINTS ALL IMMEDIATE;
+  END IF;
+  FOR kind, content IN SELECT * FROM accede_capture.take(xid, false) LOOP
+    IF NOT has_changes THEN
+      RAISE USING ERRCODE = 'AC001', TABLE = left(content, 200), MESSAGE = kind;
+    END IF;
+    RETURN NEXT;
+  END LOOP;
+END $$;
+
+-- Lets a branch of the proxy commit. A later change declares a new guard.
+CREATE OR REPLACE FUNCTION accede_capture.release() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  guard refcursor := 'accede_guard';
+  unused text := set_config('accede.chunks', '', true);
+BEGIN
+  CLOSE guard;
+END $$;
+
+GRANT EXECUTE ON FUNCTION accede_capture.is_own, accede_capture.branch, accede_capture.has_triggers,
+  accede_capture.guard, accede_capture.record, accede_capture.written, accede_capture.take,
+  accede_capture.join, accede_capture.collect, accede_capture.release TO PUBLIC;
 
 -- The application's tables, and whether the capture is installed on them and all their partitions.
 CREATE OR REPLACE VIEW accede_capture.tables AS
@@ -82,8 +191,7 @@ SELECT c.oid::regclass AS name, CASE
   WHEN c.oid IN (SELECT name FROM accede_capture.kept) THEN 'kept'
   WHEN NOT EXISTS (
     SELECT FROM (SELECT c.oid UNION SELECT relid FROM pg_partition_tree(c.oid)) p(id)
-    WHERE 3 > (SELECT count(*) FROM pg_catalog.pg_trigger t WHERE t.tgrelid = p.id
-               AND t.tgenabled = 'A' AND starts_with(t.tgname, 'accede_capture_'))) THEN 'captured'
+    WHERE NOT accede_capture.has_triggers(p.id)) THEN 'captured'
   WHEN NOT pg_has_role(c.relowner, 'USAGE') THEN 'not owned'
   ELSE 'missing' END AS state
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
@@ -108,7 +216,7 @@ BEGIN
     -- never runs; it is one that older agents accept.
     EXECUTE format($sql$
       CREATE OR REPLACE TRIGGER accede_capture_%2$s AFTER %2$s ON %1$s FOR EACH ROW
-      WHEN (current_setting('accede.capture', true) = 'on' AND accede_capture.note(%1$L, %3$s))
+      WHEN (current_setting('accede.xid', true) <> '' AND accede_capture.record(%1$L, %3$s))
       EXECUTE FUNCTION suppress_redundant_updates_trigger();
       ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_%2$s $sql$, name, event, images);
   END LOOP;

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// One change of one row, as `accede_capture.note` wrote it.
+/// One change of one row, as `accede_capture.record` wrote it.
 struct Note {
     table: u32,
     /// The row before and after, as binary records.
@@ -52,7 +52,20 @@ impl Note {
 }
 
 /// Records the notes in `chunks`, in their order.
-pub(super) async fn record(
+pub(in crate::store::postgres) async fn record(
+    planner: &Planner,
+    connection: &mut PgConnection,
+    chunks: &[&str],
+    branch: &mut Branch,
+) -> Result<(), Error> {
+    let recorded = record_as_planned(planner, connection, chunks, branch).await;
+    if matches!(recorded, Err(Error::TableChanged { .. })) {
+        planner.forget();
+    }
+    recorded
+}
+
+async fn record_as_planned(
     planner: &Planner,
     connection: &mut PgConnection,
     chunks: &[&str],

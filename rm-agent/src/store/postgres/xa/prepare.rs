@@ -84,27 +84,31 @@ pub(in crate::store::postgres) async fn prepare(
     let prepared = prepared
         .map(drop)
         .map_err(|error| not_committed(xid, error));
-    match outcome.settle(held, prepared).await {
-        Ok(()) => {
-            if pool.sessions_stay() {
-                *held.session() = after(session);
-            }
-            Ok(())
-        }
-        Err(Error::Database { doing, source }) => Err(match sql_state(&source).as_deref() {
-            Some(codes::OBJECT_NOT_IN_PREREQUISITE_STATE) => prepared_off(resource),
-            Some(codes::OUT_OF_MEMORY) => Error::PreparedFull {
-                resource: resource.into(),
-                source,
-            },
-            _ => Error::Database { doing, source },
-        }),
-        Err(error) => Err(error),
+    let settled = outcome.settle(held, prepared).await;
+    settled.map_err(|error| explain(error, resource))?;
+    if pool.sessions_stay() {
+        *held.session() = after(session);
+    }
+    Ok(())
+}
+
+/// Names the setting behind a failed PREPARE TRANSACTION.
+pub(in crate::store::postgres) fn explain(error: Error, resource: &str) -> Error {
+    let Error::Database { doing, source } = error else {
+        return error;
+    };
+    match sql_state(&source).as_deref() {
+        Some(codes::OBJECT_NOT_IN_PREREQUISITE_STATE) => prepared_off(resource),
+        Some(codes::OUT_OF_MEMORY) => Error::PreparedFull {
+            resource: resource.into(),
+            source,
+        },
+        _ => Error::Database { doing, source },
     }
 }
 
 /// Writes the fence's row, by the session's own statement if it is known whether it has one.
-pub(super) fn write_fence(
+pub(in crate::store::postgres) fn write_fence(
     table: &str,
     key: BranchKey,
     resource: &str,

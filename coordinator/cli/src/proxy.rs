@@ -1,0 +1,106 @@
+//! Implements `accede proxy`.
+
+use accede_proxy::{Config, Error, Mode, Proxy, with_proxy_advice};
+use accede_rm_agent::AtPool;
+use rustix::process::{Resource, getrlimit, setrlimit};
+
+use crate::{
+    args::{self, ProxyMode},
+    failure::Failure,
+    output::Output,
+    relay::agent_of,
+    serve::Signals,
+};
+
+/// Relays connections until a signal ends it.
+///
+/// # Errors
+/// When a setting is invalid, an address is in use, or the database is not set up.
+pub(crate) async fn run(
+    given: &args::Proxy,
+    coordinator: &str,
+    output: Output,
+) -> Result<(), Failure> {
+    if !matches!(
+        given.url.split_once("://"),
+        Some(("postgres" | "postgresql", _))
+    ) {
+        return Err(Failure::usage(
+            "the proxy supports only PostgreSQL; its URL must start with postgres://",
+        ));
+    }
+    let (agent, name) = agent_of(&given.agent, &given.url, "proxy", coordinator, output)?;
+    let mut signals = Signals::new()?;
+    allow_many_sockets();
+    let start = async {
+        let agent = agent.pool(name, pool(given)).start().await?;
+        Proxy::start(&config(given), agent, name).await
+    };
+    let proxy = tokio::select! {
+        proxy = start => proxy.map_err(|error| failure(&error))?,
+        signal = signals.next() => return Err(Failure::failed(format!("{signal} received during the start"))),
+    };
+    let http = proxy.http_address().map(tracing::field::display);
+    tracing::info!(database = name, listen = %proxy.address(), http, "accepting connections");
+    let signal = signals.next().await;
+    tracing::info!(signal, "stopping once the open transactions have ended");
+    let interrupted = tokio::select! {
+        left = proxy.shutdown() => left,
+        signal = signals.again() => return Err(Failure::failed(format!(
+            "{signal} received while the proxy was stopping; open local transactions are rolled back"
+        ))),
+    };
+    let text = match interrupted {
+        0 => "Stopped cleanly.".to_owned(),
+        _ => format!(
+            "Stopped. Local transactions that were still open and are rolled back: {interrupted}."
+        ),
+    };
+    output.write(
+        &serde_json::json!({"stopped": name, "interrupted": interrupted}),
+        &text,
+    )
+}
+
+fn pool(given: &args::Proxy) -> accede_rm_agent::AtPoolBuilder {
+    let mut pool = AtPool::builder(&given.url).lock_wait(given.lock_wait);
+    for (table, trigger) in &given.allow_trigger {
+        pool = pool.allow_trigger(table, trigger);
+    }
+    match given.behind_pooler {
+        true => pool.behind_pooler(),
+        false => pool,
+    }
+}
+
+fn config(given: &args::Proxy) -> Config {
+    Config {
+        url: given.url.clone(),
+        listen: given.listen.clone(),
+        http_listen: given.http_listen,
+        mode: match given.mode {
+            ProxyMode::At => Mode::At,
+            ProxyMode::Xa => Mode::Xa,
+        },
+        tls: given.tls_certificate.clone().zip(given.tls_key.clone()),
+        insecure: given.insecure,
+        max_connections: given.max_connections as usize,
+    }
+}
+
+/// Each client takes two descriptors, and the usual soft limit is 1,024.
+fn allow_many_sockets() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "cannot raise the limit on open files");
+    }
+}
+
+fn failure(error: &Error) -> Failure {
+    let text = with_proxy_advice(error.to_string());
+    match error {
+        Error::Setting(_) | Error::OffLoopback(_) => Failure::usage(text),
+        _ => Failure::failed(text),
+    }
+}

@@ -1,0 +1,135 @@
+//! A client's connection up to its login: TLS, the startup packet, and requests to cancel.
+
+use std::{io, sync::Arc, time::Duration};
+
+use accede_proxy_wire::{
+    Client, ErrorResponse, codes,
+    startup::{self, Startup},
+};
+use bytes::BytesMut;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::timeout,
+};
+
+use crate::{Shared, relay::Relay, stream::Stream};
+
+/// How long a client may take to send its startup packet. The server limits the rest of the login.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A client that has said what it wants.
+struct Greeted {
+    client: Stream,
+    has_tls: bool,
+    packet: Result<Vec<u8>, ErrorResponse>,
+}
+
+pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
+    let greeted = timeout(STARTUP_TIMEOUT, Box::pin(greet(client, &shared)));
+    let greeted = match shared.stopping.run_until_cancelled(greeted).await {
+        Some(Ok(Ok(greeted))) => greeted,
+        // Load balancers connect and hang up.
+        Some(Ok(Err(error))) => return tracing::debug!(%error, "a client left before its login"),
+        Some(Err(_)) | None => return,
+    };
+    let Greeted {
+        mut client,
+        has_tls,
+        packet,
+    } = greeted;
+    let served = match packet {
+        Ok(packet) => dispatch(&mut client, has_tls, &packet, &shared).await,
+        Err(error) => Err(error),
+    };
+    let goodbye = async {
+        if let Err(error) = served {
+            tracing::info!(%error, "refused a client");
+            let mut message = BytesMut::new();
+            error.write(&mut message);
+            client.write_all(&message).await?;
+        }
+        client.shutdown().await
+    };
+    // The client may be gone.
+    let _ = timeout(crate::relay::GOODBYE, goodbye).await;
+}
+
+/// Answers requests for encryption until another packet arrives.
+async fn greet(mut client: Stream, shared: &Shared) -> io::Result<Greeted> {
+    let mut has_tls = false;
+    loop {
+        let packet = read_packet(&mut client).await?;
+        match (packet.as_deref().map(startup::read), &shared.tls) {
+            (Ok(Ok(Startup::Tls)), Some(acceptor)) if !has_tls => {
+                client.write_all(b"S").await?;
+                client = Box::new(acceptor.accept(client).await?);
+                has_tls = true;
+            }
+            (Ok(Ok(Startup::Tls | Startup::Gss)), _) => {
+                client.write_all(b"N").await?;
+                client.flush().await?;
+            }
+            _ => {
+                return Ok(Greeted {
+                    client,
+                    has_tls,
+                    packet,
+                });
+            }
+        }
+    }
+}
+
+/// Reads no further than the packet, so that no plain text can be slipped in ahead of TLS.
+async fn read_packet(client: &mut Stream) -> io::Result<Result<Vec<u8>, ErrorResponse>> {
+    let start = client.read_u32().await?.to_be_bytes();
+    let mut packet = start.to_vec();
+    match startup::size(start) {
+        Ok(size) => packet.resize(size, 0),
+        Err(error) => return Ok(Err(error)),
+    }
+    client.read_exact(&mut packet[start.len()..]).await?;
+    Ok(Ok(packet))
+}
+
+async fn dispatch(
+    client: &mut Stream,
+    has_tls: bool,
+    packet: &[u8],
+    shared: &Shared,
+) -> Result<(), ErrorResponse> {
+    let database = match startup::read(packet)? {
+        Startup::Login(database) => database,
+        Startup::Cancel(key) => {
+            shared.cancels.cancel(key);
+            let mut server = shared.upstream.connect().await?;
+            // The client waits for the end of the connection, so as not to cancel its next statement.
+            let forward = async {
+                server.write_all(packet).await?;
+                server.flush().await?;
+                server.read(&mut [0]).await
+            };
+            let _ = timeout(STARTUP_TIMEOUT, forward).await;
+            return Ok(());
+        }
+        Startup::Tls | Startup::Gss => unreachable!("greet has answered them"),
+    };
+    if shared.requires_tls && !has_tls {
+        let message = "this proxy requires TLS; connect with sslmode=require or stricter";
+        return Err(ErrorResponse::fatal(codes::INVALID_AUTHORIZATION, message));
+    }
+    let _room = shared.room.try_acquire().map_err(|_| {
+        let message = "the proxy has reached its --max-connections; raise it, or use smaller pools";
+        ErrorResponse::fatal(codes::TOO_MANY_CONNECTIONS, message)
+    })?;
+    let mut server = shared.upstream.connect().await?;
+    let how = Client {
+        has_tls,
+        is_local: shared.is_local,
+    };
+    let relay = Relay::new(shared, (client, &mut server), how, (packet, database));
+    shared.metrics.connections.increment(1);
+    relay.run().await;
+    shared.metrics.connections.decrement(1);
+    Ok(())
+}

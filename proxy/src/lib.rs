@@ -1,0 +1,147 @@
+//! `accede proxy`: lets a service in any language take part in global transactions, by standing
+//! between it and PostgreSQL.
+//!
+//! This crate has the sockets. The protocol is in `accede-proxy-wire`, and undo records, row locks and
+//! the commit rule are in `accede-rm-agent`.
+
+mod cancel;
+mod classify;
+mod config;
+mod connection;
+mod error;
+mod listener;
+mod monitoring;
+mod relay;
+mod sqlstate;
+mod stream;
+mod tls;
+mod upstream;
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+pub use accede_rm_agent::proxied::Mode;
+use accede_rm_agent::{RmAgent, proxied::Proxied};
+pub use classify::classify;
+pub use config::{Address, Config};
+pub use error::Error;
+pub use sqlstate::with_proxy_advice;
+use tokio::{sync::Semaphore, time::timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use self::{cancel::Cancels, listener::Listener, monitoring::Metrics, upstream::Upstream};
+
+/// How long open transactions have to end once the proxy is stopping.
+pub const DRAIN: Duration = Duration::from_secs(15);
+
+/// How long the start waits for a database that does not answer.
+const START_CHECK: Duration = Duration::from_secs(3);
+
+/// A running proxy.
+#[derive(Debug)]
+pub struct Proxy {
+    shared: Arc<Shared>,
+    tasks: TaskTracker,
+    /// Ends the HTTP listener, which reports on the stop and so outlasts it.
+    stopped: CancellationToken,
+    address: Address,
+    http_address: Option<SocketAddr>,
+}
+
+/// What all connections use.
+struct Shared {
+    agent: RmAgent,
+    branches: Proxied,
+    mode: Mode,
+    upstream: Upstream,
+    tls: Option<TlsAcceptor>,
+    /// The listener is on loopback or a Unix socket.
+    is_local: bool,
+    /// Clients that do not ask for TLS are refused.
+    requires_tls: bool,
+    room: Semaphore,
+    cancels: Cancels,
+    metrics: Metrics,
+    stopping: CancellationToken,
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shared").finish_non_exhaustive()
+    }
+}
+
+impl Proxy {
+    /// Starts to listen. `agent` serves the database of [`Config::url`] under the name `resource`.
+    /// Neither the database nor the coordinator has to be up.
+    ///
+    /// # Errors
+    /// If a setting is invalid, an address is in use, or the database is up but not set up.
+    pub async fn start(config: &Config, agent: RmAgent, resource: &str) -> Result<Self, Error> {
+        let tls = config.tls.as_ref().map(tls::acceptor).transpose()?;
+        let is_local = config.listen.is_local();
+        let requires_tls = !is_local && !config.insecure;
+        if requires_tls && tls.is_none() {
+            return Err(Error::OffLoopback(config.listen.clone()));
+        }
+        let upstream = Upstream::new(&config.url)?;
+        let branches = Proxied::new(agent.pool(resource)?, config.mode);
+        match timeout(START_CHECK, branches.check()).await {
+            Ok(Ok(()) | Err(accede_rm_agent::Error::Database { .. })) | Err(_) => {}
+            Ok(Err(error)) => return Err(error.into()),
+        }
+        let listener = Listener::bind(&config.listen).await?;
+        let shared = Arc::new(Shared {
+            agent,
+            branches,
+            mode: config.mode,
+            upstream,
+            tls,
+            is_local,
+            requires_tls,
+            room: Semaphore::new(config.max_connections),
+            cancels: Cancels::default(),
+            metrics: Metrics::new(),
+            stopping: CancellationToken::new(),
+        });
+        let (tasks, stopped) = (TaskTracker::new(), CancellationToken::new());
+        let http_address = match config.http_listen {
+            Some(address) => Some(monitoring::serve(address, &shared, stopped.clone()).await?),
+            None => None,
+        };
+        let address = listener.address().clone();
+        tasks.spawn(listener.serve(Arc::clone(&shared), tasks.clone()));
+        Ok(Self {
+            shared,
+            tasks,
+            stopped,
+            address,
+            http_address,
+        })
+    }
+
+    /// Where clients connect.
+    #[must_use]
+    pub fn address(&self) -> &Address {
+        &self.address
+    }
+
+    /// Where `/readyz` and `/metrics` are served.
+    #[must_use]
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.http_address
+    }
+
+    /// Stops accepting clients, and closes each connection when its transaction has ended. Returns
+    /// how many were still in one after [`DRAIN`]; the database rolls those back when the process
+    /// exits.
+    pub async fn shutdown(self) -> usize {
+        self.shared.stopping.cancel();
+        self.tasks.close();
+        let _ = timeout(DRAIN, self.tasks.wait()).await;
+        let left = self.tasks.len();
+        self.shared.agent.shutdown().await;
+        self.stopped.cancel();
+        left
+    }
+}

@@ -1,0 +1,99 @@
+//! Accepts clients.
+
+use std::{fs, io, os::unix::fs::FileTypeExt as _, path::Path, sync::Arc, time::Duration};
+
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
+use tokio_util::task::TaskTracker;
+
+use crate::{
+    Address, Error, Shared, connection,
+    stream::{self, Stream},
+};
+
+/// Pools open all their connections at once.
+const BACKLOG: u32 = 4096;
+
+/// The pause after a failed accept, which usually means that the process has no free descriptor.
+const BACKOFF: Duration = Duration::from_millis(200);
+
+enum Socket {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+pub(crate) struct Listener {
+    socket: Socket,
+    address: Address,
+}
+
+impl Listener {
+    pub(crate) async fn bind(address: &Address) -> Result<Self, Error> {
+        Self::try_bind(address)
+            .await
+            .map_err(|source| Error::Listen {
+                address: address.clone(),
+                source,
+            })
+    }
+
+    async fn try_bind(address: &Address) -> io::Result<Self> {
+        let (socket, address) = match address {
+            Address::Tcp(address) => {
+                let socket = match address.is_ipv4() {
+                    true => TcpSocket::new_v4(),
+                    false => TcpSocket::new_v6(),
+                }?;
+                socket.set_reuseaddr(true)?;
+                socket.bind(*address)?;
+                let bound = Address::Tcp(socket.local_addr()?);
+                (Socket::Tcp(socket.listen(BACKLOG)?), bound)
+            }
+            Address::Unix(path) => {
+                if is_abandoned(path).await {
+                    fs::remove_file(path)?;
+                }
+                (Socket::Unix(UnixListener::bind(path)?), address.clone())
+            }
+        };
+        Ok(Self { socket, address })
+    }
+
+    pub(crate) fn address(&self) -> &Address {
+        &self.address
+    }
+
+    async fn accept(&self) -> io::Result<Stream> {
+        match &self.socket {
+            Socket::Tcp(listener) => stream::tcp(listener.accept().await?.0),
+            Socket::Unix(listener) => Ok(Box::new(listener.accept().await?.0)),
+        }
+    }
+
+    pub(crate) async fn serve(self, shared: Arc<Shared>, tasks: TaskTracker) {
+        while let Some(accepted) = shared.stopping.run_until_cancelled(self.accept()).await {
+            match accepted {
+                Ok(client) => drop(tasks.spawn(connection::serve(client, Arc::clone(&shared)))),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client");
+                    tokio::time::sleep(BACKOFF).await;
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if let Address::Unix(path) = &self.address {
+            // The next start removes it otherwise.
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+/// Whether it is a socket that a killed process has left behind.
+async fn is_abandoned(path: &Path) -> bool {
+    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
+        && UnixStream::connect(path).await.is_err_and(is_refused)
+}

@@ -1,0 +1,141 @@
+//! Serves `/healthz`, `/readyz` and `/metrics`.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use accede_proxy_wire::{ErrorResponse, codes};
+use accede_rm_agent::ResourceState;
+use axum::{Router, extract::State, http::StatusCode, routing::get};
+use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use tokio::{net::TcpListener, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Address, Error, Shared};
+
+/// How long `/readyz` waits for the database.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct Metrics {
+    recorder: PrometheusRecorder,
+    pub(crate) connections: Gauge,
+    committed: Counter,
+    retryable: Counter,
+    refused: Counter,
+    lost: Counter,
+}
+
+impl Metrics {
+    pub(crate) fn new() -> Self {
+        const COMMITS: &str = "accede_proxy_commits_total";
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let (connections, commits) = metrics::with_local_recorder(&recorder, || {
+            describe_gauge!("accede_proxy_connections", "Connected clients.");
+            describe_gauge!("accede_proxy_ready", "1 if branches can register.");
+            describe_gauge!(
+                "accede_proxy_open_branches",
+                "Branches that are committing."
+            );
+            describe_counter!(COMMITS, "Local commits under an XID, by result.");
+            describe_counter!("accede_proxy_orders_total", "Phase-two orders, by result.");
+            let results = ["committed", "retryable", "refused", "connection_lost"];
+            let commits = results.map(|result| counter!(COMMITS, "result" => result));
+            (gauge!("accede_proxy_connections"), commits)
+        });
+        let [committed, retryable, refused, lost] = commits;
+        Self {
+            recorder,
+            connections,
+            committed,
+            retryable,
+            refused,
+            lost,
+        }
+    }
+
+    pub(crate) fn count_commit(&self, result: &Result<(), ErrorResponse>) {
+        let counter = match result {
+            Ok(()) => &self.committed,
+            Err(error) if error.is_fatal() => &self.lost,
+            Err(error) if error.code() == codes::SERIALIZATION_FAILURE => &self.retryable,
+            Err(_) => &self.refused,
+        };
+        counter.increment(1);
+    }
+}
+
+/// Returns the address that it has bound.
+pub(crate) async fn serve(
+    address: SocketAddr,
+    shared: &Arc<Shared>,
+    stopped: CancellationToken,
+) -> Result<SocketAddr, Error> {
+    let failed = |source| Error::Listen {
+        address: Address::Tcp(address),
+        source,
+    };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    let routes = Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(render))
+        .with_state(Arc::clone(shared));
+    let serve = axum::serve(listener, routes).with_graceful_shutdown(stopped.cancelled_owned());
+    tokio::spawn(serve.into_future());
+    Ok(bound)
+}
+
+async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
+    match obstacle(&shared).await {
+        None => (StatusCode::OK, "ready\n".to_owned()),
+        Some(why) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("not ready: {why}\n"),
+        ),
+    }
+}
+
+/// Why a branch could not commit now.
+async fn obstacle(shared: &Shared) -> Option<String> {
+    if shared.stopping.is_cancelled() {
+        return Some("the proxy is stopping".to_owned());
+    }
+    let status = shared.agent.status();
+    if !status.is_ready() {
+        return Some(
+            match status.resources.first().map(|resource| &resource.state) {
+                Some(ResourceState::Wrong { problem } | ResourceState::Refused { problem }) => {
+                    problem.clone()
+                }
+                Some(ResourceState::Unavailable { .. }) => "the database is unreachable".to_owned(),
+                _ => "the coordinator is unreachable".to_owned(),
+            },
+        );
+    }
+    match timeout(CHECK_TIMEOUT, shared.branches.check()).await {
+        Ok(checked) => checked.err().map(|error| error.to_string()),
+        Err(_) => Some("the database is unreachable".to_owned()),
+    }
+}
+
+async fn render(State(shared): State<Arc<Shared>>) -> String {
+    let (status, is_ready) = (shared.agent.status(), obstacle(&shared).await.is_none());
+    let recorder = &shared.metrics.recorder;
+    metrics::with_local_recorder(recorder, || {
+        gauge!("accede_proxy_ready").set(u8::from(is_ready));
+        let open = u32::try_from(status.open_branches).unwrap_or(u32::MAX);
+        gauge!("accede_proxy_open_branches").set(open);
+        for resource in &status.resources {
+            for (result, count) in [
+                ("committed", resource.committed),
+                ("rolled_back", resource.rolled_back),
+                ("unavailable", resource.unavailable),
+                ("failed", resource.failed),
+                ("stuck", resource.stuck),
+            ] {
+                counter!("accede_proxy_orders_total", "result" => result).absolute(count);
+            }
+        }
+    });
+    recorder.handle().render()
+}

@@ -1,0 +1,179 @@
+//! Drives a session: moves its bytes, and commits its branches.
+
+mod pipes;
+
+use std::time::Duration;
+
+use accede_proto::Xid;
+use accede_proxy_wire::{
+    Branch, Client, ErrorResponse, Request, Rows, Rules, Session, Statement, codes,
+};
+use accede_rm_agent::{Error, proxied::Connection, sqlx};
+use tokio::time::timeout;
+
+use self::pipes::Pipes;
+use crate::{Shared, classify, sqlstate, stream::Stream};
+
+/// How long the last bytes of a connection may take to leave.
+pub(crate) const GOODBYE: Duration = Duration::from_secs(5);
+
+/// The SQL side of one connection.
+struct Sql<'a> {
+    shared: &'a Shared,
+    /// The client is connected to the database whose agent the proxy is.
+    is_own_database: bool,
+}
+
+impl Rules for Sql<'_> {
+    fn classify(&self, sql: &[u8]) -> Statement {
+        match classify(sql, self.shared.mode) {
+            Statement::SetXid(Some(_)) if !self.is_own_database => {
+                let message = format!(
+                    "this proxy runs global transactions only on the database {:?}; start another \
+                     proxy for this one",
+                    self.shared.upstream.database()
+                );
+                Statement::Invalid(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
+            }
+            statement => statement,
+        }
+    }
+
+    fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request> {
+        self.shared.branches.join(from, to)
+    }
+}
+
+pub(crate) struct Relay<'a> {
+    shared: &'a Shared,
+    session: Session<Sql<'a>>,
+    pipes: Pipes<'a>,
+}
+
+impl<'a> Relay<'a> {
+    pub(crate) fn new(
+        shared: &'a Shared,
+        (client, server): (&'a mut Stream, &'a mut Stream),
+        how: Client,
+        (startup, database): (&[u8], &[u8]),
+    ) -> Self {
+        let sql = Sql {
+            shared,
+            is_own_database: database == shared.upstream.database().as_bytes(),
+        };
+        Self {
+            shared,
+            session: Session::new(sql, how, startup),
+            pipes: Pipes::new(client, server),
+        }
+    }
+
+    /// Relays until either side hangs up. The server then rolls back whatever is open.
+    pub(crate) async fn run(mut self) {
+        if let Err(error) = self.relay().await {
+            if error.code() != codes::ADMIN_SHUTDOWN {
+                tracing::warn!(%error, "closed a client's connection");
+            }
+            self.session.close(&error);
+        }
+        let _ = timeout(GOODBYE, self.pipes.drain(&mut self.session)).await;
+    }
+
+    async fn relay(&mut self) -> Result<(), ErrorResponse> {
+        let shared = self.shared;
+        // Each connection waits on its own token, so that they do not contend for a lock.
+        let stopping = shared.stopping.child_token();
+        let mut stop = std::pin::pin!(stopping.cancelled());
+        let mut xid = None;
+        loop {
+            self.session.advance()?;
+            if let Some(branch) = self.session.commit_wanted() {
+                Box::pin(self.commit(branch)).await?;
+                continue;
+            }
+            if self.pipes.is_client_gone() || self.pipes.is_server_gone() {
+                return Ok(());
+            }
+            if std::mem::replace(&mut xid, self.session.xid()) != xid && xid.is_some() {
+                shared.branches.caught_up().await;
+            }
+            // A server that refuses a login sends its error and hangs up.
+            let can_stop = self.session.is_idle() && self.session.is_logged_in();
+            tokio::select! {
+                biased;
+                () = self.exchange() => {}
+                () = &mut stop, if can_stop => {
+                    return Err(ErrorResponse::fatal(codes::ADMIN_SHUTDOWN, "the proxy is stopping"));
+                }
+            }
+        }
+    }
+
+    /// Waits until there is new input, or a side has hung up.
+    async fn exchange(&mut self) {
+        let busy = self.session.busy_branch();
+        let exchange = self.pipes.exchange(&mut self.session);
+        match busy {
+            Some(Branch { xid, backend, .. }) => {
+                Box::pin(self.shared.branches.watch(xid, backend, exchange)).await;
+            }
+            None => exchange.await,
+        }
+    }
+
+    /// Runs to its end even if the client leaves, so that the coordinator learns the outcome.
+    async fn commit(&mut self, branch: Branch) -> Result<(), ErrorResponse> {
+        let (shared, xid) = (self.shared, branch.xid);
+        let key = self.session.cancel_key().unwrap_or_default();
+        let cancelable = shared.cancels.register(key);
+        let canceled = async {
+            cancelable.requested().await;
+            let message = "the commit was canceled while it waited for the coordinator";
+            let error = ErrorResponse::new(codes::QUERY_CANCELED, message);
+            Error::Database {
+                doing: "committing the branch",
+                source: sqlstate::from_server(error),
+            }
+        };
+        let commit = shared
+            .branches
+            .commit(self, (xid, branch.has_changes), canceled);
+        let result = commit.await.map_err(|error| sqlstate::for_client(&error));
+        shared.metrics.count_commit(&result);
+        match result {
+            Err(error) if error.is_fatal() => return Err(error),
+            Err(_) if self.pipes.is_server_gone() => return Err(sqlstate::server_lost()),
+            Err(ref error) => {
+                tracing::info!(%xid, code = error.code(), %error, "a branch did not commit")
+            }
+            Ok(()) => tracing::debug!(%xid, "committed a local transaction"),
+        }
+        self.session.end_commit(result);
+        Ok(())
+    }
+
+    async fn answer(&mut self) -> Result<Rows, ErrorResponse> {
+        loop {
+            self.session.advance()?;
+            if let Some(answer) = self.session.answer() {
+                return answer;
+            }
+            if self.pipes.is_server_gone() {
+                return Err(sqlstate::server_lost());
+            }
+            // The rest of its message will never come, and the proxy's own wait behind it.
+            if self.pipes.is_client_gone() && self.session.is_inside_message() {
+                let message = "the client left in the middle of a message";
+                return Err(ErrorResponse::fatal(codes::CONNECTION_FAILURE, message));
+            }
+            self.exchange().await;
+        }
+    }
+}
+
+impl Connection for Relay<'_> {
+    async fn ask(&mut self, requests: &[Request]) -> Result<Rows, sqlx::Error> {
+        self.session.ask(requests);
+        self.answer().await.map_err(sqlstate::from_server)
+    }
+}

@@ -1,0 +1,119 @@
+//! Converts between PostgreSQL's errors and the agent's.
+
+use std::{borrow::Cow, error::Error as StdError, io};
+
+use accede_proxy_wire::{ErrorResponse, codes};
+use accede_rm_agent::{
+    Error, RefusalCode,
+    sqlx::{
+        self,
+        error::{DatabaseError, ErrorKind},
+    },
+};
+
+/// The agent's advice names the Rust API. These are the proxy's equivalents.
+const IN_THE_PROXY: [(&str, &str); 4] = [
+    (
+        "allow_trigger",
+        "start it with --allow-trigger TABLE:TRIGGER",
+    ),
+    ("undo_url", "use such a role in its URL"),
+    (
+        "`publish`",
+        "insert the message after the global transaction has committed",
+    ),
+    ("behind_pooler", "start it with --behind-pooler"),
+];
+
+/// An error on a client's connection, as the agent sees it.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct Relayed(ErrorResponse);
+
+impl DatabaseError for Relayed {
+    fn message(&self) -> &str {
+        self.0.message()
+    }
+
+    fn code(&self) -> Option<Cow<'_, str>> {
+        Some(self.0.code().into())
+    }
+
+    fn table(&self) -> Option<&str> {
+        self.0.field(b't')
+    }
+
+    fn as_error(&self) -> &(dyn StdError + Send + Sync + 'static) {
+        self
+    }
+
+    fn as_error_mut(&mut self) -> &mut (dyn StdError + Send + Sync + 'static) {
+        self
+    }
+
+    fn into_error(self: Box<Self>) -> Box<dyn StdError + Send + Sync + 'static> {
+        self
+    }
+
+    fn kind(&self) -> ErrorKind {
+        ErrorKind::Other
+    }
+}
+
+pub(crate) fn server_lost() -> ErrorResponse {
+    let message = "the connection to the database was lost";
+    ErrorResponse::fatal(codes::CONNECTION_FAILURE, message)
+}
+
+/// A fatal error does not prove that a COMMIT has failed, so it counts as a lost connection.
+pub(crate) fn from_server(error: ErrorResponse) -> sqlx::Error {
+    match error.is_fatal() {
+        true => sqlx::Error::Io(io::Error::other(error)),
+        false => sqlx::Error::Database(Box::new(Relayed(error))),
+    }
+}
+
+/// The error that came from the client's own connection, if it did.
+fn relayed(error: &sqlx::Error) -> Option<&ErrorResponse> {
+    match error {
+        sqlx::Error::Io(error) => error.get_ref()?.downcast_ref(),
+        sqlx::Error::Database(error) => error.try_downcast_ref().map(|Relayed(error)| error),
+        _ => None,
+    }
+}
+
+/// What the client is told about a commit that has failed.
+pub(crate) fn for_client(error: &Error) -> ErrorResponse {
+    if let Error::Database { source, .. } = error
+        && let Some(error) = relayed(source)
+    {
+        return error.clone();
+    }
+    let code = match error {
+        Error::CommitUnknown { .. } => {
+            return ErrorResponse::fatal(codes::CONNECTION_FAILURE, &error.to_string());
+        }
+        _ if error.is_retryable() => codes::SERIALIZATION_FAILURE,
+        Error::TooLarge { .. } => codes::PROGRAM_LIMIT_EXCEEDED,
+        Error::Refused(refused) => match refused.code {
+            RefusalCode::TooLarge | RefusalCode::LimitReached => codes::PROGRAM_LIMIT_EXCEEDED,
+            _ => codes::TRANSACTION_ROLLBACK,
+        },
+        Error::Statement { .. }
+        | Error::Table { .. }
+        | Error::Row { .. }
+        | Error::PreparedOff { .. }
+        | Error::Configuration(_) => codes::FEATURE_NOT_SUPPORTED,
+        _ => codes::TRANSACTION_ROLLBACK,
+    };
+    ErrorResponse::new(code, &with_proxy_advice(error.to_string()))
+}
+
+/// Adds the proxy's equivalent to a message of the agent that names its Rust API.
+#[must_use]
+pub fn with_proxy_advice(message: String) -> String {
+    match IN_THE_PROXY.iter().find(|(api, _)| message.contains(api)) {
+        Some((_, advice)) => format!("{message} (with accede proxy, {advice})"),
+        None => message,
+    }
+}

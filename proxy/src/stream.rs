@@ -1,0 +1,19 @@
+//! A connection of any kind.
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// TCP or a Unix socket, with or without TLS.
+pub(crate) type Stream = Box<dyn Socket>;
+
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for S {}
+
+/// Sends small messages immediately, and notices a peer that has vanished with a transaction open.
+pub(crate) fn tcp(stream: tokio::net::TcpStream) -> std::io::Result<Stream> {
+    const IDLE: std::time::Duration = std::time::Duration::from_secs(60);
+    stream.set_nodelay(true)?;
+    let keepalive = socket2::TcpKeepalive::new().with_time(IDLE);
+    socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    Ok(Box::new(stream))
+}

@@ -1,0 +1,133 @@
+//! The TLS settings of both sides.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use accede_rm_agent::sqlx::postgres::PgSslMode;
+use rustls::{
+    DigitallySignedStruct, RootCertStore, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
+    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+    server::ParsedCertificate,
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::Error;
+
+fn unusable(what: &str, file: &Path, why: impl std::fmt::Display) -> Error {
+    Error::Setting(format!("{what} {}: {why}", file.display()))
+}
+
+fn read(what: &str, file: &Path) -> Result<Vec<u8>, Error> {
+    std::fs::read(file).map_err(|error| unusable(what, file, error))
+}
+
+// The parser's own errors are not shown, because they may quote a key.
+fn certificates(what: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(what, file)?).collect();
+    let all = all.ok().filter(|all| !all.is_empty());
+    all.ok_or_else(|| unusable(what, file, "it contains no certificate in PEM format"))
+}
+
+/// For clients.
+pub(crate) fn acceptor((certificate, key): &(PathBuf, PathBuf)) -> Result<TlsAcceptor, Error> {
+    let chain = certificates("--tls-certificate", certificate)?;
+    let no_key = "it contains no unencrypted private key in PEM format";
+    let secret = PrivateKeyDer::from_pem_slice(&read("--tls-key", key)?)
+        .map_err(|_| unusable("--tls-key", key, no_key))?;
+    let config = rustls::ServerConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
+    let mismatch = |error| format!("it does not match --tls-certificate: {error}");
+    let config = config.map_err(|error| unusable("--tls-key", key, mismatch(error)))?;
+    Ok(Arc::new(config).into())
+}
+
+/// For the server, which is verified as libpq does it. A client certificate in the URL is not
+/// presented, because it would log every client in.
+pub(crate) fn connector(mode: PgSslMode, root_file: Option<&Path>) -> Result<TlsConnector, Error> {
+    let mut roots = RootCertStore::empty();
+    let verifies = match (mode, root_file) {
+        (PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull, Some(file)) => {
+            roots.add_parsable_certificates(certificates("sslrootcert", file)?);
+            true
+        }
+        (PgSslMode::VerifyCa | PgSslMode::VerifyFull, None) => {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            true
+        }
+        _ => false,
+    };
+    let provider = ring::default_provider();
+    let verifier = Verifier {
+        roots: verifies.then_some(roots),
+        checks_name: matches!(mode, PgSslMode::VerifyFull),
+        algorithms: provider.signature_verification_algorithms,
+    };
+    let config = rustls::ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| Error::Setting(format!("cannot set up TLS: {error}")))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth();
+    Ok(Arc::new(config).into())
+}
+
+/// Checks as much as `sslmode` asks for.
+#[derive(Debug)]
+struct Verifier {
+    roots: Option<RootCertStore>,
+    checks_name: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some(roots) = &self.roots {
+            let (parsed, all) = (
+                ParsedCertificate::try_from(certificate)?,
+                self.algorithms.all,
+            );
+            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
+            if self.checks_name {
+                verify_server_name(&parsed, name)?;
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

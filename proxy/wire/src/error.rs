@@ -1,0 +1,98 @@
+//! PostgreSQL's error message, from the server or from the proxy.
+
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::message::{self, backend};
+
+/// The SQLSTATEs of the proxy's own errors.
+#[allow(missing_docs, reason = "named as in PostgreSQL's manual")]
+pub mod codes {
+    pub const ADMIN_SHUTDOWN: &str = "57P01";
+    pub const CONNECTION_FAILURE: &str = "08006";
+    pub const FEATURE_NOT_SUPPORTED: &str = "0A000";
+    pub const INVALID_AUTHORIZATION: &str = "28000";
+    pub const INVALID_PARAMETER_VALUE: &str = "22023";
+    pub const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
+    pub const PROTOCOL_VIOLATION: &str = "08P01";
+    pub const QUERY_CANCELED: &str = "57014";
+    pub const SERIALIZATION_FAILURE: &str = "40001";
+    pub const TOO_MANY_CONNECTIONS: &str = "53300";
+    pub const TRANSACTION_ROLLBACK: &str = "40000";
+
+    /// Not an error: the notice with which the capture announces a transaction's first change.
+    pub const FIRST_CHANGE: &str = "AC000";
+}
+
+/// The body of an ErrorResponse. One from the server reaches the client unchanged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ErrorResponse(Bytes);
+
+impl ErrorResponse {
+    /// An error of the proxy, after which the connection remains usable.
+    #[must_use]
+    pub fn new(code: &str, message: &str) -> Self {
+        Self::own("ERROR", code, message)
+    }
+
+    /// An error of the proxy, after which it closes the connection.
+    #[must_use]
+    pub fn fatal(code: &str, message: &str) -> Self {
+        Self::own("FATAL", code, message)
+    }
+
+    fn own(severity: &str, code: &str, message: &str) -> Self {
+        let message = message.replace('\0', "");
+        Self(format!("S{severity}\0V{severity}\0C{code}\0Maccede: {message}\0\0").into())
+    }
+
+    pub(crate) fn read(body: &[u8]) -> Self {
+        Self(Bytes::copy_from_slice(body))
+    }
+
+    /// Returns the field with this type byte, such as `b't'` for the table.
+    #[must_use]
+    pub fn field(&self, tag: u8) -> Option<&str> {
+        field(&self.0, tag)
+    }
+
+    /// Returns the SQLSTATE.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        self.field(b'C').unwrap_or_default()
+    }
+
+    /// Returns the primary message.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        self.field(b'M').unwrap_or_default()
+    }
+
+    /// Whether the connection ends with it.
+    #[must_use]
+    pub fn is_fatal(&self) -> bool {
+        // Poolers send only the severity that may be translated.
+        self.field(b'V').or_else(|| self.field(b'S')) != Some("ERROR")
+    }
+
+    /// Appends it as a message.
+    pub fn write(&self, output: &mut BytesMut) {
+        message::write(output, backend::ERROR_RESPONSE, &[&self.0]);
+    }
+}
+
+impl fmt::Display for ErrorResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.message())
+    }
+}
+
+impl std::error::Error for ErrorResponse {}
+
+/// A field of an error or a notice.
+pub(crate) fn field(body: &[u8], tag: u8) -> Option<&str> {
+    let mut fields = body.split(|&byte| byte == 0);
+    let value = fields.find_map(|field| field.strip_prefix(&[tag]))?;
+    std::str::from_utf8(value).ok()
+}

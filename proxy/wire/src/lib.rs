@@ -1,0 +1,20 @@
+//! PostgreSQL's wire protocol as `accede proxy` relays it, without I/O, clocks or threads.
+//!
+//! A [`Session`] moves bytes between one client and one server connection, and changes no statement
+//! and no row. While the client has set an XID, it steps in at two points: it sends a *join* ahead
+//! of a local transaction's first statement, and it hands the commit to its caller.
+
+mod error;
+pub mod limits;
+mod login;
+pub mod message;
+mod names;
+mod queue;
+mod session;
+pub mod startup;
+mod statement;
+
+pub use error::{ErrorResponse, codes};
+pub use login::Client;
+pub use session::{Branch, Buffers, Rows, Session};
+pub use statement::{Request, Rules, Statement};

@@ -1,0 +1,22 @@
+//! The bounds on what one connection can make the proxy hold.
+
+/// The longest message that PostgreSQL itself accepts.
+pub const MAX_MESSAGE_BYTES: usize = 1 << 30;
+
+/// The longest statement under an XID, where its whole text is read before it is sent on.
+pub const MAX_STATEMENT_BYTES: usize = 64 << 20;
+
+/// How much of any other message is read before it is sent on. The rest is streamed.
+pub const HEAD_BYTES: usize = 64 << 10;
+
+/// The longest startup packet that PostgreSQL itself accepts.
+pub const MAX_STARTUP_BYTES: usize = 10_000;
+
+/// Input is not read while this much output waits for its recipient.
+pub const BUFFERED_BYTES: usize = 256 << 10;
+
+/// How many messages may be unanswered before the next one waits.
+pub const MAX_UNANSWERED: usize = 2_048;
+
+/// How many prepared statements and portals of a connection may be other than queries and writes.
+pub const MAX_NAMES: usize = 65_536;

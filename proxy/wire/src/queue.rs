@@ -1,0 +1,83 @@
+//! The messages that the server has not answered yet. Each answer belongs to the oldest one.
+
+use accede_proto::Xid;
+
+use crate::{
+    ErrorResponse, Statement,
+    message::{backend, frontend},
+};
+
+/// An unanswered message.
+#[derive(Debug)]
+pub(crate) struct Sent {
+    pub(crate) tag: u8,
+    pub(crate) owner: Owner,
+    pub(crate) effect: Effect,
+}
+
+/// Who gets the answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    Client,
+    /// The proxy, ahead of a message of the client. An error counts as that message's.
+    Ahead {
+        /// That message is a Query, so no Sync follows it.
+        of_query: bool,
+    },
+    /// The proxy, with a message that must fail. The client gets this error instead.
+    Refusal(ErrorResponse),
+    /// The caller, while it commits a branch.
+    Commit,
+}
+
+/// What changes in the session if the message succeeds.
+#[derive(Debug, Default)]
+pub(crate) enum Effect {
+    #[default]
+    None,
+    /// The oldest unconfirmed name is confirmed.
+    Name,
+    /// The statement has run.
+    Ran(Statement),
+    /// The transaction belongs to this XID.
+    Joined(Option<Xid>),
+}
+
+/// Whether the server answers this message with ReadyForQuery.
+pub(crate) fn ends_with_ready(tag: u8) -> bool {
+    matches!(
+        tag,
+        frontend::SYNC | frontend::QUERY | frontend::FUNCTION_CALL
+    )
+}
+
+impl Sent {
+    /// Whether this message of the server is the last of a successful answer.
+    pub(crate) fn is_completed_by(&self, answer: u8) -> bool {
+        use backend::*;
+        match self.tag {
+            frontend::PARSE => answer == PARSE_COMPLETE,
+            frontend::BIND => answer == BIND_COMPLETE,
+            frontend::CLOSE => answer == CLOSE_COMPLETE,
+            frontend::DESCRIBE => matches!(answer, ROW_DESCRIPTION | NO_DATA),
+            frontend::EXECUTE => matches!(
+                answer,
+                COMMAND_COMPLETE | EMPTY_QUERY_RESPONSE | PORTAL_SUSPENDED
+            ),
+            _ => answer == READY_FOR_QUERY,
+        }
+    }
+
+    /// Whether it may start a COPY FROM STDIN.
+    pub(crate) fn may_copy(&self) -> bool {
+        matches!(self.effect, Effect::Ran(Statement::Copy))
+    }
+
+    /// Whether it is an explicit end of the transaction.
+    pub(crate) fn ends_transaction(&self) -> bool {
+        matches!(
+            self.effect,
+            Effect::Ran(Statement::Commit | Statement::Rollback)
+        )
+    }
+}

@@ -1,0 +1,232 @@
+//! One client's connection and its connection to the server.
+
+mod client;
+mod commit;
+mod output;
+mod server;
+
+use std::collections::VecDeque;
+
+use accede_proto::Xid;
+use bytes::{Buf as _, BytesMut};
+
+use self::commit::Commit;
+pub use self::commit::Rows;
+use crate::{Client, ErrorResponse, Rules, limits, login::Login, names::Names, queue::Sent};
+
+/// The bytes on their way through a session.
+#[derive(Debug, Default)]
+pub struct Buffers {
+    /// The caller appends what it reads from the client.
+    pub from_client: BytesMut,
+    /// The caller appends what it reads from the server.
+    pub from_server: BytesMut,
+    /// The caller removes what it has written to the client.
+    pub to_client: BytesMut,
+    /// The caller removes what it has written to the server.
+    pub to_server: BytesMut,
+}
+
+/// A local transaction that has joined a global one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Branch {
+    /// The global transaction.
+    pub xid: Xid,
+    /// The server's process.
+    pub backend: Option<i64>,
+    /// The capture has announced a change, which a savepoint may have taken back since.
+    pub has_changes: bool,
+}
+
+/// The transaction status of ReadyForQuery, kept current between two of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Status {
+    #[default]
+    Idle,
+    Open,
+    Failed,
+}
+
+/// The local transaction on the server.
+#[derive(Debug, Default)]
+struct Transaction {
+    status: Status,
+    /// A BEGIN is on its way. If it fails, the server skips whatever relied on it.
+    is_opening: bool,
+    /// The proxy has opened it for statements in autocommit mode, and must end it.
+    is_wrapped: bool,
+    /// The XID of the last join that was sent, if one was.
+    target: Option<Option<Xid>>,
+    /// A rollback to a savepoint was sent after that join.
+    must_rejoin: bool,
+    /// The XID of the last join that succeeded.
+    joined: Option<Xid>,
+    backend: Option<i64>,
+    has_changes: bool,
+}
+
+/// The part of a long message that has not arrived yet.
+#[derive(Debug, Default)]
+struct Rest {
+    bytes: usize,
+    is_dropped: bool,
+}
+
+impl Rest {
+    /// Moves what has arrived. Returns whether the message is complete.
+    fn stream(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> bool {
+        let bytes = self.bytes.min(input.len());
+        if !self.is_dropped {
+            output.extend_from_slice(&input[..bytes]);
+        }
+        input.advance(bytes);
+        self.bytes -= bytes;
+        self.bytes == 0
+    }
+}
+
+/// Relays one connection, from the server's first message after the startup packet.
+///
+/// The caller repeats these steps:
+///
+/// 1. Call [`advance`](Self::advance).
+/// 2. If [`commit_wanted`](Self::commit_wanted) returns a branch, commit it with
+///    [`ask`](Self::ask) and [`answer`](Self::answer), then call [`end_commit`](Self::end_commit).
+/// 3. Write the output in [`io`](Self::io), and read the input that the session wants.
+#[derive(Debug)]
+pub struct Session<R> {
+    /// The input and the output.
+    pub io: Buffers,
+    rules: R,
+    login: Option<Login>,
+    cancel_key: Option<Vec<u8>>,
+    /// What the client has set.
+    xid: Option<Xid>,
+    transaction: Transaction,
+    names: Names,
+    unanswered: VecDeque<Sent>,
+    client_rest: Rest,
+    server_rest: Rest,
+    /// The proxy's own messages, while they wait for the end of one from the client.
+    own: BytesMut,
+    /// The last CommandComplete of a wrapped Query. As in PostgreSQL, it is sent after the commit.
+    held_tag: BytesMut,
+    commit: Option<Commit>,
+    /// After an error, everything up to the next Sync is ignored.
+    is_skipping: bool,
+    /// The server expects the data of a COPY.
+    is_copying: bool,
+    /// The server may be holding answers back until it gets a Flush.
+    needs_flush: bool,
+    /// The client's next message waits for answers.
+    is_blocked: bool,
+}
+
+impl<R: Rules> Session<R> {
+    /// Starts a session whose client has sent this startup packet.
+    pub fn new(rules: R, client: Client, startup: &[u8]) -> Self {
+        Self {
+            io: Buffers {
+                to_server: startup.into(),
+                ..Buffers::default()
+            },
+            rules,
+            login: Some(Login::new(client)),
+            cancel_key: None,
+            xid: None,
+            transaction: Transaction::default(),
+            names: Names::default(),
+            unanswered: VecDeque::new(),
+            client_rest: Rest::default(),
+            server_rest: Rest::default(),
+            own: BytesMut::new(),
+            held_tag: BytesMut::new(),
+            commit: None,
+            is_skipping: false,
+            is_copying: false,
+            needs_flush: false,
+            is_blocked: false,
+        }
+    }
+
+    /// Processes as much input as it can.
+    ///
+    /// # Errors
+    /// If the session cannot continue. The caller passes the error to [`close`](Self::close).
+    pub fn advance(&mut self) -> Result<(), ErrorResponse> {
+        while self.next_from_server()? {}
+        while self.next_from_client()? {}
+        Ok(())
+    }
+
+    /// Queues a last error for the client, unless it would land inside another message.
+    pub fn close(&mut self, error: &ErrorResponse) {
+        if self.server_rest.bytes == 0 {
+            error.write(&mut self.io.to_client);
+        }
+    }
+
+    /// Whether to read from the client.
+    pub fn wants_client(&self) -> bool {
+        let is_short = |buffer: &BytesMut| buffer.len() < limits::BUFFERED_BYTES;
+        // The proxy answers some statements itself, so the output to the client counts too. It has
+        // more room, because a client may write all its requests before it reads.
+        is_short(&self.io.to_server)
+            && self.io.to_client.len() < 4 * limits::BUFFERED_BYTES
+            && (!self.is_blocked || is_short(&self.io.from_client))
+    }
+
+    /// Whether to read from the server. A slow client does not delay the commit of its branch.
+    pub fn wants_server(&self) -> bool {
+        let room = if self.commit.is_some() { 3 } else { 1 };
+        self.io.to_client.len() < room * limits::BUFFERED_BYTES
+    }
+
+    /// Whether the server has accepted the login.
+    pub fn is_logged_in(&self) -> bool {
+        self.login.is_none()
+    }
+
+    /// The key with which the client cancels its statements, once the server has sent it.
+    pub fn cancel_key(&self) -> Option<&[u8]> {
+        self.cancel_key.as_deref()
+    }
+
+    /// The XID that the client has set.
+    pub fn xid(&self) -> Option<Xid> {
+        self.xid
+    }
+
+    /// Whether closing the connection now would interrupt nothing.
+    pub fn is_idle(&self) -> bool {
+        self.transaction.status == Status::Idle
+            && self.unanswered.is_empty()
+            && self.commit.is_none()
+            && !self.needs_flush
+            && self.io.from_client.is_empty()
+    }
+
+    /// Whether the client has sent only a part of a message.
+    pub fn is_inside_message(&self) -> bool {
+        self.client_rest.bytes > 0
+    }
+
+    /// The branch, while it waits for the server.
+    pub fn busy_branch(&self) -> Option<Branch> {
+        let waits = !self.unanswered.is_empty() && !self.is_copying;
+        self.branch().filter(|_| waits)
+    }
+
+    fn branch(&self) -> Option<Branch> {
+        Some(Branch {
+            xid: self.transaction.joined?,
+            backend: self.transaction.backend,
+            has_changes: self.transaction.has_changes,
+        })
+    }
+
+    /// Whether the proxy has to follow each statement, instead of only passing it on.
+    fn is_involved(&self) -> bool {
+        self.xid.is_some() || self.transaction.target.is_some()
+    }
+}

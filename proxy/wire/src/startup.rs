@@ -1,0 +1,117 @@
+//! The first packet of a connection, which has no type byte.
+
+use crate::{
+    ErrorResponse, codes, limits,
+    message::{damaged, string},
+};
+
+const CANCEL: u32 = 80_877_102;
+const TLS: u32 = 80_877_103;
+const GSS: u32 = 80_877_104;
+
+/// The first byte of a TLS handshake.
+const HANDSHAKE: u8 = 0x16;
+
+/// Asks a server for TLS.
+pub const TLS_REQUEST: [u8; 8] = ((8 << 32) | TLS as u64).to_be_bytes();
+
+/// What a client wants.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Startup<'a> {
+    /// To switch to TLS, and then send another packet.
+    Tls,
+    /// The same with GSSAPI encryption.
+    Gss,
+    /// To cancel the statement of the connection that has this key.
+    Cancel(&'a [u8]),
+    /// To log in to this database.
+    Login(&'a [u8]),
+}
+
+/// Returns the size of the packet that starts with these bytes.
+///
+/// # Errors
+/// If it cannot be a startup packet.
+pub fn size(start: [u8; 4]) -> Result<usize, ErrorResponse> {
+    match u32::from_be_bytes(start) as usize {
+        size @ 8..=limits::MAX_STARTUP_BYTES => Ok(size),
+        _ if start[0] == HANDSHAKE => Err(unsupported(
+            "direct TLS is not supported; remove sslnegotiation=direct",
+        )),
+        size => Err(damaged(&format!("a startup packet of {size} bytes"))),
+    }
+}
+
+/// Reads a whole packet.
+///
+/// # Errors
+/// If the proxy cannot serve the client.
+pub fn read(packet: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
+    let body = packet.get(4..).and_then(<[u8]>::split_first_chunk);
+    let (code, body) = body.ok_or_else(|| damaged("the startup packet is too short"))?;
+    match u32::from_be_bytes(*code) {
+        TLS => Ok(Startup::Tls),
+        GSS => Ok(Startup::Gss),
+        CANCEL => Ok(Startup::Cancel(body)),
+        version if version >> 16 == 3 => login(body),
+        version => Err(damaged(&format!("protocol version {}", version >> 16))),
+    }
+}
+
+fn login(mut parameters: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
+    let (mut user, mut database): (&[u8], &[u8]) = (b"", b"");
+    while !parameters.is_empty() {
+        let (name, rest) = string(parameters);
+        let value;
+        (value, parameters) = string(rest);
+        match name {
+            b"user" => user = value,
+            b"database" => database = value,
+            b"replication" if !matches!(value, b"0" | b"false" | b"no" | b"off") => {
+                return Err(unsupported(
+                    "replication is not supported; connect to the database directly",
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok(Startup::Login(if database.is_empty() {
+        user
+    } else {
+        database
+    }))
+}
+
+fn unsupported(message: &str) -> ErrorResponse {
+    ErrorResponse::fatal(codes::FEATURE_NOT_SUPPORTED, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn packet(parameters: &str) -> Vec<u8> {
+        [b"\0\0\0\0\0\x03\0\0", parameters.as_bytes()].concat()
+    }
+
+    #[test]
+    fn the_database_defaults_to_the_user() {
+        let named = packet("user\0ann\0database\0shop\0\0");
+        assert_eq!(read(&named), Ok(Startup::Login(b"shop")));
+        assert_eq!(read(&packet("user\0ann\0\0")), Ok(Startup::Login(b"ann")));
+        assert_eq!(read(&TLS_REQUEST), Ok(Startup::Tls));
+    }
+
+    #[test]
+    fn other_protocols_are_refused_by_name() {
+        let replication = read(&packet("user\0ann\0replication\0database\0\0")).map(drop);
+        for (result, expected) in [
+            (replication, "replication is not supported"),
+            (size(*b"GET ").map(drop), "protocol version 3"),
+            (size([HANDSHAKE, 3, 1, 0]).map(drop), "sslnegotiation"),
+        ] {
+            let error = result.expect_err(expected);
+            assert!(error.is_fatal() && error.message().contains(expected));
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! What the session needs to know about SQL. It reads and writes none itself, except BEGIN, COMMIT
+//! and ROLLBACK.
+
+use accede_proto::Xid;
+
+use crate::ErrorResponse;
+
+/// What the text of a Query or a Parse message does.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Statement {
+    /// It may read or write rows.
+    #[default]
+    Work,
+    /// The same, and it may switch the connection to COPY FROM STDIN.
+    Copy,
+    /// It writes nothing, and may have to run before the transaction has a snapshot.
+    Neutral,
+    /// It removes the prepared statement with this name, or all of them.
+    Deallocate(Option<Box<[u8]>>),
+    /// BEGIN or START TRANSACTION.
+    Begin,
+    /// COMMIT or END.
+    Commit,
+    /// ROLLBACK or ABORT.
+    Rollback,
+    /// A rollback to a savepoint, which may also take the join back.
+    RollbackTo,
+    /// `SET accede.xid`, which the proxy answers itself.
+    SetXid(Option<Xid>),
+    /// It cannot be undone. Refused under an XID, and work otherwise.
+    Irreversible(ErrorResponse),
+    /// It ends a transaction where the proxy cannot step in. Refused under an XID and in a branch.
+    HiddenEnd(ErrorResponse),
+    /// Always refused.
+    Invalid(ErrorResponse),
+}
+
+/// A statement of the proxy's own: its text, and its parameters in text format.
+pub type Request = (String, Vec<String>);
+
+/// The SQL side of a session.
+pub trait Rules {
+    /// Classifies a text. Without an XID, only the start of a long text is given.
+    fn classify(&self, sql: &[u8]) -> Statement;
+
+    /// The statements that move the open transaction from one global transaction to another. They
+    /// fail if it has already written. The last one returns the id of the server's process.
+    fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request>;
+}

@@ -1,0 +1,37 @@
+//! Internal to `accede proxy`: branches whose statements run on a client's own connection to
+//! PostgreSQL. It is not part of this crate's stable API.
+
+use crate::at::{
+    postgres::{functions, lexer},
+    token::TokenKind,
+};
+pub use crate::store::postgres::proxied::{Connection, Mode, Proxied, Request};
+
+/// A token of a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Token<'a> {
+    /// A keyword, or an identifier without quotes.
+    Word(&'a str),
+    /// A semicolon that ends a statement.
+    End,
+    /// Anything else, as it is written.
+    Other(&'a str),
+}
+
+/// Visits the tokens of a text. Returns false if it could not be read to its end.
+pub fn scan<'a>(sql: &'a str, mut visit: impl FnMut(Token<'a>)) -> bool {
+    let scanned = lexer::scan(sql, |token| {
+        visit(match token.kind {
+            TokenKind::Word => Token::Word(&sql[token.span]),
+            TokenKind::Symbol(';') if token.depth == 0 => Token::End,
+            _ => Token::Other(&sql[token.span]),
+        });
+    });
+    scanned.is_ok()
+}
+
+/// Whether a built-in function has effects that no row image shows. The name is in lower case.
+#[must_use]
+pub fn is_irreversible(function: &str) -> bool {
+    functions::is_irreversible(function)
+}
