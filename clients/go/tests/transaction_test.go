@@ -1,0 +1,108 @@
+package tests
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"accede"
+)
+
+func TestSuccessCommits(t *testing.T) {
+	var xid accede.XID
+	check(t, accede.Transaction(t.Context(), "place-order", func(ctx context.Context) error {
+		xid = accede.CurrentXID(ctx)
+		return nil
+	}))
+	contains(t, why(xid), "(place-order) has committed")
+}
+
+func TestFailuresRollBackAndReachTheCaller(t *testing.T) {
+	long := errors.New("sold\n\x00out \xff" + strings.Repeat("ä", 1<<20))
+	cases := map[string]struct {
+		fail   func(cancel func()) error
+		want   any
+		reason string
+	}{
+		"error":      {func(func()) error { return errSoldOut }, errSoldOut, "sold out"},
+		"long error": {func(func()) error { return long }, long, "sold out ää"},
+		"panic":      {func(func()) error { panic("broken") }, "broken", "panicked"},
+		"Goexit":     {func(func()) error { runtime.Goexit(); return nil }, nil, "goroutine exited"},
+		"cancel":     {func(cancel func()) error { cancel(); return nil }, context.Canceled, "context canceled"},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			var xid accede.XID
+			ended := make(chan any, 2)
+			go func() {
+				defer func() { ended <- recover() }()
+				ended <- accede.Transaction(ctx, name, func(ctx context.Context) error {
+					xid = accede.CurrentXID(ctx)
+					return c.fail(cancel)
+				})
+			}()
+			equal(t, <-ended, c.want)
+			contains(t, why(xid), "has rolled back")
+			contains(t, why(xid), c.reason)
+		})
+	}
+}
+
+func TestNestedTransactionJoinsUnlessSuspended(t *testing.T) {
+	var outer, joined, separate accede.XID
+	check(t, accede.Transaction(t.Context(), "outer", func(ctx context.Context) error {
+		outer = accede.CurrentXID(ctx)
+		equal(t, accede.Transaction(ctx, "joined", func(ctx context.Context) error {
+			joined = accede.CurrentXID(ctx)
+			return errSoldOut
+		}), errSoldOut)
+		equal(t, accede.Transaction(accede.Suspend(ctx), "separate", func(ctx context.Context) error {
+			separate = accede.CurrentXID(ctx)
+			return errSoldOut
+		}), errSoldOut)
+		return nil
+	}))
+	equal(t, joined, outer)
+	contains(t, why(outer), "has committed")
+	contains(t, why(separate), "has rolled back")
+}
+
+func TestTimeoutIsReportedAsRolledBack(t *testing.T) {
+	var xid accede.XID
+	err := accede.Transaction(t.Context(), "slow", func(ctx context.Context) error {
+		xid = accede.CurrentXID(ctx)
+		await(t, "it times out", func() bool { return strings.Contains(why(xid), "has rolled back") })
+		return nil
+	}, accede.WithTimeout(time.Millisecond))
+	equal(t, *as[*accede.RolledBackError](t, err), accede.RolledBackError{XID: xid, Reason: "TIMED_OUT"})
+	contains(t, err.Error(), "timed out")
+}
+
+func TestWorkDoesNotRunIfBeginFails(t *testing.T) {
+	work := func(context.Context) error { panic("must not run") }
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for part, err := range map[string]error{
+		"at most 128":      accede.Transaction(t.Context(), strings.Repeat("n", 129), work),
+		"0s is not":        accede.Transaction(t.Context(), "n", work, accede.WithTimeout(0)),
+		"25h0m0s is not":   accede.Transaction(t.Context(), "n", work, accede.WithTimeout(25*time.Hour)),
+		"context canceled": accede.Transaction(canceled, "n", work),
+	} {
+		contains(t, as[*accede.BeginError](t, err).Error(), part)
+	}
+}
+
+func TestXIDTravelsInJSON(t *testing.T) {
+	sent := [2]accede.XID{0x000c1f40a2e00001, 0}
+	text := must(json.Marshal(sent))
+	equal(t, string(text), `["000c1f40a2e00001",""]`)
+	var received [2]accede.XID
+	check(t, json.Unmarshal(text, &received))
+	equal(t, received, sent)
+}
