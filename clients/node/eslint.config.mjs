@@ -13,4 +13,6 @@ export default defineConfig(
     languageOptions: { parserOptions: { projectService: true } },
     rules: { "@typescript-eslint/explicit-module-boundary-types": "error" },
   },
+  // Loading the ORMs' types a second time would take longer than all the rest.
+  { files: ["tests/**"], extends: [typescript.configs.disableTypeChecked] },
 );

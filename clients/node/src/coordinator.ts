@@ -6,6 +6,7 @@ import { fromDecimal, parseXid, toDecimal } from "./xid.js";
 
 const DEFAULT_TIMEOUT_MS = 60_000;
 const MAX_TIMEOUT_MS = 24 * 60 * 60 * 1000;
+const MAX_NAME_BYTES = 128;
 const MAX_REASON_BYTES = 512;
 const RETRY_MS = 5000;
 /** Long enough for a restart of the coordinator or a change of leader. */
@@ -45,6 +46,7 @@ export class Coordinator {
     if (typeof work !== "function") {
       throw new TypeError("the work must be a function: transaction(name, async () => …, options)");
     }
+    checkName(name);
     checkDuration("timeoutMs", timeoutMs);
     signal?.throwIfAborted();
     const run = (scope: Scope): Promise<Awaited<T>> =>
@@ -133,6 +135,14 @@ export async function transaction<T>(
 /** {@link Coordinator.outcome} with the coordinator that the environment names. */
 export async function outcome(xid: string): Promise<Outcome> {
   return await (fromEnvironment ??= new Coordinator()).outcome(xid);
+}
+
+function checkName(name: unknown): void {
+  const isText = typeof name === "string" && /^\P{Cc}+$/u.test(name);
+  if (!isText || Buffer.byteLength(name) > MAX_NAME_BYTES) {
+    const limit = String(MAX_NAME_BYTES);
+    throw new TypeError(`a transaction's name must be one line of 1 to ${limit} bytes`);
+  }
 }
 
 function checkDuration(option: string, ms: number): void {

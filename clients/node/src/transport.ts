@@ -87,15 +87,16 @@ export class Transport {
 function decode(status: number, response: string): Json {
   const body = parseObject(response);
   if (status === 200 && body) return body;
-  const message =
-    typeof body?.message === "string"
-      ? body.message
-      : `HTTP ${String(status)}, and the response is not a coordinator's`;
+  // The coordinator denies access in plain text, before it reads the request.
+  if (status === 401 || status === 403) {
+    throw new Refused(`HTTP ${String(status)}: ${response.trim().slice(0, 300)}`);
+  }
+  if (typeof body?.message !== "string") {
+    throw new Error(`HTTP ${String(status)}, and the response is not a coordinator's`);
+  }
   const isFinal =
-    typeof body?.refusal === "string"
-      ? !TRANSIENT_REFUSALS.has(body.refusal)
-      : [400, 401, 403].includes(status);
-  throw isFinal ? new Refused(message) : new Error(message);
+    typeof body.refusal === "string" ? !TRANSIENT_REFUSALS.has(body.refusal) : status === 400;
+  throw isFinal ? new Refused(body.message) : new Error(body.message);
 }
 
 function parseObject(json: string): Json | undefined {

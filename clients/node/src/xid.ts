@@ -22,6 +22,6 @@ export function fromDecimal(decimal: string): string {
 }
 
 /** Shows a value from outside in an error message. */
-export function quoted(text: string): string {
-  return JSON.stringify(text.slice(0, 40));
+export function quoted(text: unknown): string {
+  return JSON.stringify(String(text).slice(0, 40));
 }

@@ -1,0 +1,143 @@
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { once } from "node:events";
+import { writeFileSync } from "node:fs";
+import { text } from "node:stream/consumers";
+import { test } from "node:test";
+import { inspect, promisify } from "node:util";
+
+import { BeginError, Coordinator, outcome, OutcomeUnknownError } from "accede";
+
+import { serve } from "./support.js";
+
+const { env } = process;
+const secure = { addresses: env.ACCEDE_TEST_SECURE_COORDINATOR, caFile: env.ACCEDE_TEST_CA_FILE };
+const token = env.ACCEDE_TEST_TOKEN;
+const tokenFile = `${env.ACCEDE_TEST_WORK}/token`;
+const commit = (options) => new Coordinator(options).transaction("test", (xid) => xid);
+
+/** Stands before the real coordinator. `fault` can replace its response to a method. */
+function relay(t, fault) {
+  return serve(t, async (request, response) => {
+    const passed = await fetch(env.ACCEDE_COORDINATOR + request.url, {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: await text(request),
+    });
+    const body = await passed.text();
+    if (!fault(request.url.split("/").at(-1), response))
+      response.writeHead(passed.status).end(body);
+  });
+}
+
+test("addresses that drop, refuse or serve something else are passed over, once", async (t) => {
+  let failures = 0;
+  const faults = [
+    (response) => response.destroy(),
+    (response) => response.end("<html>"),
+    (response) => response.end("{}"),
+    (response) => response.writeHead(503).end('{"refusal": "NOT_LEADER", "message": "electing"}'),
+  ];
+  const bad = await Promise.all(
+    faults.map((fault) => serve(t, (_, response) => fault(response, failures++))),
+  );
+  const addresses = `${bad.join(", ")},${env.ACCEDE_COORDINATOR.replace("http://", "")}`;
+  const xid = await commit({ addresses, retryForMs: 60_000 });
+  assert.equal(await outcome(xid), "committed");
+  assert.equal(failures, faults.length);
+});
+
+test("an address that stays silent leaves time for the next", async (t) => {
+  const addresses = [await serve(t, () => {}), env.ACCEDE_COORDINATOR];
+  assert.equal(await outcome(await commit({ addresses })), "committed");
+});
+
+test("a commit whose response is lost is repeated", async (t) => {
+  let commits = 0;
+  const addresses = await relay(
+    t,
+    (method, r) => method === "Commit" && ++commits < 3 && r.destroy(),
+  );
+  assert.equal(await outcome(await commit({ addresses })), "committed");
+  assert.equal(commits, 3);
+});
+
+test("a commit that is never confirmed has an unknown outcome, and is not rolled back", async (t) => {
+  const methods = new Set();
+  const lose = (method, response) =>
+    methods.add(method) && method === "Commit" && response.destroy();
+  const error = await commit({ addresses: await relay(t, lose), retryForMs: 3000 }).catch((e) => e);
+  assert.ok(error instanceof OutcomeUnknownError, error);
+  assert.deepEqual([...methods], ["Begin", "Commit"]);
+  assert.equal(await outcome(error.xid), "committed");
+});
+
+test("a rollback that fails warns, and does not hide the work's error", async (t) => {
+  const refuse = (method, response) => method === "RollBack" && response.writeHead(403).end();
+  const coordinator = new Coordinator({ addresses: await relay(t, refuse) });
+  const warned = once(process, "warning");
+  await assert.rejects(
+    coordinator.transaction("test", () => assert.fail("mine")),
+    /mine/,
+  );
+  assert.match((await warned)[0].message, /rolls back at its timeout/);
+});
+
+test("without a coordinator the work does not run, and the error names the address", async (t) => {
+  const addresses = await serve(t, (request) => request.destroy());
+  const attempt = new Coordinator({ addresses, retryForMs: 100 }).transaction("test", assert.fail);
+  await assert.rejects(attempt, (e) => e instanceof BeginError && e.message.includes(addresses));
+});
+
+test("a transaction that the coordinator does not know has an unknown outcome", async () => {
+  await assert.rejects(outcome("7fffffffffffffff"), OutcomeUnknownError);
+});
+
+test("TLS works with a token, and a token file is read anew", async () => {
+  await commit({ ...secure, token });
+  const coordinator = new Coordinator({ ...secure, tokenFile });
+  writeFileSync(tokenFile, "revoked");
+  await assert.rejects(coordinator.transaction("test", assert.fail), BeginError);
+  writeFileSync(tokenFile, `\uFEFF${token}\r\n`);
+  await coordinator.transaction("test", () => {});
+});
+
+test("bad credentials are explained without the secret", async () => {
+  for (const [options, expected] of [
+    [{ token: `${token}x` }, /token/],
+    [{ token: `${token}\nmore` }, /one line/],
+    [{ tokenFile: token }, /token file: ENOENT/],
+    [{ token, caFile: undefined, retryForMs: 3000 }, /certificate/],
+  ]) {
+    const error = await commit({ ...secure, ...options }).then(assert.fail, (error) => error);
+    assert.match(error.message, expected);
+    assert.ok(!inspect(error, { depth: null }).includes(token));
+  }
+  assert.ok(!inspect(new Coordinator({ ...secure, token }), { depth: null }).includes(token));
+});
+
+test("invalid settings are refused when the client is created", () => {
+  for (const addresses of ["", [], "grpc://a:1", "a", "a:1/b", "a:99999", "a:1,", "u:secret@a:1"]) {
+    const isClear = ({ message }) => /HOST:PORT/.test(message) && !message.includes("secret");
+    assert.throws(() => new Coordinator({ addresses }), isClear);
+  }
+  assert.throws(() => new Coordinator({ addresses: "a.invalid:1", token }), /without TLS/);
+  assert.throws(() => new Coordinator({ keyFile: "key" }), /both/);
+});
+
+test("a script is configured by its environment, ignores HTTP proxies, and exits", async (t) => {
+  const proxy = await serve(t, (request) => request.destroy());
+  const script = 'require("accede").transaction("test", () => "done").then(console.log)';
+  const { stdout } = await promisify(execFile)(process.execPath, ["--eval", script], {
+    cwd: import.meta.dirname,
+    env: {
+      ACCEDE_COORDINATOR: secure.addresses,
+      ACCEDE_CLIENT_CA: secure.caFile,
+      ACCEDE_CLIENT_TOKEN: token,
+      ACCEDE_CLIENT_TOKEN_FILE: "",
+      HTTPS_PROXY: proxy,
+      NODE_USE_ENV_PROXY: "1",
+    },
+  });
+  assert.equal(stdout, "done\n");
+});

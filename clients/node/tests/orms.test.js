@@ -1,0 +1,122 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { PrismaPg } from "@prisma/adapter-pg";
+import { PrismaClient } from "@prisma/client";
+import { instrumentPg, instrumentPrisma, instrumentTypeOrm, transaction } from "accede";
+import { drizzle } from "drizzle-orm/node-postgres";
+import { pgTable, serial, text } from "drizzle-orm/pg-core";
+import pg from "pg";
+import { DataSource, EntitySchema } from "typeorm";
+
+import {
+  awaitEmails,
+  barrier,
+  checkXidsStayApart,
+  connectionString,
+  rolledBack,
+} from "./support.js";
+
+function newPrisma(t) {
+  const adapter = new PrismaPg({ connectionString, max: 2 });
+  const transactionOptions = { maxWait: 60_000, timeout: 60_000 };
+  const log = [{ level: "query", emit: "event" }];
+  const prisma = instrumentPrisma(new PrismaClient({ adapter, transactionOptions, log }));
+  t.after(() => prisma.$disconnect());
+  return prisma;
+}
+
+test("Prisma keeps XIDs apart", async (t) => {
+  const prisma = newPrisma(t);
+  const extended = prisma.$extends({ query: { $allOperations: ({ args, query }) => query(args) } });
+  const add = (db, email) => db.customer.create({ data: { email } });
+  await checkXidsStayApart([
+    (email) => add(prisma, email),
+    (email) => prisma.customer.create({ data: { email, placed: { create: [{ total: 1 }] } } }),
+    (email) => prisma.$executeRaw`INSERT INTO customer (email) VALUES (${email})`,
+    (email) => prisma.$transaction([add(prisma, email), prisma.customer.count()]),
+    (email) => extended.$transaction([add(extended, email)]),
+    (email) => prisma.$transaction((local) => local.$transaction((inner) => add(inner, email))),
+    async (email) => {
+      // A read that opens the tick's batch must not lend its XID to the writes of others.
+      const read = prisma.customer.findUnique({ where: { id: 2 } }).then();
+      await prisma.$transaction([add(prisma, email)]).finally(() => read);
+    },
+  ]);
+});
+
+test("Prisma's interactive transactions keep their XIDs when they query in one tick", async (t) => {
+  const prisma = newPrisma(t);
+  const together = barrier(2);
+  const add = (email) =>
+    prisma.$transaction(async (local) => {
+      await together();
+      await local.customer.create({ data: { email } });
+    });
+  await Promise.all([
+    transaction("test", () => add("tick kept")),
+    rolledBack(() => add("tick undone")),
+  ]);
+  await awaitEmails("tick", ["tick kept"]);
+});
+
+test("Prisma batches findUnique within a transaction, but not across two", async (t) => {
+  const prisma = newPrisma(t);
+  const selects = [];
+  prisma.$on("query", ({ query }) => selects.push(query));
+  const together = barrier(3);
+  const read = async () => {
+    await together();
+    const found = await Promise.all(
+      [2, 3].map((id) => prisma.customer.findUnique({ where: { id } })),
+    );
+    assert.deepEqual(
+      found.map(({ email }) => email),
+      ["c2", "c3"],
+    );
+  };
+  await Promise.all([transaction("test", read), transaction("test", read), read()]);
+  assert.equal(selects.length, 3);
+});
+
+test("a lazy query runs in the transaction that returns it, also after a reconnect", async (t) => {
+  const prisma = newPrisma(t);
+  for (const email of ["lazy 1", "lazy 2"]) {
+    await transaction("test", () => prisma.customer.create({ data: { email } }));
+    await prisma.$disconnect();
+  }
+  await awaitEmails("lazy", ["lazy 1", "lazy 2"]);
+});
+
+test("Drizzle keeps XIDs apart", async (t) => {
+  const customer = pgTable("customer", { id: serial().primaryKey(), email: text() });
+  const db = drizzle(instrumentPg(new pg.Pool({ connectionString, max: 2 })));
+  t.after(() => db.$client.end());
+  const add = (db, email) => db.insert(customer).values({ email });
+  await checkXidsStayApart([
+    (email) => add(db, email),
+    (email) => db.transaction((local) => local.transaction((inner) => add(inner, email))),
+    (email) => db.transaction((local) => add(local, email), { isolationLevel: "repeatable read" }),
+  ]);
+});
+
+test("TypeORM keeps XIDs apart", async (t) => {
+  const columns = { id: { type: Number, primary: true, generated: true }, email: { type: String } };
+  const customer = new EntitySchema({ name: "customer", columns });
+  const options = { type: "postgres", url: connectionString, poolSize: 2, entities: [customer] };
+  const db = await instrumentTypeOrm(new DataSource(options)).initialize();
+  t.after(() => db.destroy());
+  await checkXidsStayApart([
+    (email) => db.getRepository(customer).save({ email }),
+    (email) => db.getRepository(customer).insert({ email }),
+    (email) => db.transaction((local) => local.transaction((tx) => tx.save(customer, { email }))),
+  ]);
+});
+
+test("what cannot be instrumented is refused", () => {
+  assert.throws(() => instrumentPg({}), /takes a pg.Pool/);
+  assert.throws(() => instrumentPrisma({ _clientVersion: "6.19.0" }), /Prisma 7, not 6.19.0/);
+  const adapter = Object.assign(new PrismaPg({ connectionString }), { adapterName: "other" });
+  assert.throws(() => instrumentPrisma(new PrismaClient({ adapter })), /@prisma\/adapter-pg/);
+  assert.throws(() => instrumentTypeOrm({ options: { type: "mysql" } }), /not "mysql"/);
+});
