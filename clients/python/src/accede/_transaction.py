@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import timedelta
 from typing import Any, TypeVar, cast
 
@@ -136,7 +136,7 @@ class Transaction:
         if xid is None:
             return None
         if error is not None:
-            return lambda: self._coordinator.roll_back(xid, str(error) or type(error).__name__)
+            return functools.partial(self._coordinator.roll_back, xid, _describe(error))
         # The coordinator learns of a branch at its local commit. It would commit without this one.
         if any(is_open() for is_open in list(self._scope.writers.values())):
             return lambda: self._refuse_commit(xid)
@@ -145,6 +145,13 @@ class Transaction:
     def _refuse_commit(self, xid: str) -> None:
         self._coordinator.roll_back(xid, _STILL_OPEN)
         raise RolledBackError(xid, "REQUESTED", _STILL_OPEN)
+
+
+def _describe(error: BaseException) -> str:
+    with suppress(Exception):
+        if text := str(error):
+            return text
+    return type(error).__name__
 
 
 def _in_thread(call: Callable[[], _Result]) -> Future[_Result]:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["install"]
 
 _Engine = TypeVar("_Engine", bound="Engine | AsyncEngine")
-_OWN = {"accede_own": True, "stream_results": False}
+_OWN = {"accede_own": True, "stream_results": False, "yield_per": None}
 
 
 def install(engine: _Engine) -> _Engine:
@@ -56,6 +56,9 @@ def _before_statement(
     many: bool,
 ) -> None:
     if context is not None and "accede_own" in context.execution_options:
+        return
+    # In a failed transaction the proxy refuses a prepared SET, and ROLLBACK TO needs no XID.
+    if statement.startswith("ROLLBACK TO"):
         return
     # Through SQLAlchemy, so that it recognizes a lost connection and raises its usual errors.
     _told(connection.info).update(

@@ -1,0 +1,17 @@
+import pytest
+
+import accede
+
+pytest.register_assert_rewrite("support")
+
+
+@pytest.fixture(autouse=True)
+def no_transaction_leaks():
+    yield
+    assert accede.current_xid() is None
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    """Shortens the retries of the named call, for tests in which it never succeeds."""
+    return lambda method: monkeypatch.setitem(accede._coordinator._PATIENCE, method, 0.3)

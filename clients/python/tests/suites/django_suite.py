@@ -1,0 +1,107 @@
+"""Makes Django's own tests a test of the undo.
+
+Each test runs in a global transaction, and its writes really commit. A global rollback takes the
+place of Django's clean-up, and must restore every table byte for byte.
+"""
+
+import os
+import subprocess
+import threading
+from collections import Counter
+from contextlib import ExitStack
+
+import differences
+import psycopg
+from django.apps import AppConfig
+from django.db import connection, transaction
+from django.test import TestCase, TransactionTestCase
+from django.test.runner import DiscoverRunner
+from support import DIRECT_URL, ended
+
+import accede
+
+MIN_UNDONE_BRANCHES = 250
+
+
+class Undo:
+    def __init__(self):
+        self.counts = Counter()
+        self._database = psycopg.connect(DIRECT_URL, autocommit=True)
+        self._coordinator, self._scope, self._xid = accede.Coordinator(), ExitStack(), None
+        tables = self._database.execute("SELECT name::text FROM accede_capture.tables")
+        self._all_rows = " UNION ALL ".join(
+            f"SELECT tableoid::regclass::text, record_send(t.*) FROM {name} t" for (name,) in tables
+        )
+
+    def begin(self, case):
+        if "default" in case.databases and self._xid is None:
+            self._before = self._rows()
+            self._xid = self._coordinator.begin("django", timeout=600)
+            self._scope.enter_context(accede.use_xid(self._xid))
+
+    def roll_back(self):
+        if self._xid is None:
+            return
+        self._scope.close()
+        xid, self._xid = self._xid, None
+        records = self._database.execute("SELECT FROM undo_log WHERE log_status = 0").rowcount
+        changed = self._rows() != self._before
+        self._coordinator.roll_back(xid, "the test has ended")
+        assert ended(xid)[0] == "ROLLED_BACK"
+        after = self._rows()
+        differing = {table for table, _ in (after - self._before) + (self._before - after)}
+        assert not differing, f"the rollback did not restore {sorted(differing)}"
+        self.counts.update(exact_rollbacks=1, with_changed_rows=int(changed), branches=records)
+
+    def _rows(self):
+        return Counter(self._database.execute(self._all_rows))
+
+
+def replace_clean_up(undo):
+    def after_begin(owner, name):
+        original = getattr(owner, name).__func__
+        setattr(owner, name, classmethod(lambda case: undo.begin(case) or original(case)))
+
+    def clean_up(case, atomics=None):
+        with ExitStack() as steps:
+            steps.callback(undo.roll_back)
+            for alias, atomic in (atomics or {}).items():
+                transaction.set_rollback(alias != "default" or connection.needs_rollback, alias)
+                steps.push(atomic)
+
+    after_begin(TransactionTestCase, "_fixture_setup")
+    after_begin(TestCase, "_enter_atomics")
+    TransactionTestCase._fixture_teardown = TestCase._rollback_atomics = classmethod(clean_up)
+    # Django then loads a class's data for each test, and not once in an enclosing transaction.
+    TestCase._databases_support_savepoints = classmethod(lambda case: False)
+
+
+def carry_into_threads():
+    start = threading.Thread.start
+
+    def start_in_transaction(thread):
+        thread.run = accede.carry(thread.run)
+        start(thread)
+
+    threading.Thread.start = start_in_transaction
+
+
+class Runner(DiscoverRunner):
+    def setup_databases(self, **options):
+        databases = super().setup_databases(**options)
+        capture = [os.environ["ACCEDE_TEST_DAEMON"], "schema", "capture", DIRECT_URL]
+        subprocess.run(capture, check=True, stdout=subprocess.DEVNULL)
+        # Django's script chooses the installed apps itself.
+        AppConfig.create("accede.django").ready()
+        self._undo = Undo()
+        replace_clean_up(self._undo)
+        carry_into_threads()
+        return databases
+
+    def suite_result(self, suite, result, **options):
+        failed = result.failures + result.errors
+        found = {differences.name_of(test): text for test, text in failed}
+        counts = self._undo.counts
+        print(f"Django: {result.testsRun} tests, {len(result.skipped)} skipped; {dict(counts)}")
+        assert counts["branches"] >= MIN_UNDONE_BRANCHES, "too few writes were undone"
+        return differences.report(found, differences.DJANGO)

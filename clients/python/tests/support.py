@@ -1,0 +1,207 @@
+"""What the tests share: the harness's servers, and ways to look at them."""
+
+import asyncio
+import json
+import os
+import threading
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import psycopg
+import requests
+import uvicorn
+from werkzeug.serving import make_server
+
+import accede
+
+COORDINATOR = os.environ["ACCEDE_COORDINATOR"]
+PROXY_URL = os.environ["ACCEDE_TEST_PROXY_URL"]
+DIRECT_URL = os.environ["ACCEDE_TEST_DIRECT_URL"]
+REQUIRED = "-c accede.xid=required"
+PLAIN_WRITE = "SET LOCAL accede.xid = ''"
+XID, OTHER_XID = "000c1f40a2e00001", "000c1f40a2e00002"
+
+
+class AbortError(Exception):
+    pass
+
+
+def unique():
+    return uuid.uuid4().hex
+
+
+def direct(statement, *parameters):
+    with psycopg.connect(DIRECT_URL, autocommit=True) as connection:
+        return connection.execute(statement, parameters or None).fetchall()
+
+
+def django_database(url, **options):
+    given = {name.upper(): value for name, value in psycopg.conninfo.conninfo_to_dict(url).items()}
+    engine = "django.db.backends.postgresql"
+    return {**given, "ENGINE": engine, "NAME": given["DBNAME"], "OPTIONS": options}
+
+
+def emails(prefix):
+    rows = direct("SELECT email FROM customer WHERE starts_with(email, %s)", prefix)
+    return {email.removeprefix(prefix) for (email,) in rows}
+
+
+def wait_for(condition):
+    deadline = time.monotonic() + 60
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "the condition did not come true in a minute"
+        time.sleep(0.02)
+    return result
+
+
+def post(path, request):
+    with requests.Session() as session:
+        session.trust_env = False
+        return session.post(COORDINATOR + path, json=request, timeout=60)
+
+
+def ended(xid):
+    """Waits until every branch is finished, and returns the status and the rollback's detail."""
+
+    def final():
+        outcome = post("/accede.v1.Transactions/GetOutcome", {"xid": str(int(xid, 16))}).json()
+        assert outcome["status"] != "STATUS_STUCK"
+        if outcome["status"] in ("STATUS_COMMITTED", "STATUS_ROLLED_BACK"):
+            return outcome["status"][7:], (outcome.get("reason") or {}).get("detail")
+        return None
+
+    return wait_for(final)
+
+
+@contextmanager
+def rolled_back():
+    """A transaction that is rolled back at the end of the block, and undone after it."""
+    with suppress(AbortError), accede.transaction("test") as xid:
+        yield xid
+        raise AbortError
+    assert ended(xid)[0] == "ROLLED_BACK"
+
+
+class Crowd:
+    """Many transactions at once, of which half roll back, with plain work in between.
+
+    Each job calls `write(email)` twice, so that others use the connections in the meantime. A write
+    under a wrong XID is refused, lost to another's rollback, or survives its own.
+    """
+
+    JOBS = range(36)
+
+    def __init__(self):
+        self.prefix, self.xids = unique(), []
+
+    def run(self, write):
+        def job(n):
+            with suppress(AbortError), self._transaction(n):
+                for email in self._steps(n):
+                    write(email)
+
+        with ThreadPoolExecutor(12) as threads:
+            list(threads.map(job, self.JOBS))
+        self._compare()
+
+    async def run_async(self, write):
+        async def job(n):
+            with suppress(AbortError):
+                await (steps(n) if n % 3 == 0 else accede.transaction("crowd")(steps)(n))
+
+        async def steps(n):
+            for email in self._steps(n):
+                await write(email)
+
+        await asyncio.gather(*map(job, self.JOBS))
+        self._compare()
+
+    def _transaction(self, n):
+        return nullcontext() if n % 3 == 0 else accede.transaction("crowd")
+
+    def _steps(self, n):
+        self.xids.append(accede.current_xid())
+        yield f"{self.prefix}{n}a"
+        yield f"{self.prefix}{n}b"
+        if n % 3 == 2:
+            raise AbortError
+
+    def _compare(self):
+        statuses = sorted(ended(xid)[0] for xid in self.xids if xid)
+        assert statuses == ["COMMITTED"] * 12 + ["ROLLED_BACK"] * 12
+        assert emails(self.prefix) == {f"{n}{s}" for n in self.JOBS if n % 3 != 2 for s in "ab"}
+
+
+@contextmanager
+def http_server(respond):
+    """`respond(path, headers, body)` gives (status, headers, JSON), or None to hang up."""
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
+
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers.get("content-length", 0)))
+            response = respond(self.path, self.headers, body and json.loads(body))
+            if response is None:
+                self.close_connection = True
+                return
+            status, headers, value = response
+            content = json.dumps(value).encode()
+            self.send_response(status)
+            for name, text in {**headers, "content-length": len(content)}.items():
+                self.send_header(name, text)
+            self.end_headers()
+            self.wfile.write(content)
+
+        def log_message(self, *arguments):
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+@contextmanager
+def relay(interfere):
+    """A Coordinator behind a relay. `interfere(method, forward)` returns the relay's response."""
+
+    def respond(path, headers, request):
+        def forward():
+            response = post(path, request)
+            return response.status_code, {}, response.json()
+
+        return interfere(path.rpartition("/")[2], forward)
+
+    with http_server(respond) as address:
+        yield accede.Coordinator(address)
+
+
+@contextmanager
+def asgi_server(app):
+    config = uvicorn.Config(app, host="127.0.0.1", port=0, lifespan="off", log_level="warning")
+    server = uvicorn.Server(config)
+    thread = threading.Thread(target=server.run)
+    thread.start()
+    try:
+        wait_for(lambda: server.started)
+        yield f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}"
+    finally:
+        server.should_exit = True
+        thread.join()
+
+
+@contextmanager
+def wsgi_server(app):
+    server = make_server("127.0.0.1", 0, app, threaded=True)
+    threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+    try:
+        yield f"http://127.0.0.1:{server.port}"
+    finally:
+        server.shutdown()

@@ -1,0 +1,179 @@
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import httpx
+import pytest
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import BaseCommand, call_command
+from django.db import DatabaseError, IntegrityError, NotSupportedError, connections
+from django.db.transaction import atomic
+from django.test import override_settings
+from django_project import Customer, asgi_app, create, wsgi_app
+from support import XID, Crowd, asgi_server, direct, emails, ended, rolled_back, unique, wsgi_server
+
+import accede.httpx
+
+
+@pytest.fixture(autouse=True)
+def return_connections():
+    yield
+    connections.close_all()
+
+
+@pytest.fixture
+def client():
+    with accede.httpx.install(httpx.Client(trust_env=False, timeout=60)) as client:
+        yield client
+
+
+def in_new_thread(work):
+    """Django keeps its connections by thread, so there they are new."""
+
+    def run():
+        try:
+            return work()
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(run).result()
+
+
+@pytest.mark.parametrize(("server", "app"), [(wsgi_server, wsgi_app), (asgi_server, asgi_app)])
+def test_many_requests_on_a_pool_of_two(server, app, client):
+    with server(app()) as url:
+        Crowd().run(lambda email: client.post(f"{url}/create/{email}").raise_for_status())
+
+
+def test_many_tasks_outside_requests_on_a_pool_of_two():
+    def task(email):
+        create(email)
+        connections.close_all()
+
+    Crowd().run(task)
+
+
+def test_an_async_view_and_its_body(client):
+    prefix = unique()
+    with asgi_server(asgi_app()) as url, rolled_back():
+        client.post(f"{url}/async/{prefix}").raise_for_status()
+        assert emails(prefix) == {"view", "body"}
+    assert emails(prefix) == set()
+
+
+def test_a_management_command_on_two_aliases():
+    prefix = unique()
+
+    class Command(BaseCommand):
+        @accede.transaction("import")
+        def handle(self, **options):
+            create(f"{prefix}1")
+            create(f"{prefix}2", using="second")
+
+    with rolled_back():
+        call_command(Command())
+        assert emails(prefix) == {"1", "2"}
+    assert emails(prefix) == set()
+    call_command(Command())
+    assert emails(prefix) == {"1", "2"}
+
+
+def test_savepoints_cascades_and_server_side_cursors():
+    query = "SELECT c::text FROM customer c UNION ALL SELECT o::text FROM orders o ORDER BY 1"
+    before = direct(query)
+    with rolled_back():
+        with atomic():
+            Customer.objects.select_for_update().get(pk=1).delete()
+            with suppress(IntegrityError), atomic():
+                create("c2")
+        for customer in Customer.objects.filter(pk__in=[2, 3, 4]).iterator(chunk_size=1):
+            customer.delete()
+        assert len(direct(query)) == len(before) - 4 * 3
+    assert direct(query) == before
+
+
+def test_a_cursor_follows_the_xid():
+    prefix, insert = unique(), "INSERT INTO customer (email) VALUES (%s)"
+    with connections["default"].cursor() as cursor:
+        with rolled_back():
+            cursor.executemany(insert, [[f"{prefix}1"], [f"{prefix}2"]])
+        with accede.transaction("test"):
+            cursor.execute(insert, [f"{prefix}3"])
+        with pytest.raises(NotSupportedError):
+            cursor.execute(insert, [f"{prefix}4"])
+    assert emails(prefix) == {"3"}
+
+
+def test_copy_as_the_first_statement():
+    prefix = unique()
+    with rolled_back(), connections["default"].cursor() as cursor:
+        with cursor.copy("COPY customer (email) FROM STDIN") as copy:
+            copy.write_row([f"{prefix}1"])
+        assert emails(prefix) == {"1"}
+    assert emails(prefix) == set()
+
+
+def test_a_new_connection_is_told_again():
+    prefix = unique()
+    with rolled_back():
+        with connections["second"].cursor() as cursor:
+            (backend,) = cursor.execute("SELECT pg_backend_pid()").fetchone()
+        direct("SELECT pg_terminate_backend(%s, 60000)", backend)
+        with accede.use_xid(XID), pytest.raises(DatabaseError):
+            create(prefix, using="second")
+        connections["second"].close()
+        create(f"{prefix}1", using="second")
+    assert emails(prefix) == set()
+
+
+def test_atomic_around_the_transaction_cannot_commit_half_of_it():
+    prefix = unique()
+    with (  # noqa: PT012
+        pytest.raises(accede.RolledBackError, match="still open"),
+        atomic(),
+        accede.transaction("test") as xid,
+    ):
+        create(f"{prefix}1", using="second")
+        create(f"{prefix}2")
+    assert ended(xid)[0] == "ROLLED_BACK"
+    assert emails(prefix) == set()
+
+
+def test_atomic_inside_the_transaction_or_only_reading_around_it():
+    prefix = unique()
+    with atomic("second"), accede.transaction("test"), atomic():
+        create(prefix + Customer.objects.using("second").get(pk=20).email)
+    assert emails(prefix) == {"c20"}
+
+
+def test_connecting_inside_another_execute_wrapper():
+    def work():
+        connection = connections["second"]
+        with connection.execute_wrapper(lambda run, *arguments: run(*arguments)):
+            connection.ensure_connection()
+        with connection.cursor() as cursor, rolled_back():
+            cursor.execute("INSERT INTO customer (email) VALUES (%s)", [unique()])
+
+    in_new_thread(work)
+
+
+def test_other_databases_are_left_alone():
+    def ask(alias, query):
+        with accede.use_xid(XID), connections[alias].cursor() as cursor:
+            return cursor.execute(query).fetchone()
+
+    assert in_new_thread(lambda: ask("sqlite", "SELECT 1")) == (1,)
+    with override_settings(ACCEDE_DATABASES=["default"]):
+        query = "SELECT current_setting('accede.xid', true)"
+        assert in_new_thread(lambda: ask("direct", query)) == (None,)
+
+
+def test_wrong_settings_are_named():
+    with (
+        override_settings(ACCEDE_DATABASES=["sqlite"]),
+        pytest.raises(ImproperlyConfigured, match="'sqlite'"),
+    ):
+        apps.get_app_config("accede").ready()
+    with pytest.raises(ImproperlyConfigured, match="INSTALLED_APPS"):
+        wsgi_app(INSTALLED_APPS=[])

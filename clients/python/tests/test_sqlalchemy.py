@@ -1,0 +1,217 @@
+import asyncio
+from contextlib import closing, suppress
+
+import psycopg_pool
+import pytest
+from sqlalchemy import (
+    Column,
+    Integer,
+    NullPool,
+    Text,
+    create_engine,
+    insert,
+    make_url,
+    select,
+    text,
+)
+from sqlalchemy.exc import DBAPIError, IntegrityError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session, declarative_base
+from sqlalchemy.util import greenlet_spawn
+from support import (
+    PLAIN_WRITE,
+    PROXY_URL,
+    REQUIRED,
+    XID,
+    Crowd,
+    direct,
+    emails,
+    ended,
+    rolled_back,
+    unique,
+)
+
+import accede.sqlalchemy
+
+SYNC, ASYNC = ["psycopg", "psycopg2"], ["psycopg_async", "asyncpg"]
+
+
+class Customer(declarative_base()):
+    __tablename__ = "customer"
+    id, email = Column(Integer, primary_key=True), Column(Text)
+
+
+def make_engine(driver, size=2):
+    required = {"options": REQUIRED}
+    if driver == "asyncpg":
+        required = {"server_settings": {"accede.xid": "required"}}
+    engine = (create_engine if driver in SYNC else create_async_engine)(
+        make_url(PROXY_URL).set(drivername=f"postgresql+{driver}"),
+        connect_args=required,
+        pool_size=size,
+        max_overflow=0,
+        pool_pre_ping=True,
+    )
+    return accede.sqlalchemy.install(engine)
+
+
+def create(session, email):
+    # A SET that the server kept would be taken back here.
+    session.get(Customer, 20)
+    session.rollback()
+    if accede.current_xid() is None:
+        session.execute(text(PLAIN_WRITE))
+    session.add(Customer(email=email))
+    session.commit()
+
+
+def create_with(engine, email):
+    with Session(engine) as session:
+        create(session, email)
+
+
+@pytest.mark.parametrize("driver", SYNC)
+def test_many_threads_on_a_pool_of_two(driver):
+    engine = make_engine(driver)
+    Crowd().run(lambda email: create_with(engine, email))
+    engine.dispose()
+
+
+@pytest.mark.parametrize("driver", ASYNC)
+def test_many_tasks_on_a_pool_of_two(driver):
+    async def write(email):
+        async with AsyncSession(engine) as session:
+            await session.run_sync(create, email)
+
+    async def main():
+        await Crowd().run_async(write)
+        await engine.dispose()
+
+    engine = make_engine(driver)
+    asyncio.run(main())
+
+
+def test_a_pool_underneath_sqlalchemy():
+    options = {"min_size": 2, "close_returns": True, "kwargs": {"options": REQUIRED}}
+    with psycopg_pool.ConnectionPool(PROXY_URL, **options) as pool:
+        engine = create_engine("postgresql+psycopg://", poolclass=NullPool, creator=pool.getconn)
+        accede.sqlalchemy.install(engine)
+        Crowd().run(lambda email: create_with(engine, email))
+
+
+def on_every_driver(test):
+    """Runs `test(engine, prefix)` on one connection. Async engines run it as their own API does."""
+
+    @pytest.mark.parametrize("driver", SYNC + ASYNC)
+    def run(driver):
+        def with_engine():
+            engine = make_engine(driver, size=1)
+            engine = getattr(engine, "sync_engine", engine)
+            try:
+                test(engine, unique())
+            finally:
+                engine.dispose()
+
+        with_engine() if driver in SYNC else asyncio.run(greenlet_spawn(with_engine))
+
+    return run
+
+
+def add(connection, email):
+    connection.execute(insert(Customer).values(email=email))
+
+
+@on_every_driver
+def test_one_connection_across_transactions(engine, prefix):
+    with engine.connect() as connection:
+        with rolled_back():
+            connection.scalar(select(1))
+            connection.rollback()
+            add(connection, f"{prefix}1")
+            with suppress(IntegrityError), connection.begin_nested():
+                add(connection, f"{prefix}1")
+            connection.commit()
+        with accede.transaction("test"):
+            add(connection, f"{prefix}2")
+            connection.commit()
+        with pytest.raises(DBAPIError, match="accede"):
+            add(connection, f"{prefix}3")
+    assert emails(prefix) == {"2"}
+
+
+@on_every_driver
+def test_leaving_a_failed_savepoint_under_another_xid(engine, prefix):
+    with engine.connect() as connection:
+        with pytest.raises(DBAPIError, match="zero"), connection.begin_nested(), rolled_back():
+            connection.scalar(text("SELECT 1 / 0"))
+        assert connection.scalar(select(1)) == 1
+
+
+@on_every_driver
+def test_isolation_levels(engine, prefix):
+    for level in ("SERIALIZABLE", "AUTOCOMMIT"):
+        with rolled_back(), engine.execution_options(isolation_level=level).begin() as connection:
+            add(connection, prefix + level)
+            shown = connection.scalar(text("SHOW transaction_isolation"))
+            assert shown == ("serializable" if level == "SERIALIZABLE" else "read committed")
+    with accede.transaction("test"), engine.connect() as connection:
+        add(connection, f"{prefix}never committed")
+    assert emails(prefix) == set()
+
+
+@on_every_driver
+def test_streamed_results(engine, prefix):
+    with engine.connect().execution_options(yield_per=2) as connection, rolled_back():
+        assert len(connection.scalars(select(Customer.id).limit(5)).all()) == 5
+
+
+@on_every_driver
+def test_a_raw_connection(engine, prefix):
+    with rolled_back(), closing(engine.raw_connection()) as raw:
+        raw.cursor().execute(f"INSERT INTO customer (email) VALUES ('{prefix}1')")
+        raw.commit()
+        assert emails(prefix) == {"1"}
+    assert emails(prefix) == set()
+
+
+@on_every_driver
+def test_a_lost_connection_is_replaced_and_told_again(engine, prefix):
+    with rolled_back(), engine.connect() as connection:
+        backend = connection.scalar(text("SELECT pg_backend_pid()"))
+        direct("SELECT pg_terminate_backend(%s, 60000)", backend)
+        with accede.use_xid(XID), pytest.raises(DBAPIError) as raised:
+            connection.scalar(select(1))
+        assert raised.value.connection_invalidated
+        connection.rollback()
+        add(connection, f"{prefix}1")
+        connection.commit()
+    assert emails(prefix) == set()
+
+
+@on_every_driver
+def test_a_session_that_is_still_open_prevents_the_commit(engine, prefix):
+    with Session(engine) as session:
+        with (  # noqa: PT012
+            pytest.raises(accede.RolledBackError, match="still open"),
+            accede.transaction("test") as xid,
+        ):
+            session.add(Customer(email=f"{prefix}1"))
+            session.flush()
+        assert ended(xid)[0] == "ROLLED_BACK"
+        with pytest.raises(DBAPIError):
+            session.commit()
+    assert emails(prefix) == set()
+
+
+@on_every_driver
+def test_a_session_that_only_reads_after_its_commit(engine, prefix):
+    with Session(engine) as session, accede.transaction("test"):
+        session.add(customer := Customer(email=f"{prefix}1"))
+        session.commit()
+        assert customer.email == f"{prefix}1"
+    assert emails(prefix) == {"1"}
+
+
+def test_only_postgresql():
+    with pytest.raises(ValueError, match="sqlite"):
+        accede.sqlalchemy.install(create_engine("sqlite://"))

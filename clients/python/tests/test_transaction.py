@@ -1,0 +1,199 @@
+import asyncio
+import inspect
+import pickle
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+from support import OTHER_XID, XID, AbortError, ended, relay, wait_for
+
+import accede
+
+
+def with_block(work):
+    with accede.transaction("test") as xid:
+        assert xid == accede.current_xid()
+        return work()
+
+
+def decorator(work):
+    return accede.transaction("test")(work)()
+
+
+def async_with_block(work):
+    async def main():
+        async with accede.transaction("test"):
+            return work()
+
+    return asyncio.run(main())
+
+
+def async_decorator(work):
+    @accede.transaction("test")
+    async def main():
+        await asyncio.sleep(0)
+        return work()
+
+    assert inspect.iscoroutinefunction(main)
+    assert main.__name__ == "main"
+    return asyncio.run(main())
+
+
+forms = pytest.mark.parametrize("form", [with_block, decorator, async_with_block, async_decorator])
+
+
+@forms
+def test_success_commits(form):
+    assert ended(form(accede.current_xid)) == ("COMMITTED", None)
+
+
+@forms
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [
+        (AbortError("no\nrooms \ud800"), "no rooms"),
+        (AbortError("é" * 9999), "é" * 50),
+        (SystemExit(), "SystemExit"),
+    ],
+    ids=["unprintable", "long", "exit"],
+)
+def test_an_error_rolls_back_and_is_raised_unchanged(form, error, reason):
+    xids = []
+
+    def work():
+        xids.append(accede.current_xid())
+        raise error
+
+    with pytest.raises(type(error)) as raised:
+        form(work)
+    assert raised.value is error
+    status, detail = ended(xids[0])
+    assert (status, detail[:50]) == ("ROLLED_BACK", reason)
+
+
+def test_an_error_that_cannot_be_printed_still_rolls_back():
+    class MuteError(Exception):
+        def __str__(self):
+            raise AttributeError
+
+    with pytest.raises(MuteError), accede.transaction("test") as xid:
+        raise MuteError
+    assert ended(xid) == ("ROLLED_BACK", "MuteError")
+
+
+@forms
+def test_a_nested_transaction_joins_and_ends_nothing(form):
+    def fail():
+        raise AbortError
+
+    with accede.transaction("outer") as xid:
+        assert form(accede.current_xid) == xid
+        with pytest.raises(AbortError):
+            form(fail)
+        assert accede.Coordinator().outcome(xid) == "active"
+    assert accede.Coordinator().outcome(xid) == "committed"
+
+
+def test_a_suspended_transaction_is_not_joined():
+    with accede.transaction("outer") as outer:
+        with accede.use_xid(None), accede.transaction("inner") as inner:
+            assert inner != outer
+        assert accede.current_xid() == outer
+
+
+def test_a_timeout_is_reported_with_its_cause():
+    timed = accede.transaction("slow", timeout=timedelta(milliseconds=1))
+    with pytest.raises(accede.RolledBackError, match="timed out") as raised, timed as xid:
+        ended(xid)
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert (error.xid, error.cause) == (xid, "TIMED_OUT")
+
+
+@pytest.mark.parametrize("cancel_during", ["Begin", "work", "RollBack"])
+def test_cancellation_rolls_back(cancel_during):
+    reached, canceled, xids = threading.Event(), threading.Event(), []
+
+    def interfere(method, forward):
+        if method == cancel_during:
+            reached.set()
+            canceled.wait(60)
+        response = forward()
+        xids.append(f"{int(response[2]['xid']):016x}")
+        return response
+
+    async def work():
+        if cancel_during == "RollBack":
+            raise AbortError
+        reached.set()
+        await asyncio.Event().wait()
+
+    async def main(coordinator):
+        task = asyncio.create_task(accede.transaction("test", coordinator=coordinator)(work)())
+        await asyncio.to_thread(reached.wait, 60)
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    with relay(interfere) as coordinator:
+        asyncio.run(main(coordinator))
+        canceled.set()
+        wait_for(lambda: len(xids) >= 2)
+    reason = "AbortError" if cancel_during == "RollBack" else "CancelledError"
+    assert ended(xids[-1]) == ("ROLLED_BACK", reason)
+
+
+def test_a_full_executor_does_not_delay_a_commit():
+    async def main():
+        loop, release = asyncio.get_running_loop(), threading.Event()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        blocked = loop.run_in_executor(None, release.wait, 30)
+        async with accede.transaction("test"):
+            pass
+        release.set()
+        assert await blocked
+
+    asyncio.run(main())
+
+
+def test_a_thread_gets_the_transaction_only_through_carry():
+    with ThreadPoolExecutor(1) as thread:
+        # Where threads inherit their creator's context, this one has none to inherit.
+        thread.submit(int).result()
+        with accede.use_xid(XID):
+            assert thread.submit(accede.carry(accede.current_xid)).result() == XID
+            assert thread.submit(accede.current_xid).result() is None
+
+
+def test_a_generator_that_is_closed_elsewhere_changes_no_xid():
+    def rows():
+        with accede.use_xid(XID):
+            yield
+
+    with ThreadPoolExecutor(1) as thread:
+        generator = rows()
+        thread.submit(next, generator).result()
+    with accede.use_xid(OTHER_XID):
+        generator.close()
+        assert accede.current_xid() == OTHER_XID
+
+
+def test_misuse_is_named():
+    def generator():
+        yield
+
+    with pytest.raises(TypeError, match="needs a name"):
+        accede.transaction(generator)
+    with pytest.raises(TypeError, match="generator"):
+        accede.transaction("test")(generator)
+    with pytest.raises(TypeError, match="returned a coroutine"):
+        decorator(lambda: asyncio.sleep(0))
+    with pytest.raises(ValueError, match="timeout"):
+        accede.transaction("test", timeout=float("nan"))
+    with pytest.raises(accede.InvalidXidError):
+        accede.use_xid("'; SELECT 1; --'")
+    with pytest.raises(accede.CannotBeginError, match="name"), accede.transaction("x" * 999):
+        pass
+    shared = accede.transaction("test")
+    with shared, pytest.raises(RuntimeError, match="entered twice"), shared:
+        pass
