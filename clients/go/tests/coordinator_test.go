@@ -11,6 +11,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -142,6 +143,27 @@ func TestTokenFileCanBeRotated(t *testing.T) {
 	contains(t, text, "HTTP 401")
 	equal(t, strings.Contains(text, "outdated-secret"), false)
 	check(t, os.WriteFile(file, []byte(os.Getenv("ACCEDE_TEST_TOKEN")+"\n"), 0o600))
+	check(t, client.Transaction(t.Context(), "secure", nothing))
+}
+
+func TestClientCertificate(t *testing.T) {
+	t.Chdir(t.TempDir())
+	check(t, cli("tls create . --members localhost --clients app").Run())
+	check(t, os.WriteFile("clients", []byte("app decide\n"), 0o600))
+	daemon := cli("serve --listen 127.0.0.1:0 --data-dir data --segment-bytes 8MiB " +
+		"--clients-file clients --tls-ca ca.pem --tls-certificate localhost.pem --tls-key localhost.key")
+	daemon.Stderr = must(os.Create("log"))
+	check(t, daemon.Start())
+	defer daemon.Wait()
+	defer daemon.Process.Kill()
+	var port []string
+	await(t, "the coordinator listens", func() bool {
+		port = regexp.MustCompile(`127\.0\.0\.1:([1-9]\d*)\D`).FindStringSubmatch(string(must(os.ReadFile("log"))))
+		return port != nil
+	})
+	client := newClient(t, accede.Config{
+		Coordinator: "https://localhost:" + port[1], CAFile: "ca.pem", CertificateFile: "app.pem", KeyFile: "app.key",
+	})
 	check(t, client.Transaction(t.Context(), "secure", nothing))
 }
 

@@ -82,12 +82,12 @@ func await(t *testing.T, what string, done func() bool) {
 	}
 }
 
-func cli(arguments ...string) string {
-	return string(must(exec.Command(os.Getenv("ACCEDE_TEST_DAEMON"), arguments...).Output()))
+func cli(arguments string) *exec.Cmd {
+	return exec.Command(os.Getenv("ACCEDE_TEST_DAEMON"), strings.Fields(arguments)...)
 }
 
 func why(xid accede.XID) string {
-	return cli("tx", "why", xid.String())
+	return string(must(cli("tx why " + xid.String()).Output()))
 }
 
 func nothing(context.Context) error { return nil }

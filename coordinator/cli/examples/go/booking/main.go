@@ -77,8 +77,8 @@ func pay(ctx context.Context, owner string, euros uint32) error {
 
 func postBook(w http.ResponseWriter, r *http.Request) {
 	var b booking
-	if err := json.NewDecoder(r.Body).Decode(&b); err != nil {
-		http.Error(w, err.Error(), http.StatusBadRequest)
+	if err := json.NewDecoder(r.Body).Decode(&b); err != nil || b.Guest == "" || b.Room == "" {
+		http.Error(w, "send a guest, a room and euros as JSON", http.StatusBadRequest)
 		return
 	}
 	var unknown *accede.OutcomeUnknownError
