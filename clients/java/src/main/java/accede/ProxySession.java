@@ -1,0 +1,56 @@
+package accede;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Collections;
+import java.util.Map;
+import java.util.WeakHashMap;
+import org.postgresql.core.BaseConnection;
+import org.postgresql.core.BaseStatement;
+import org.postgresql.core.QueryExecutor;
+
+/** Tells {@code accede proxy} which transaction the next statements on a connection belong to. */
+final class ProxySession {
+    /** The XID that the proxy was last told, by physical connection. A new connection has none. */
+    private static final Map<BaseConnection, String> TOLD = Collections.synchronizedMap(new WeakHashMap<>());
+
+    /**
+     * Plain JDBC would send BEGIN first if auto-commit is off, after which the application could no longer set the
+     * isolation level or read-only mode. A simple query also works in a failed transaction.
+     */
+    private static final int FLAGS = QueryExecutor.QUERY_SUPPRESS_BEGIN | QueryExecutor.QUERY_EXECUTE_AS_SIMPLE;
+
+    private ProxySession() {
+    }
+
+    /** Passes the current thread's XID, unless the proxy already has it. */
+    static void join(Connection connection) throws SQLException {
+        // A pool has already handed the physical connection of a closed one to someone else.
+        if (connection.isClosed()) {
+            return;
+        }
+        BaseConnection physical = connection.unwrap(BaseConnection.class);
+        String xid = XidContext.current().map(Xid::toString).orElse("");
+        if (xid.equals(TOLD.getOrDefault(physical, ""))) {
+            return;
+        }
+        // Equal to no XID, because the proxy may have either one if the statement fails.
+        TOLD.put(physical, "unknown");
+        try (var statement = physical.createStatement()) {
+            statement.unwrap(BaseStatement.class).executeWithFlags("SET accede.xid = '" + xid + "'", FLAGS);
+        } catch (SQLException error) {
+            reportToPool(connection, error);
+            throw error;
+        }
+        TOLD.put(physical, xid);
+    }
+
+    /** A pool evicts a broken connection only when a call through its own wrapper fails. */
+    private static void reportToPool(Connection connection, SQLException error) {
+        try {
+            connection.createStatement().close();
+        } catch (SQLException broken) {
+            error.addSuppressed(broken);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+package accede;
+
+/** The coordinator decided to roll the transaction back. All its writes are or will be undone. */
+public final class RolledBackException extends AccedeException {
+    private static final long serialVersionUID = 1;
+
+    private final Xid xid;
+    private final String reason;
+    private final String detail;
+
+    RolledBackException(Xid xid, String reason, String detail) {
+        super("transaction " + xid + " was rolled back: " + describe(reason)
+                + (detail.isEmpty() ? "" : " (" + detail + ")"), null);
+        this.xid = xid;
+        this.reason = reason;
+        this.detail = detail;
+    }
+
+    private static String describe(String reason) {
+        return switch (reason) {
+            case "REQUESTED" -> "the application requested it";
+            case "TIMED_OUT" -> "it timed out before a decision";
+            case "BRANCH_UNFINISHED" -> "a branch never reported its local commit";
+            case "LOCAL_COMMIT_UNKNOWN" -> "a service could not determine whether its local commit succeeded";
+            case "STEP_FAILED" -> "a step of its saga failed";
+            case "BRANCH_FAILED" -> "a branch could be neither prepared nor committed";
+            default -> reason;
+        };
+    }
+
+    /** Returns the transaction's XID. */
+    public Xid xid() {
+        return xid;
+    }
+
+    /** Returns a code of the protocol, such as {@code TIMED_OUT} or {@code REQUESTED}. */
+    public String reason() {
+        return reason;
+    }
+
+    /** Returns the coordinator's explanation, which may be empty. */
+    public String detail() {
+        return detail;
+    }
+}

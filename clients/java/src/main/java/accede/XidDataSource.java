@@ -1,0 +1,81 @@
+package accede;
+
+import java.io.Closeable;
+import java.io.IOException;
+import java.io.PrintWriter;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.SQLFeatureNotSupportedException;
+import java.util.Objects;
+import java.util.logging.Logger;
+import javax.sql.DataSource;
+
+/**
+ * A data source in which each statement joins the transaction of the thread that executes it, even if its connection
+ * was obtained before that transaction began. It needs the PostgreSQL JDBC driver, connected to {@code accede proxy}.
+ */
+public final class XidDataSource implements DataSource, Closeable {
+    private final DataSource source;
+
+    /** Wraps a pool or another data source. */
+    public XidDataSource(DataSource source) {
+        this.source = Objects.requireNonNull(source);
+    }
+
+    @Override
+    public Connection getConnection() throws SQLException {
+        return XidConnection.wrap(source.getConnection());
+    }
+
+    @Override
+    public Connection getConnection(String user, String password) throws SQLException {
+        return XidConnection.wrap(source.getConnection(user, password));
+    }
+
+    /** Closes the wrapped data source, if it can be closed. */
+    @Override
+    public void close() throws IOException {
+        if (source instanceof AutoCloseable pool) {
+            try {
+                pool.close();
+            } catch (Exception error) {
+                throw new IOException("cannot close the data source", error);
+            }
+        }
+    }
+
+    @Override
+    public <T> T unwrap(Class<T> type) throws SQLException {
+        return type.isInstance(this) ? type.cast(this) : source.unwrap(type);
+    }
+
+    @Override
+    public boolean isWrapperFor(Class<?> type) throws SQLException {
+        return type.isInstance(this) || source.isWrapperFor(type);
+    }
+
+    @Override
+    public PrintWriter getLogWriter() throws SQLException {
+        return source.getLogWriter();
+    }
+
+    @Override
+    public void setLogWriter(PrintWriter writer) throws SQLException {
+        source.setLogWriter(writer);
+    }
+
+    @Override
+    public int getLoginTimeout() throws SQLException {
+        return source.getLoginTimeout();
+    }
+
+    @Override
+    public void setLoginTimeout(int seconds) throws SQLException {
+        source.setLoginTimeout(seconds);
+    }
+
+    @Override
+    public Logger getParentLogger() throws SQLFeatureNotSupportedException {
+        return source.getParentLogger();
+    }
+}

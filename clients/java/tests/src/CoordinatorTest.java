@@ -1,0 +1,221 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import accede.Accede;
+import accede.BeginException;
+import accede.OutcomeUnknownException;
+import accede.RolledBackException;
+import accede.Xid;
+import com.sun.net.httpserver.HttpExchange;
+import com.sun.net.httpserver.HttpHandler;
+import com.sun.net.httpserver.HttpServer;
+import java.io.IOException;
+import java.net.InetSocketAddress;
+import java.net.ProxySelector;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Scanner;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BooleanSupplier;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+class CoordinatorTest {
+    private static final String REAL = Support.variable("ACCEDE_COORDINATOR");
+    private static final String SECURE = Support.variable("ACCEDE_TEST_SECURE_COORDINATOR");
+    private static final Path CA = Path.of(Support.variable("ACCEDE_TEST_CA_FILE"));
+    private static final String TOKEN = Support.variable("ACCEDE_TEST_TOKEN");
+    private static final HttpClient HTTP = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
+
+    private final List<HttpServer> servers = new ArrayList<>();
+
+    @AfterEach
+    void stop() {
+        servers.forEach(server -> server.stop(0));
+    }
+
+    private String serve(HttpHandler handler) throws IOException {
+        var server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+        server.createContext("/", handler);
+        server.start();
+        servers.add(server);
+        return "http://127.0.0.1:" + server.getAddress().getPort();
+    }
+
+    private static void respond(HttpExchange exchange, int status, String body) throws IOException {
+        exchange.sendResponseHeaders(status, 0);
+        exchange.getResponseBody().write(body.getBytes(StandardCharsets.UTF_8));
+        exchange.close();
+    }
+
+    private String responding(int status, String body) throws IOException {
+        return serve(exchange -> respond(exchange, status, body));
+    }
+
+    /** Relays to the real coordinator, but drops the responses to one method while {@code lose} is true. */
+    private Accede.Builder losing(String method, BooleanSupplier lose) throws IOException {
+        return Accede.builder().coordinator(serve(exchange -> {
+            var request = HttpRequest.newBuilder(URI.create(REAL + exchange.getRequestURI()))
+                    .header("Content-Type", "application/json")
+                    .POST(HttpRequest.BodyPublishers.ofByteArray(exchange.getRequestBody().readAllBytes()));
+            var response = HTTP.sendAsync(request.build(), HttpResponse.BodyHandlers.ofString()).join();
+            if (exchange.getRequestURI().getPath().endsWith(method) && lose.getAsBoolean()) {
+                exchange.close();
+            } else {
+                respond(exchange, response.statusCode(), response.body());
+            }
+        }));
+    }
+
+    private static Xid commit(Accede accede) {
+        return accede.transaction("empty", Support::xid);
+    }
+
+    @Test
+    void failsOverAndRemembersTheMemberThatAnswers() throws IOException {
+        var hung = new AtomicInteger();
+        var accede = Accede.builder().coordinator(String.join(", ",
+                serve(exchange -> {
+                    hung.incrementAndGet();
+                    exchange.sendResponseHeaders(200, 100);
+                }),
+                responding(503, "{\"refusal\": \"NOT_LEADER\", \"message\": \"an election is in progress\"}"),
+                responding(502, "<html lang=\"en"),
+                REAL.replace("http://", ""))).build();
+        commit(accede);
+        commit(accede);
+        assertEquals(1, hung.get());
+    }
+
+    @Test
+    void lostCommitResponseIsRetried() throws IOException {
+        var commits = new AtomicInteger();
+        commit(losing("Commit", () -> commits.incrementAndGet() < 3).build());
+        assertEquals(3, commits.get());
+    }
+
+    @Test
+    void unknownOutcomeCanBeResolved() throws IOException {
+        var accede = losing("Commit", () -> true).commitTimeout(Duration.ofMillis(200)).build();
+        var unknown = assertThrows(OutcomeUnknownException.class, () -> commit(accede));
+        Support.assertContains("accede tx why " + unknown.xid(), unknown.getMessage());
+        Support.ACCEDE.commit(unknown.xid());
+    }
+
+    @Test
+    void failedRollbackKeepsTheException() throws IOException {
+        var accede = Accede.builder().coordinator(serve(exchange -> {
+            boolean isBegin = exchange.getRequestURI().getPath().endsWith("Begin");
+            respond(exchange, isBegin ? 200 : 403, "{\"xid\": \"7\"}");
+        }));
+        assertSame(Support.SOLD_OUT, assertThrows(Exception.class, () -> accede.build().transaction("fails", () -> {
+            throw Support.SOLD_OUT;
+        })));
+    }
+
+    @Test
+    void theDecisionCountsNotTheStatus() throws IOException {
+        commitWith("'status': 'STATUS_STUCK', 'decision': 'DECISION_COMMIT', 'reason': null");
+        var error = assertThrows(RolledBackException.class, () -> commitWith("'status': 'STATUS_STUCK', "
+                + "'reason': {'detail': '\\'decision\\': \\u00e4\\n\\\\'}, 'decision': 'DECISION_ROLL_BACK'"));
+        assertEquals("\"decision\": ä\n\\", error.detail());
+        assertThrows(OutcomeUnknownException.class,
+                () -> commitWith("'status': 'STATUS_DELEGATED', 'decision': 'DECISION_UNSPECIFIED'"));
+    }
+
+    private void commitWith(String fields) throws IOException {
+        String address = responding(200, ("{'xid': '7', " + fields + "}").replace('\'', '"'));
+        Accede.builder().coordinator(address).commitTimeout(Duration.ofSeconds(2)).build().commit(new Xid(7));
+    }
+
+    @Test
+    void ignoresTheDefaultProxy() throws IOException {
+        var proxy = URI.create(responding(403, ""));
+        var before = ProxySelector.getDefault();
+        ProxySelector.setDefault(ProxySelector.of(new InetSocketAddress(proxy.getHost(), proxy.getPort())));
+        try {
+            commit(Accede.fromEnvironment());
+        } finally {
+            ProxySelector.setDefault(before);
+        }
+    }
+
+    @Test
+    void tokenFileCanBeRotated(@TempDir Path directory) throws IOException {
+        Path file = Files.writeString(directory.resolve("token"), "outdated-secret\n");
+        var accede = Accede.builder().coordinator(SECURE).ca(CA).tokenFile(file).build();
+        String message = assertThrows(BeginException.class, () -> commit(accede)).getMessage();
+        Support.assertContains("HTTP 401", message);
+        assertFalse(message.contains("outdated-secret"));
+        Files.writeString(file, TOKEN + "\n");
+        commit(accede);
+    }
+
+    @Test
+    void authenticatesWithACertificate(@TempDir Path home) throws Exception {
+        assertEquals(0, Support.cli(home, "tls create . --members localhost --clients app").waitFor());
+        Files.writeString(home.resolve("clients"), "app decide\n");
+        var daemon = Support.cli(home, "serve --listen 127.0.0.1:0 --data-dir data --segment-bytes 8MiB "
+                + "--clients-file clients --tls-ca ca.pem --tls-certificate localhost.pem --tls-key localhost.key");
+        try {
+            String port = new Scanner(daemon.getInputStream()).findWithinHorizon("(?<=127.0.0.1:)[1-9]\\d*", 0);
+            commit(Accede.builder().coordinator("https://localhost:" + port).ca(home.resolve("ca.pem"))
+                    .certificate(home.resolve("app.pem"), home.resolve("app.key")).build());
+        } finally {
+            daemon.destroyForcibly().waitFor();
+        }
+    }
+
+    @Test
+    void unknownAuthorityIsRejected() {
+        var accede = Accede.builder().coordinator(SECURE).token(TOKEN).build();
+        Support.assertContains("certif", assertThrows(BeginException.class, () -> commit(accede)).getMessage());
+    }
+
+    @Test
+    void readsTheEnvironmentAndNeedsNoOtherJar() throws Exception {
+        String classPath = String.join(":", List.of(System.getProperty("java.class.path").split(":")).subList(0, 2));
+        var child = new ProcessBuilder("java", "-XX:TieredStopAtLevel=1", "-cp", classPath, Child.class.getName());
+        child.environment().putAll(
+                Map.of("ACCEDE_COORDINATOR", SECURE, "ACCEDE_CLIENT_CA", CA.toString(), "ACCEDE_CLIENT_TOKEN", TOKEN));
+        assertEquals(0, child.inheritIO().start().waitFor());
+    }
+
+    interface Child {
+        static void main(String[] arguments) {
+            Accede.fromEnvironment().transaction("secure", () -> { });
+        }
+    }
+
+    @Test
+    void invalidSettingsAreRefusedWithoutTheirSecrets() throws IOException {
+        String address = responding(500, "");
+        Map.of(
+                "not a coordinator address", Accede.builder().coordinator(address + "/path"),
+                "use http://HOST:PORT", Accede.builder().coordinator(address + ","),
+                "must not contain", Accede.builder().coordinator(address.replace("//", "//ann:secret@")),
+                "without TLS", Accede.builder().coordinator(address.replace("127.0.0.1", "0.0.0.0")).token("secret"),
+                "one line", Accede.builder().token("secret\nsecret"),
+                "token file", Accede.builder().tokenFile(Path.of("secret")),
+                "no PEM certificate", Accede.builder().ca(Path.of("pom.xml")),
+                "PKCS #8", Accede.builder().certificate(CA, CA),
+                "set both", Accede.builder().certificate(null, Path.of("secret"))
+        ).forEach((part, builder) -> {
+            String message = assertThrows(IllegalArgumentException.class, builder::build).getMessage();
+            Support.assertContains(part, message);
+            assertFalse(message.contains("secret"), message);
+        });
+    }
+}

@@ -1,0 +1,187 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import accede.Action;
+import accede.XidContext;
+import accede.XidDataSource;
+import com.zaxxer.hikari.HikariDataSource;
+import java.io.StringReader;
+import java.sql.Connection;
+import java.sql.SQLException;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.postgresql.PGConnection;
+import org.postgresql.core.BaseConnection;
+
+class DataSourceTest {
+    private static void commit(Action<Exception> action) throws Exception {
+        Support.ACCEDE.transaction("succeeds", action);
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void manyTransactionsOnTwoConnections(boolean autoCommit) throws Exception {
+        try (var rows = new Customers(2, autoCommit)) {
+            ManyTransactions.Write plain = name -> {
+                try (var connection = rows.source.getConnection()) {
+                    connection.setAutoCommit(false);
+                    connection.createStatement().execute(Customers.ALLOW_PLAIN_WRITE);
+                    rows.insert(connection, name);
+                    connection.commit();
+                }
+            };
+            ManyTransactions.Write batch = name -> {
+                try (var connection = rows.source.getConnection(); var statement = connection.createStatement()) {
+                    statement.addBatch(Customers.INSERT.replace("?", "'" + rows.email(name) + "'"));
+                    statement.addBatch("DELETE FROM note WHERE false");
+                    statement.executeBatch();
+                    connection.setAutoCommit(true);
+                }
+            };
+            ManyTransactions.run(rows, plain, rows::insert, batch);
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void statementPreparedEarlierJoinsEachTransaction(boolean autoCommit) throws Exception {
+        try (var rows = new Customers(1, true);
+                var connection = new XidDataSource(Customers.proxy()).getConnection();
+                var insert = connection.prepareStatement(Customers.INSERT)) {
+            connection.setAutoCommit(autoCommit);
+            // With auto-commit off, this read leaves a local transaction open.
+            connection.createStatement().executeQuery("SELECT count(*) FROM customer");
+            Action<Exception> write = () -> {
+                insert.executeUpdate();
+                if (!autoCommit) {
+                    connection.commit();
+                }
+            };
+            insert.setString(1, rows.email("undone"));
+            Support.rollBack(write);
+            insert.setString(1, rows.email("kept"));
+            commit(write);
+            insert.setString(1, rows.email("lost"));
+            Support.assertSqlState("0A000", write::run);
+            rows.expect("kept");
+        }
+    }
+
+    @Test
+    void passingTheXidDoesNotBeginALocalTransaction() throws Exception {
+        try (var rows = new Customers(1, false)) {
+            commit(() -> {
+                try (var connection = rows.source.getConnection()) {
+                    connection.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE);
+                    connection.setReadOnly(false);
+                    rows.insert(connection, "kept");
+                    connection.commit();
+                }
+            });
+            rows.expect("kept");
+        }
+    }
+
+    @Test
+    void xidSurvivesALocalRollback() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            Support.rollBack(() -> {
+                rows.insert(connection, "dropped");
+                connection.rollback();
+                rows.insert(connection, "undone");
+                connection.commit();
+            });
+            rows.expect();
+        }
+    }
+
+    @Test
+    void localTransactionCannotServeTwoGlobalOnes() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            Support.rollBack(() -> {
+                rows.insert(connection, "outer");
+                Support.assertSqlState("0A000",
+                        () -> XidContext.suspend(() -> commit(() -> rows.insert(connection, "inner"))));
+            });
+            rows.expect();
+        }
+    }
+
+    @Test
+    void rollbackAfterARefusalDoesNotFail() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            Support.assertSqlState("0A000", () -> rows.insert(connection, "lost"));
+            connection.rollback();
+        }
+    }
+
+    @Test
+    void localCommitAfterTheDecisionFails() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            commit(() -> rows.insert(connection, "late"));
+            Support.assertSqlState("40000", connection::commit);
+            rows.expect();
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"SELECT 1", "DELETE FROM note", "SELECT 1 / 0"})
+    void connectionReturnsToThePoolWithoutItsXid(String unfinished) throws Exception {
+        try (var rows = new Customers(1, false)) {
+            Support.rollBack(() -> {
+                try (var connection = rows.source.getConnection()) {
+                    connection.createStatement().execute(unfinished);
+                } catch (SQLException error) {
+                    assertEquals("22012", error.getSQLState());
+                }
+                try (var bare = rows.pool.getConnection()) {
+                    Support.assertSqlState("0A000", () -> rows.insert(bare, "stray"));
+                }
+            });
+        }
+    }
+
+    @Test
+    void closingTwiceDoesNotDisturbTheNextUser() throws Exception {
+        try (var rows = new Customers(1, true)) {
+            var first = rows.source.getConnection();
+            first.close();
+            Support.rollBack(() -> {
+                try (var second = rows.source.getConnection()) {
+                    var copy = second.unwrap(PGConnection.class).getCopyAPI();
+                    first.close();
+                    copy.copyIn("COPY customer (email) FROM STDIN", new StringReader(rows.email("undone")));
+                }
+            });
+            rows.expect();
+        }
+    }
+
+    @Test
+    void brokenConnectionLeavesThePool() throws Exception {
+        try (var rows = new Customers(1, true)) {
+            try (var connection = rows.source.getConnection()) {
+                var physical = connection.unwrap(BaseConnection.class);
+                physical.getQueryExecutor().abort();
+                Support.assertSqlState("08003", () -> commit(() -> rows.insert(connection, "lost")));
+            }
+            commit(() -> rows.insert("kept"));
+            rows.expect("kept");
+        }
+    }
+
+    @Test
+    void wrappersKeepTheirIdentity() throws Exception {
+        try (var rows = new Customers(1, true)) {
+            try (var connection = rows.source.getConnection(); var call = connection.prepareCall("SELECT 1")) {
+                assertEquals(connection, call.getConnection());
+                assertSame(connection, connection.unwrap(Connection.class));
+            }
+            assertSame(rows.pool, rows.source.unwrap(HikariDataSource.class));
+            rows.source.close();
+            assertTrue(rows.pool.isClosed());
+        }
+    }
+}

@@ -1,0 +1,159 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import accede.Xid;
+import accede.XidContext;
+import accede.XidFilter;
+import accede.XidHttpClient;
+import jakarta.servlet.DispatcherType;
+import jakarta.servlet.Filter;
+import jakarta.servlet.ServletException;
+import jakarta.servlet.http.HttpServlet;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
+import java.io.IOException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
+import java.nio.file.Path;
+import java.util.EnumSet;
+import java.util.List;
+import java.util.logging.Logger;
+import org.apache.catalina.startup.Tomcat;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+class HttpTest {
+    private static final String TEXT = "000c1f40a2e00001";
+    private static final Xid XID = Xid.parse(TEXT);
+    private static final Logger TOMCAT_LOG = Logger.getLogger("org.apache");
+    private static final Tomcat TOMCAT = new Tomcat();
+    private static final Customers ROWS = new Customers(1, true);
+    private static final HttpClient CLIENT =
+            new XidHttpClient(HttpClient.newBuilder().followRedirects(HttpClient.Redirect.NORMAL).build());
+
+    private static final class Service extends HttpServlet {
+        private static final long serialVersionUID = 1;
+
+        @Override
+        protected void service(HttpServletRequest request, HttpServletResponse response)
+                throws IOException, ServletException {
+            try {
+                switch (request.getPathInfo()) {
+                    case "/insert" -> ROWS.insert(request.getParameter("name"));
+                    case "/fail" -> throw new ServletException("broken");
+                    case "/redirect" -> response.sendRedirect("echo", 307);
+                    case "/dispatch" -> request.startAsync().dispatch("/any/echo");
+                    case "/start" -> request.startAsync().start(() -> {
+                        response.setHeader("task", String.valueOf(Support.xid()));
+                        request.getAsyncContext().complete();
+                    });
+                    case "/forward" -> XidContext.with(XID,
+                            () -> request.getRequestDispatcher("/any/echo").forward(request, response));
+                    default -> response.getWriter().print(Support.xid());
+                }
+            } catch (Exception error) {
+                throw new ServletException(error);
+            }
+        }
+    }
+
+    @BeforeAll
+    static void start(@TempDir Path directory) throws Exception {
+        TOMCAT_LOG.setUseParentHandlers(false);
+        TOMCAT.setBaseDir(directory.toString());
+        TOMCAT.setPort(0);
+        TOMCAT.getConnector().setProperty("address", "127.0.0.1");
+        // So that an XID left on a thread shows in the next request.
+        TOMCAT.getConnector().setProperty("maxThreads", "1");
+        var context = TOMCAT.addContext("", null);
+        context.addServletContainerInitializer((classes, servlets) -> {
+            var service = servlets.addServlet("service", new Service());
+            service.setAsyncSupported(true);
+            service.addMapping("/any/*", "/strict/*", "/unfiltered/*");
+            for (String path : List.of("any", "strict")) {
+                Filter filter = path.equals("any") ? new XidFilter() : XidFilter.strict();
+                var registration = servlets.addFilter(path, filter);
+                registration.setAsyncSupported(true);
+                registration.addMappingForUrlPatterns(EnumSet.allOf(DispatcherType.class), true, "/" + path + "/*");
+            }
+        }, null);
+        TOMCAT.start();
+    }
+
+    @AfterAll
+    static void stop() throws Exception {
+        TOMCAT.stop();
+        TOMCAT.destroy();
+        ROWS.close();
+    }
+
+    private static HttpRequest request(String method, String path, String... headers) {
+        var address = URI.create("http://127.0.0.1:" + TOMCAT.getConnector().getLocalPort() + path);
+        var request = HttpRequest.newBuilder(address).method(method, HttpRequest.BodyPublishers.noBody());
+        return (headers.length == 0 ? request : request.headers(headers)).build();
+    }
+
+    private static HttpResponse<String> post(String path, String... headers) throws Exception {
+        return CLIENT.send(request("POST", path, headers), HttpResponse.BodyHandlers.ofString());
+    }
+
+    @Test
+    void filterReadsTheXid() throws Exception {
+        String seata = "0.0.0.0:0:" + XID.bits();
+        assertEquals(TEXT, post("/any/echo", "X-Accede-Xid", TEXT.toUpperCase()).body());
+        assertEquals(TEXT, post("/any/echo", "TX_XID", seata).body());
+        assertEquals(TEXT, post("/any/echo", Xid.HEADER, TEXT, Xid.HEADER, TEXT, "tx_xid", seata).body());
+        assertEquals("null", post("/any/echo").body());
+    }
+
+    @Test
+    void filterRefusesInvalidHeaders() throws Exception {
+        for (String value : List.of("", "1", "0000000000000000", "8000000000000000", "+00c1f40a2e00001",
+                "000c1f40a2e0000'", TEXT + "," + TEXT, "0.0.0.0:0:07", "0.0.0.0:0:9223372036854775808")) {
+            var response = post("/any/echo", Xid.HEADER, value);
+            assertEquals(400, response.statusCode());
+            Support.assertContains("16 hex digits", response.body());
+        }
+        var response = post("/any/echo", Xid.HEADER, TEXT, "tx_xid", "000c1f40a2e00002");
+        assertEquals(400, response.statusCode());
+        Support.assertContains("two transactions", response.body());
+    }
+
+    @Test
+    void strictFilterRefusesWritesWithoutAnXid() throws Exception {
+        assertEquals(400, post("/strict/echo").statusCode());
+        assertEquals("null", CLIENT.send(request("GET", "/strict/echo"), HttpResponse.BodyHandlers.ofString()).body());
+        assertEquals(TEXT, post("/strict/echo", Xid.HEADER, TEXT).body());
+    }
+
+    @Test
+    void failedRequestLeavesNoXidOnItsThread() throws Exception {
+        assertEquals(500, post("/any/fail", Xid.HEADER, TEXT).statusCode());
+        assertEquals("null", post("/unfiltered/echo").body());
+    }
+
+    @Test
+    void xidSurvivesAsyncWorkAndForwards() throws Exception {
+        assertEquals(TEXT, post("/any/dispatch", Xid.HEADER, TEXT).body());
+        assertEquals(List.of(TEXT), post("/any/start", Xid.HEADER, TEXT).headers().allValues("task"));
+        assertEquals(TEXT, post("/any/forward").body());
+    }
+
+    @Test
+    void clientReplacesOldHeadersAndFollowsRedirects() {
+        String old = "0000000000000001";
+        var request = request("POST", "/any/redirect", "X-Accede-Xid", old, "TX_XID", old);
+        var response = XidContext.with(XID, () -> CLIENT.sendAsync(request, HttpResponse.BodyHandlers.ofString()));
+        assertEquals(TEXT, response.join().body());
+    }
+
+    @Test
+    void writesOfTheCalledServiceFollowTheDecision() throws Exception {
+        Support.rollBack(() -> assertEquals(200, post("/strict/insert?name=undone").statusCode()));
+        Support.ACCEDE.transaction("calls", () -> post("/strict/insert?name=kept"));
+        ROWS.expect("kept");
+    }
+}

@@ -1,0 +1,74 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import accede.Accede;
+import accede.Action;
+import accede.Xid;
+import accede.XidContext;
+import java.io.IOException;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Path;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.Callable;
+import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.function.Executable;
+
+/** What the tests share. They use the library as a service would, and need clients/testing/with-proxy. */
+final class Support {
+    static final Accede ACCEDE = Accede.builder().coordinator(variable("ACCEDE_COORDINATOR")).build();
+    static final Exception SOLD_OUT = new Exception("sold out");
+
+    private Support() {
+    }
+
+    static String variable(String name) {
+        return Objects.requireNonNull(System.getenv(name), name);
+    }
+
+    static Xid xid() {
+        return XidContext.current().orElse(null);
+    }
+
+    static Process cli(Path directory, String arguments) throws IOException {
+        var command = new ArrayList<>(List.of(arguments.split(" ")));
+        command.add(0, variable("ACCEDE_TEST_DAEMON"));
+        return new ProcessBuilder(command).directory(directory.toFile()).redirectErrorStream(true).start();
+    }
+
+    static String why(Xid xid) throws Exception {
+        return new String(cli(Path.of("."), "tx why " + xid).getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+    }
+
+    static void await(String what, Callable<Boolean> isDone) throws Exception {
+        long end = System.nanoTime() + TimeUnit.MINUTES.toNanos(1);
+        while (!isDone.call()) {
+            assertTrue(System.nanoTime() - end < 0, "timed out waiting until " + what);
+            Thread.sleep(20);
+        }
+    }
+
+    /** Runs the action in a transaction that then rolls back. */
+    static void rollBack(Action<Exception> action) {
+        assertSame(SOLD_OUT, assertThrows(Exception.class, () -> ACCEDE.transaction("fails", () -> {
+            action.run();
+            throw SOLD_OUT;
+        })));
+    }
+
+    static void assertContains(String part, String text) {
+        assertTrue(text.contains(part), () -> "\"" + text + "\" does not contain \"" + part + "\"");
+    }
+
+    static void assertSqlState(String state, Executable code) {
+        Throwable error = assertThrows(Exception.class, code);
+        while (!(error instanceof SQLException) && error.getCause() != null) {
+            error = error.getCause();
+        }
+        assertEquals(state, error instanceof SQLException sql ? sql.getSQLState() : null, error.toString());
+    }
+}
