@@ -29,7 +29,8 @@ export function instrumentPg<T extends Pool | Client | Module>(target: T): T {
     hookClient(target.Client.prototype as Client);
   } else if ("totalCount" in target) {
     hookPool(target, () => target.on("acquire", hookClient));
-  } else if (typeof target.query === "function") {
+  } else if ("escapeLiteral" in target) {
+    // Not by `query`: an ORM's own object has that too, and sends each call to any connection.
     hookClient(target);
   } else {
     throw new TypeError("instrumentPg takes a pg.Pool, a pg.Client or the pg module");

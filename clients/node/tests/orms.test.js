@@ -114,7 +114,7 @@ test("TypeORM keeps XIDs apart", async (t) => {
 });
 
 test("what cannot be instrumented is refused", () => {
-  assert.throws(() => instrumentPg({}), /takes a pg.Pool/);
+  assert.throws(() => instrumentPg(new DataSource({ type: "postgres" })), /takes a pg.Pool/);
   assert.throws(() => instrumentPrisma({ _clientVersion: "6.19.0" }), /Prisma 7, not 6.19.0/);
   const adapter = Object.assign(new PrismaPg({ connectionString }), { adapterName: "other" });
   assert.throws(() => instrumentPrisma(new PrismaClient({ adapter })), /@prisma\/adapter-pg/);
