@@ -38,19 +38,7 @@ final class ProxySession {
         TOLD.put(physical, "unknown");
         try (var statement = physical.createStatement()) {
             statement.unwrap(BaseStatement.class).executeWithFlags("SET accede.xid = '" + xid + "'", FLAGS);
-        } catch (SQLException error) {
-            reportToPool(connection, error);
-            throw error;
         }
         TOLD.put(physical, xid);
-    }
-
-    /** A pool evicts a broken connection only when a call through its own wrapper fails. */
-    private static void reportToPool(Connection connection, SQLException error) {
-        try {
-            connection.createStatement().close();
-        } catch (SQLException broken) {
-            error.addSuppressed(broken);
-        }
     }
 }
