@@ -7,9 +7,12 @@ use clap::{Args, ValueEnum};
 /// `example`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example:
+It prints the commands that build and start the services. In languages other than Rust, they reach
+PostgreSQL through `accede proxy`.
+
+Examples:
   accede example rust trips --from https://example.org/accede.git
-  cd trips && cargo run --bin wallet")]
+  accede example python trips --from ~/src/accede")]
 pub(crate) struct Example {
     /// The project's programming language.
     pub(crate) language: Language,
@@ -19,9 +22,10 @@ pub(crate) struct Example {
     /// or the path of a clone.
     #[arg(long, value_name = "URL|FOLDER")]
     pub(crate) from: String,
-    /// The kind of database that both services use.
-    #[arg(long, value_enum, value_name = "KIND", default_value_t = ExampleDatabase::Sqlite)]
-    pub(crate) database: ExampleDatabase,
+    /// The kind of database that both services use. Defaults to sqlite for Rust; the other languages
+    /// need postgres.
+    #[arg(long, value_enum, value_name = "KIND")]
+    pub(crate) database: Option<ExampleDatabase>,
 }
 
 /// Languages that there are examples in.
@@ -29,6 +33,14 @@ pub(crate) struct Example {
 pub(crate) enum Language {
     /// Rust, with axum, reqwest and sqlx.
     Rust,
+    /// Python, with Flask, requests and SQLAlchemy.
+    Python,
+    /// Node.js, with Express, fetch and pg.
+    Node,
+    /// Go, with net/http and pgx.
+    Go,
+    /// Java, with Javalin, HikariCP and JDBC.
+    Java,
 }
 
 /// Databases that there are examples for.

@@ -1,0 +1,79 @@
+//! Where a starter project gets Accede's libraries, and how that place is spelled in its files.
+
+use std::{fs, path::Path};
+
+use crate::failure::Failure;
+
+/// The value of `--from`.
+#[derive(Debug)]
+pub(super) enum Source<'a> {
+    Clone(LocalClone<'a>),
+    /// The URL of the repository.
+    Url(&'a str),
+}
+
+/// The directory of a clone of the repository.
+#[derive(Debug)]
+pub(super) struct LocalClone<'a>(&'a str);
+
+impl<'a> Source<'a> {
+    pub(super) fn parse(from: &'a str) -> Result<Self, Failure> {
+        printable(from)?;
+        if Path::new(from).is_dir() {
+            Ok(Self::Clone(LocalClone(from)))
+        } else if from.contains("://") {
+            Ok(Self::Url(from))
+        } else {
+            Err(Failure::usage(format!(
+                "--from {from} is neither a directory nor a URL; for git@host:path write ssh://git@host/path"
+            )))
+        }
+    }
+}
+
+impl LocalClone<'_> {
+    /// The absolute path of one of its directories.
+    pub(super) fn path_of(&self, library: &str) -> Result<String, Failure> {
+        let path = Path::new(self.0).join(library);
+        let path = fs::canonicalize(&path).map_err(|error| {
+            Failure::usage(format!("--from {}: {}: {error}", self.0, path.display()))
+        })?;
+        let path = path.to_str();
+        printable(path.ok_or_else(|| Failure::usage("--from: the path is not UTF-8"))?)
+            .map(str::to_owned)
+    }
+}
+
+fn printable(text: &str) -> Result<&str, Failure> {
+    if text.contains(char::is_control) {
+        return Err(Failure::usage("--from contains a control character"));
+    }
+    Ok(text)
+}
+
+/// For use between double quotes in TOML, JSON or go.mod. The text has no control characters.
+pub(super) fn escaped(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"")
+}
+
+/// For use as the path of a URL.
+pub(super) fn percent_encoded(path: &str) -> String {
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    path.bytes().map(encode).collect()
+}
+
+/// For use as one argument of a command that the user pastes into a shell.
+pub(super) fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "/-._:@%+".contains(c);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}

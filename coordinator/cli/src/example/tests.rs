@@ -1,0 +1,131 @@
+use std::path::PathBuf;
+
+use clap::ValueEnum as _;
+
+use super::*;
+
+const URL: &str = "https://example.org/accede.git";
+
+fn example(language: Language, from: &str) -> Example {
+    Example {
+        language,
+        folder: PathBuf::from("my trips"),
+        from: from.to_owned(),
+        database: None,
+    }
+}
+
+/// All files and the next steps, as one text.
+fn everything(language: Language, from: &str) -> String {
+    let project = project(&example(language, from)).expect("a project");
+    let files = project.files.into_iter().map(|(_, content)| content);
+    files.chain([project.next_steps]).collect()
+}
+
+fn refusal(given: &Example) -> String {
+    project(given).expect_err("it is refused").to_string()
+}
+
+#[test]
+fn libraries_come_from_a_url() {
+    for (language, expected) in [
+        (
+            Language::Rust,
+            format!("accede-rm-agent = {{ git = \"{URL}\" }}"),
+        ),
+        (
+            Language::Python,
+            format!("accede @ git+{URL}#subdirectory=clients/python\n"),
+        ),
+        (
+            Language::Node,
+            r#""accede": "file:accede-source/clients/node""#.to_owned(),
+        ),
+        (
+            Language::Node,
+            format!("git clone --depth 1 {URL} accede-source\n"),
+        ),
+        (
+            Language::Go,
+            r#"accede => "./accede-source/clients/go""#.to_owned(),
+        ),
+        (
+            Language::Java,
+            "mvn -q -f accede-source/clients/java install".to_owned(),
+        ),
+    ] {
+        let text = everything(language, URL);
+        assert!(text.contains(&expected), "no {expected} in {text}");
+        assert!(text.contains("cd 'my trips'"), "{text}");
+        assert!(!text.contains("{{accede}}"), "{text}");
+    }
+}
+
+#[test]
+fn the_path_of_a_clone_is_escaped_for_each_manifest() {
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let clone = home.path().join("a \"b\"---c");
+    for (language, library, expected) in [
+        (
+            Language::Python,
+            "clients/python",
+            "/a%20%22b%22---c/clients/python\n",
+        ),
+        (
+            Language::Node,
+            "clients/node",
+            r#"/a \"b\"---c/clients/node""#,
+        ),
+        (Language::Go, "clients/go", r#"/a \"b\"---c/clients/go""#),
+        (
+            Language::Java,
+            "clients/java",
+            r#"/a "b"-''-''-c/clients/java'"#,
+        ),
+        (Language::Rust, "rm-agent", r#"/a \"b\"---c/rm-agent" }"#),
+    ] {
+        for library in [library, "tm-client"] {
+            fs::create_dir_all(clone.join(library)).expect("it can be created");
+        }
+        let text = everything(language, clone.to_str().expect("UTF-8"));
+        assert!(text.contains(expected), "no {expected} in {text}");
+        assert!(!text.contains("git clone"), "{text}");
+    }
+}
+
+#[test]
+fn other_sources_are_refused() {
+    for &language in Language::value_variants() {
+        for (from, expected) in [
+            ("git@example.org:accede.git", "ssh://git@host/path"),
+            ("/", "No such file or directory"),
+            ("https://example.org/\n", "control character"),
+        ] {
+            let refused = refusal(&example(language, from));
+            assert!(refused.contains(expected), "{refused}");
+        }
+    }
+}
+
+#[test]
+fn only_rust_runs_on_sqlite() {
+    let mut given = example(Language::Go, URL);
+    given.database = Some(ExampleDatabase::Sqlite);
+    assert!(refusal(&given).contains("needs PostgreSQL"));
+    given.database = Some(ExampleDatabase::Postgres);
+    project(&given).expect("it is the default");
+    assert!(everything(Language::Rust, URL).contains("sqlite://"));
+}
+
+#[test]
+fn a_folder_in_use_is_left_alone() {
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let mut given = example(Language::Rust, URL);
+    given.folder = home.path().join("a/b");
+    let output = Output::new(true);
+    run(&given, output).expect("it can be written");
+    assert!(given.folder.join("src/bin/wallet.rs").exists());
+    assert!(given.folder.join(".gitignore").exists());
+    let refused = run(&given, output).expect_err("it is in use").to_string();
+    assert!(refused.contains("is not empty"), "{refused}");
+}
