@@ -16,18 +16,38 @@ pub(crate) enum Action {
     Run(String),
     /// Ctrl-C.
     Interrupt,
+    /// Saves a program in the directory of the shell.
+    Save {
+        name: String,
+        text: String,
+    },
 }
 
-/// The steps of a page: its blocks of the kind `console`, whose second word names the terminal.
+/// The steps of a page: its blocks of the kind `console`, whose second word names the terminal, and
+/// the blocks of other kinds whose second word names a file.
 pub(crate) fn steps(page: &str) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
-    let mut terminal = None;
-    for line in page.lines() {
-        if let Some(kind) = line.strip_prefix("```") {
-            terminal = kind.strip_prefix("console").map(str::trim);
-            continue;
+    let mut steps = Vec::new();
+    for block in page.split("\n```").skip(1).step_by(2) {
+        let (heading, text) = block.split_once('\n').expect("a block is not empty");
+        match heading.split_once(' ').unwrap_or((heading, "")) {
+            ("console", terminal) => steps.extend(commands(terminal, text)),
+            (_, "") => {}
+            (_, name) => steps.push(Step {
+                terminal: String::new(),
+                action: Action::Save {
+                    name: name.to_owned(),
+                    text: format!("{text}\n"),
+                },
+                shows: Vec::new(),
+            }),
         }
-        let Some(terminal) = terminal else { continue };
+    }
+    steps
+}
+
+fn commands(terminal: &str, block: &str) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    for line in block.lines() {
         let action = match line.strip_prefix("$ ") {
             Some(command) => Action::Run(command.to_owned()),
             None if line == "^C" => Action::Interrupt,
@@ -46,18 +66,6 @@ pub(crate) fn steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Programs that the reader saves: blocks whose second word is a file's name.
-pub(crate) fn files(page: &str) -> Vec<(&str, &str)> {
-    let blocks = page.split("\n```").skip(1).step_by(2);
-    blocks
-        .filter_map(|block| {
-            let (kind, text) = block.split_once('\n')?;
-            let (_, name) = kind.split_once(' ')?;
-            name.contains('.').then_some((name, text))
-        })
-        .collect()
-}
-
 /// The ids that the guide shows, with those that stand for them in this run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Xids(HashMap<String, String>);
@@ -73,9 +81,15 @@ impl Xids {
     }
 
     /// Whether a terminal shows these lines, in whatever width. Ids and times may differ; the ids
-    /// are learnt.
+    /// are learnt. An ellipsis stands for output that the page leaves out.
     pub(crate) fn recognise(&mut self, lines: &[String], output: &str) -> bool {
-        let (expected, output) = (words(&lines.join(" ")), words(output));
+        let (shown, output) = (lines.join(" "), words(output));
+        shown
+            .split('…')
+            .all(|part| self.find(&words(part), &output))
+    }
+
+    fn find(&mut self, expected: &[String], output: &[String]) -> bool {
         if expected.is_empty() {
             return true;
         }
@@ -134,4 +148,6 @@ fn differences_that_matter_are_seen() {
         assert!(!xids.recognise(&list, other), "{other}");
     }
     assert!(!xids.recognise(&lines("ann has 70 euros"), "ann has 100 euros"));
+    assert!(xids.recognise(&lines("ann has … euros"), "ann has 100 euros"));
+    assert!(!xids.recognise(&lines("ann has … euros"), "ann has no account"));
 }

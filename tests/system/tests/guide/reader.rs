@@ -1,0 +1,232 @@
+//! Follows a tutorial, starting in an empty directory, and compares the output with the page's.
+
+mod page;
+mod terminal;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs,
+    path::Path,
+    time::Duration,
+};
+
+use accede_test_servers::postgres;
+use accede_tests::daemon::{binary, free_port};
+use anyhow::{Context as _, bail};
+use page::{Action, Step, Xids};
+use terminal::{Busy, Desk, Shell};
+use tokio::time::{sleep, timeout};
+
+use crate::repository;
+
+/// Far beyond anything that is waited for.
+const SOON: Duration = Duration::from_secs(60);
+/// The same for the first build of the libraries.
+const BUILT: Duration = Duration::from_secs(1500);
+/// Commands that may take that long, because they download or compile.
+const BUILDS: [&str; 4] = ["cargo build", " install", "go build", "mvn "];
+/// Set by `./dev test --long`: `accede` is installed as the page says. Otherwise it is on the path already.
+const INSTALL: &str = "ACCEDE_TEST_INSTALL";
+/// The extensions of the files of a starter project that contain ports.
+const SOURCES: [&str; 5] = ["rs", "py", "js", "go", "java"];
+/// Between two looks at the same thing.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The ports of the guide, each with one that is free here.
+#[derive(Debug)]
+struct Ports(Vec<(&'static str, String)>);
+
+impl Ports {
+    fn new(postgres: u16) -> Self {
+        let ports =
+            ["7700", "8081", "8082", "6543", "6544"].map(|port| (port, free_port().to_string()));
+        Self([&ports[..], &[("5432", postgres.to_string())]].concat())
+    }
+
+    /// Replaces whole numbers only, because one of our ports may contain one of the guide's.
+    fn translate(&self, text: &str) -> String {
+        let is_separator = |c: char| !c.is_ascii_alphanumeric();
+        let translate = |piece: &str| {
+            let word = piece.trim_end_matches(is_separator);
+            match self.0.iter().find(|(port, _)| *port == word) {
+                Some((port, ours)) => piece.replace(port, ours),
+                None => piece.to_owned(),
+            }
+        };
+        text.split_inclusive(is_separator).map(translate).collect()
+    }
+
+    fn translate_sources(&self, folder: &Path) -> anyhow::Result<()> {
+        for entry in fs::read_dir(folder)? {
+            let path = entry?.path();
+            if path.is_dir() {
+                self.translate_sources(&path)?;
+            } else if SOURCES
+                .iter()
+                .any(|kind| path.extension() == Some(kind.as_ref()))
+            {
+                fs::write(&path, self.translate(&fs::read_to_string(&path)?))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Reader {
+    ports: Ports,
+    desk: Desk,
+    shell: Shell,
+    busy: HashMap<String, Busy>,
+    xids: Xids,
+}
+
+impl Reader {
+    /// Does what a page says.
+    async fn read(&mut self, page: &str) -> anyhow::Result<()> {
+        for step in page::steps(page) {
+            let builds = matches!(&step.action, Action::Run(command)
+                if BUILDS.iter().any(|build| command.contains(build)));
+            let limit = if builds { BUILT } else { 2 * SOON };
+            let followed = timeout(limit, self.follow(&step)).await;
+            followed
+                .context("it takes too long")
+                .flatten()
+                .with_context(|| format!("{step:#?}"))?;
+        }
+        Ok(())
+    }
+
+    async fn follow(&mut self, step: &Step) -> anyhow::Result<()> {
+        match (step.terminal.as_str(), &step.action) {
+            (_, Action::Save { name, text }) => {
+                let file = self.shell.folder(SOON).await?.join(name);
+                fs::create_dir_all(file.parent().context("it lies in a folder")?)?;
+                Ok(fs::write(file, text)?)
+            }
+            ("install", _) if std::env::var_os(INSTALL).is_none() => Ok(()),
+            ("install", Action::Run(command)) => self.shell.run(command, BUILT).await.map(drop),
+            ("", Action::Run(command)) => {
+                let command = self.xids.translate(command);
+                if command.ends_with("cargo build") {
+                    return self.build(&command).await;
+                }
+                self.type_in(&command, &step.shows).await?;
+                if let ["accede", "example", _, project, ..] =
+                    *command.split(' ').collect::<Vec<_>>()
+                {
+                    let project = self.shell.folder(SOON).await?.join(project);
+                    self.ports.translate_sources(&project)?;
+                }
+                Ok(())
+            }
+            (terminal, Action::Run(program)) => {
+                let folder = self.shell.folder(SOON).await?;
+                let mut running = Busy::run(&self.desk, terminal, &folder, program)?;
+                while !self.xids.recognise(&step.shows, &running.output()?) {
+                    sleep(PAUSE).await;
+                }
+                self.busy.insert(terminal.to_owned(), running);
+                Ok(())
+            }
+            (terminal, Action::Interrupt) => {
+                let running = self.busy.remove(terminal);
+                running.context("nothing runs there")?.interrupt(SOON).await
+            }
+        }
+    }
+
+    /// Commands that only look are repeated until they show what the guide does: some things take
+    /// a moment.
+    async fn type_in(&mut self, command: &str, shows: &[String]) -> anyhow::Result<()> {
+        let only_looks = command.starts_with("accede tx") || command.starts_with("curl http");
+        loop {
+            let output = self.shell.run(command, BUILT).await?;
+            if self.xids.recognise(shows, &output) {
+                return Ok(());
+            }
+            if !only_looks {
+                bail!("it shows {output}");
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// With the versions that the project is tested with.
+    async fn build(&mut self, command: &str) -> anyhow::Result<()> {
+        let enter = command.strip_suffix("cargo build").unwrap_or_default();
+        self.shell.run(&format!("{enter} true"), SOON).await?;
+        let folder = self.shell.folder(SOON).await?;
+        fs::copy(
+            repository::project().join("Cargo.lock"),
+            folder.join("Cargo.lock"),
+        )?;
+        self.shell.run("cargo build", BUILT).await.map(drop)
+    }
+}
+
+/// The text of a page in `docs/`.
+pub(crate) fn text_of(page: &str) -> anyhow::Result<String> {
+    Ok(fs::read_to_string(
+        repository::project().join("docs").join(page),
+    )?)
+}
+
+/// Does what a page says, with a PostgreSQL server of its own.
+pub(crate) async fn follow(page: &str) -> anyhow::Result<()> {
+    let programs = binary().parent().context("it lies in a folder")?;
+
+    let server = postgres::Postgres::start();
+    let url = server.url("postgres");
+    let port = url
+        .rsplit([':', '/'])
+        .nth(1)
+        .context("the URL has a port")?;
+    let ports = Ports::new(port.parse()?);
+    let coordinator = ports.translate("127.0.0.1:7700");
+
+    let home = tempfile::tempdir()?;
+    let installed = home.path().join("installed");
+    let path = [installed.join("bin"), programs.to_path_buf()].map(|p| p.display().to_string());
+    let path = format!("{}:{}", path.join(":"), std::env::var("PATH")?);
+    let desk = Desk {
+        logs: home.path().to_path_buf(),
+        variables: BTreeMap::from([
+            ("PATH", path),
+            ("CURL_HOME", home.path().display().to_string()),
+            ("CARGO_INSTALL_ROOT", installed.display().to_string()),
+            ("REPOSITORY", repository::URL.clone()),
+            (
+                "CARGO_TARGET_DIR",
+                repository::target().display().to_string(),
+            ),
+            // `mvn install` must not put the package into the developer's own repository.
+            (
+                "MAVEN_OPTS",
+                format!(
+                    "-Dmaven.repo.local={}/maven {}",
+                    repository::target().display(),
+                    std::env::var("MAVEN_OPTS").unwrap_or_default()
+                ),
+            ),
+            // pip's spelling of --no-compile, which saves time.
+            ("PIP_NO_COMPILE", "0".to_owned()),
+            ("ACCEDE_COORDINATOR", format!("http://{coordinator}")),
+            ("ACCEDE_LISTEN", coordinator),
+            ("PGHOST", "127.0.0.1".to_owned()),
+            ("PGPORT", port.to_owned()),
+            ("PGUSER", "postgres".to_owned()),
+        ]),
+    };
+    // It shows its progress where its output is no terminal.
+    fs::write(home.path().join(".curlrc"), "silent\nshow-error\n")?;
+    let folder = home.path().join("empty");
+    fs::create_dir(&folder)?;
+    let mut reader = Reader {
+        ports,
+        shell: Shell::open(&desk, &folder)?,
+        desk,
+        busy: HashMap::new(),
+        xids: Xids::default(),
+    };
+    reader.read(&reader.ports.translate(page)).await
+}
