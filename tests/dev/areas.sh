@@ -3,21 +3,23 @@
 #
 #   suite DIR:TARGET [ARGUMENT…]      a test executable; TARGET is lib, a binary name or a test name
 #   demo_run ARGUMENT…                a run of the shop's demo
+#   client_run SCRIPT                 a script in clients/, run beside a database, a proxy and coordinators
 #   alone …                           run with no other test in parallel, because its elections depend on timing
 #
 # Slow tests come first, so that no core is idle at the end.
 
 core_areas=(agent system coordinator client demo cluster)
-all_areas=(guide compat agent system brokers databases browser coordinator client demo matrix cluster)
+all_areas=(guide packages compat agent system brokers databases browser coordinator client demo matrix cluster)
 
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='curl'
     [agent]='postgres mariadb' [system]='postgres mariadb' [demo]='postgres'
     [compat]='postgres mariadb java go pip'
+    [packages]='postgres curl git venv node recent-go java libpq'
     [databases]='postgres mariadb mysql galera pgbouncer'
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
     [browser]='postgres mariadb chromium prometheus'
-    [guide]='postgres curl git'
+    [guide]='postgres curl git venv node'
     [matrix]='postgres mariadb redis ip faketime'
 )
 
@@ -55,10 +57,13 @@ area_agent() {
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
     suite rm-agent/testkit:testkit
+    suite proxy:lib
+    suite proxy/wire:lib
 }
 
 area_system() {
     RUST_TEST_THREADS=3 suite tests/system:system
+    suite tests/system:proxy --skip bouncer::
     suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python::
 }
 
@@ -84,6 +89,14 @@ area_compat() {
     demo_run --clients dtm
 }
 
+area_packages() {
+    local language
+    if $long; then client_run python/suites; fi
+    demo_run --polyglot
+    for language in java go node python; do client_run "$language/test"; done
+    suite clients/rust:hooks
+}
+
 # All scenarios except the one that waits for an order's timeout, which does not depend on the database.
 short_scenarios() {
     $long || echo --scenario={committed-order,short-of-money,service-killed,coordinator-killed,hot-product,crossing-orders}
@@ -99,6 +112,7 @@ area_databases() {
     read -ra scenarios <<<"$(short_scenarios)"
     ACCEDE_TEST_SERVER=mysql suite rm-agent:lib mariadb:: --skip galera::
     suite rm-agent:lib galera:: bouncer::
+    suite tests/system:proxy bouncer::
     if $long; then
         on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
         ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb

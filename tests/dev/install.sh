@@ -25,7 +25,10 @@ missing_packages() {
         ip) has ip || echo iproute2 ;;
         faketime) [ -n "$(find /usr/lib* -maxdepth 2 -name faketime)" ] || echo libfaketime ;;
         java) { has mvn && has javac; } || echo maven default-jdk-headless ;;
-        go) has go || echo golang-go ;;
+        go | recent-go) has go || echo golang-go ;;
+        node) has node || echo nodejs; has npm || echo npm ;;
+        venv) python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv ;;
+        libpq) has pg_config && [ -e "$(pg_config --includedir 2>/dev/null)/libpq-fe.h" ] || echo libpq-dev ;;
         pip) python3 -m pip --version >/dev/null 2>&1 || echo python3-pip ;;
         librdkafka) { has c++ && has make; } || echo g++ make ;;
         curl | git | pgbouncer | shellcheck) has "$1" || echo "$1" ;;
@@ -50,6 +53,14 @@ install_linters() {
     cargo install --locked --root "$target/tools" cargo-deny >&2
 }
 
+# at_least PROGRAM OLDEST FOUND URL: fails if the version that was found is older.
+at_least() {
+    printf '%s\n' "$2" "$3" | sort --version-sort --check=quiet && return
+    say "error: $1 $3 is too old for the client packages, which are tested with $2 or later."
+    say "Debian 12 has no newer one; install it from $4, and put it first on the PATH."
+    return 1
+}
+
 # need NAME…: installs Debian packages on the system, and everything else below target/. Silent when
 # nothing is missing.
 need() {
@@ -65,6 +76,13 @@ need() {
                 tests/servers/scripts/broker-server install "$name" >&2
                 ;;
             linters) install_linters ;;
+        esac || return
+    done
+    # Last, so that everything else is installed even if one of these is too old.
+    for name in "$@"; do
+        case $name in
+            node) at_least Node.js 20.19 "$(node -p process.versions.node)" https://nodejs.org ;;
+            recent-go) at_least Go 1.25 "$(go env GOVERSION | sed 's/^go//')" https://go.dev/dl ;;
         esac || return
     done
 }

@@ -9,7 +9,7 @@
 # areas and one for the rest, and nothing is built twice within a run.
 features=(--workspace --locked --features
     'accede-link/reqwest,accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator')
-core=("${features[@]}" --exclude={accede-bench,accede-fuzz-replay,accede-models,locks-example})
+core=("${features[@]}" --exclude={accede-bench,accede-fuzz-replay,accede-models,accede-proxy-hooks,locks-example})
 everything=("${features[@]}" --features accede-brokers/all)
 
 # The build sees the agent without sqlx's macros, and the lints see it with them.
@@ -120,6 +120,13 @@ demo_run() {
     fi
 }
 
+client_run() {
+    if ! $planning && [[ $1 = *"$filter"* ]]; then
+        step "$area $1" clients/testing/with-proxy "clients/$1"
+        ran_any=true
+    fi
+}
+
 alone() { start=step_alone "$@"; }
 
 # What only --long runs.
@@ -157,6 +164,8 @@ traces_in_collector() {
 
 # More generated cases, and more crashes of the log and the daemon.
 look_harder() {
+    # The slower tests of the client packages, and their guide in every language.
+    export ACCEDE_TEST_LONG=1
     export PROPTEST_CASES=${PROPTEST_CASES:-5000}
     export ACCEDE_TEST_LOG_SEEDS=${ACCEDE_TEST_LOG_SEEDS:-0..2000}
     export ACCEDE_TEST_KILLS=${ACCEDE_TEST_KILLS:-500}
@@ -217,6 +226,7 @@ run_tests() {
     fi
     need_areas "${areas[@]}"
     if $long && [[ " ${areas[*]} " = *' databases '* ]]; then need oldest-mysql; fi
+    if $long && [[ " ${areas[*]} " = *' guide '* ]]; then need recent-go java; fi
     if $all; then need linters shellcheck; fi
 
     begin_steps
