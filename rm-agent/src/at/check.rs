@@ -1,9 +1,6 @@
 //! Checks that need the changed row itself, because the statement text is not enough.
 
-use super::{
-    image::RowImage,
-    table::{ReferentialAction, Table},
-};
+use super::{image::RowImage, table::Table};
 use crate::error::Error;
 
 /// What the statement's text could not show: a trigger or a rule of the type
@@ -46,9 +43,8 @@ pub(super) fn check_not_passed_on(
     before: &RowImage,
     after: &RowImage,
 ) -> Result<(), Error> {
-    let changed = |&column: &usize| before.values[column] != after.values[column];
-    let mut keys = table.incoming.iter();
-    keys.find(|key| key.on_update != ReferentialAction::Refuse && key.columns.iter().any(changed))
+    table
+        .passed_on_by(|column| before.values[column] != after.values[column])
         .map_or(Ok(()), |key| {
             Err(Error::Row {
                 table: table.display_name(),

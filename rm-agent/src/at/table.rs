@@ -156,6 +156,13 @@ impl Table {
         format!("{}.{}", self.schema, self.name)
     }
 
+    /// A foreign key whose ON UPDATE action passes on a change of the columns that `changed` accepts.
+    pub(crate) fn passed_on_by(&self, changed: impl Fn(usize) -> bool) -> Option<&IncomingKey> {
+        self.incoming.iter().find(|key| {
+            key.on_update != ReferentialAction::Refuse && key.columns.iter().copied().any(&changed)
+        })
+    }
+
     /// Whether images of its rows hold texts.
     pub(crate) fn has_texts(&self) -> bool {
         self.columns.iter().any(|column| column.as_text)

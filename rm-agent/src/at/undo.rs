@@ -1,7 +1,11 @@
 //! Tracks a branch's changes so far, as one net change per row.
 
+mod journal;
+
 use std::{collections::BTreeMap, sync::Arc};
 
+pub(crate) use self::journal::Mark;
+use self::journal::{Entry, Previous};
 use super::{
     check::{check_not_passed_on, check_update},
     codec::{UndoRecord, UndoRow},
@@ -50,35 +54,6 @@ pub(crate) struct Changes {
     moved_parent: bool,
     /// Copies of the changes, for a caller that looks for the effects of foreign keys.
     observed: Option<Vec<RowChange>>,
-}
-
-/// A moment to which the changes can be taken back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mark {
-    order: u32,
-    bytes: usize,
-    journal: usize,
-}
-
-/// What was there before a change.
-#[derive(Debug)]
-enum Entry {
-    Row {
-        table: usize,
-        identity: Vec<u8>,
-        /// `None`: the branch had not touched the row.
-        previous: Option<Previous>,
-    },
-    NewLocks(LockKeys),
-}
-
-/// What changes of a row's net change with each change.
-#[derive(Debug)]
-struct Previous {
-    order: u32,
-    after: Option<RowImage>,
-    escrow: bool,
-    left_out: Vec<usize>,
 }
 
 #[derive(Debug)]
@@ -287,61 +262,6 @@ impl Changes {
         let new = self.locks.merge(keys);
         if self.marks > 0 && new.len() > 0 {
             self.journal.push(Entry::NewLocks(new));
-        }
-    }
-
-    /// Marks this moment. Every mark is given up by [`release`](Self::release).
-    pub(crate) fn mark(&mut self) -> Mark {
-        self.marks += 1;
-        Mark {
-            order: self.order,
-            bytes: self.bytes,
-            journal: self.journal.len(),
-        }
-    }
-
-    /// Takes back what came after the mark: images and lock keys. The mark stays;
-    /// later ones must be released.
-    pub(crate) fn take_back(&mut self, mark: Mark) {
-        self.moved.clear();
-        self.moving = 0;
-        while self.journal.len() > mark.journal {
-            match self.journal.pop() {
-                Some(Entry::Row {
-                    table,
-                    identity,
-                    previous,
-                }) => {
-                    let rows = &mut self.tables[table].rows;
-                    if let (Some(previous), Some(slim)) = (&previous, rows.get_mut(&identity)) {
-                        let row = &mut slim.row;
-                        row.order = previous.order;
-                        row.after.clone_from(&previous.after);
-                        row.escrow = previous.escrow;
-                        if let Some(way) = &mut row.way {
-                            way.go_back_to(mark.order);
-                        }
-                        slim.leave(previous.left_out.clone());
-                    } else {
-                        rows.remove(&identity);
-                    }
-                }
-                Some(Entry::NewLocks(keys)) => self.locks.remove(&keys),
-                None => break,
-            }
-        }
-        self.order = mark.order;
-        self.bytes = mark.bytes;
-        while self.ends.last().is_some_and(|&end| end > mark.order) {
-            self.ends.pop();
-        }
-    }
-
-    /// Gives up so many marks, the last ones; what came after them stays.
-    pub(crate) fn release(&mut self, marks: usize) {
-        self.marks = self.marks.saturating_sub(marks);
-        if self.marks == 0 {
-            self.journal.clear();
         }
     }
 

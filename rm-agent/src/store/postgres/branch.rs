@@ -1,6 +1,6 @@
 //! Ends a branch on PostgreSQL.
 
-use std::{fmt::Write as _, time::Duration};
+use std::time::Duration;
 
 use accede_proto::Xid;
 
@@ -12,6 +12,7 @@ use crate::{
     error::{Error, sql_state},
     store::{
         dialect::{Joined, Written},
+        tables::own_tables::hex,
         transaction::{
             outcome::{NotCommitted, Outcome},
             watch::Watch,
@@ -114,21 +115,14 @@ impl Branch {
         } = joined;
         let left = self.left(*sent, registered.give_up);
         let prepare = if session.undo_prepared { "" } else { PREPARE };
-        let mut message = String::with_capacity(prepare.len() + 2 * record.len() + 100);
-        let _ = write!(
-            message,
-            "{}{prepare}EXECUTE accede_undo({}, {}, '\\x",
+        format!(
+            "{}{prepare}EXECUTE accede_undo({}, {}, '\\x{}', '{} ms'); COMMIT",
             self.own.names.back(),
             xid.as_u64(),
             registered.branch,
-        );
-        for byte in record {
-            for digit in [byte >> 4, byte & 15] {
-                message.push(char::from(b"0123456789abcdef"[usize::from(digit)]));
-            }
-        }
-        let _ = write!(message, "', '{} ms'); COMMIT", left.as_millis());
-        message
+            hex(record),
+            left.as_millis()
+        )
     }
 }
 

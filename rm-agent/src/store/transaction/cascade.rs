@@ -15,7 +15,7 @@ use crate::{
     at::{
         cascade::{Affected, Cascade, Effect},
         image::RowImage,
-        table::{IncomingKey, ReferentialAction, Table},
+        table::{IncomingKey, Table},
         undo::{Changes, RowChange, identity},
     },
     error::Error,
@@ -187,12 +187,11 @@ impl Seen {
 /// primary key as one row that went and one that came.
 pub(in crate::store) fn is_passed_on(table: &Table, (before, after): &RowChange) -> bool {
     let Some(before) = before else { return false };
-    let changed = |&column: &usize| {
+    let changed = |column: usize| {
         let after = after.as_ref();
         after.is_none_or(|after| after.values[column] != before.values[column])
     };
-    let mut keys = table.incoming.iter();
-    keys.any(|key| key.on_update != ReferentialAction::Refuse && key.columns.iter().any(changed))
+    table.passed_on_by(changed).is_some()
 }
 
 impl<DB: Cascading> AtConnection<DB> {
