@@ -5,6 +5,7 @@ pub mod directory;
 mod dtm;
 mod input;
 mod mutate;
+pub mod proxy;
 mod random;
 mod seata;
 mod state;
@@ -31,7 +32,13 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 7] = [
+pub const TARGETS: [Target; 8] = [
+    Target {
+        name: "proxy",
+        check: proxy::check_proxy,
+        make: proxy::make_program,
+        memory: 1 << 18,
+    },
     Target {
         name: "dtm",
         check: check_dtm,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use accede_core::codec::encode_batch;
-use accede_fuzz_replay::{Random, directory, wire::MESSAGES, workload::Workload};
+use accede_fuzz_replay::{Random, directory, proxy, wire::MESSAGES, workload::Workload};
 use accede_proto::v1::{
     self, branch_finished, branch_request, saga_step_plan, transaction_request,
 };
@@ -59,6 +59,15 @@ fn directories() {
             fs::write(folder.join(format!("program-{seed:02}")), program)
                 .expect("the corpus can be written");
         }
+    }
+}
+
+fn proxy_programs() {
+    let folder = folder("proxy");
+    for seed in 0..8 {
+        let program = proxy::make_program(&mut Random::new(1_000_000 + seed), &[], &[]);
+        fs::write(folder.join(format!("program-{seed}")), program)
+            .expect("the corpus can be written");
     }
 }
 
@@ -292,5 +301,6 @@ fn transaction_bodies(xid: u64) -> Vec<transaction_request::Body> {
 fn make_corpus() {
     state_machine();
     directories();
+    proxy_programs();
     wire();
 }

@@ -110,6 +110,11 @@ fn seata() {
 }
 
 #[test]
+fn proxy() {
+    replay("proxy");
+}
+
+#[test]
 fn dtm() {
     replay("dtm");
 }

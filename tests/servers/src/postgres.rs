@@ -1,11 +1,13 @@
 //! PostgreSQL: one server for all tests, and servers that a test can kill.
 
+mod bouncer;
 mod killable;
 
 use std::sync::OnceLock;
 
 use sqlx::PgConnection;
 
+pub use bouncer::Bouncer;
 pub use killable::Postgres;
 
 use crate::{Server, free_port, launch::Kind, new_database};

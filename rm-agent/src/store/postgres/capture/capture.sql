@@ -31,8 +31,9 @@ DROP FUNCTION IF EXISTS accede_capture.note CASCADE;
 CREATE OR REPLACE FUNCTION accede_capture.guard() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
   RAISE feature_not_supported USING
-    MESSAGE = 'accede: a write in a global transaction cannot commit without its undo record',
-    HINT = 'Connect to accede proxy instead of the database, and send SET accede.xid as a statement of its own.';
+    MESSAGE = 'accede: a write in a global transaction cannot commit without its undo record; '
+      'connect to accede proxy instead of the database',
+    HINT = 'If you do, send SET accede.xid as a statement of its own.';
 END $$;
 
 -- A trigger's WHEN condition calls this, because the condition runs at the moment of the change,
@@ -142,10 +143,10 @@ BEGIN
     IF pg_current_xact_id_if_assigned() IS NOT NULL THEN
       IF EXISTS (SELECT FROM accede_capture.written()) THEN
         RAISE feature_not_supported USING
-          MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s',
+          MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s; '
+            'begin and commit it inside the global transaction',
             coalesce('in global transaction ' || accede_capture.branch(), 'outside a global transaction'),
-            coalesce('in global transaction ' || xid, 'outside of it')),
-          HINT = 'Begin and commit the local transaction inside the global one.';
+            coalesce('in global transaction ' || xid, 'outside of it'));
       END IF;
     END IF;
     unused := set_config('accede.xid', xid, true);

@@ -1,13 +1,9 @@
 //! Tests against a real PgBouncer with few sessions for many connections, so that each local
 //! transaction gets a session that others have used.
 
-use std::{
-    net::TcpListener,
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::process::Command;
 
-use accede_test_servers::is_root;
+use accede_test_servers::postgres::Bouncer;
 use sqlx::{Connection as _, PgConnection};
 
 use super::{
@@ -25,84 +21,13 @@ CREATE TYPE kind AS ENUM ('own', 'foreign');
 CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL, kind kind DEFAULT 'own');
 INSERT INTO accounts SELECT i, 100 FROM generate_series(1, 12) i;";
 
-/// Runs until its standard input is closed, as this process does however it ends.
-const SCRIPT: &str = r#"
-set -eu
-dir=$(mktemp -d /tmp/accede-rm-test-XXXXXX)
-trap 'rm -rf "$dir"' EXIT
-printf '%s' "$1" > "$dir/settings"
-PATH="$PATH:/usr/sbin" pgbouncer -q "$dir/settings" </dev/null &
-pooler=$!
-read -r _ || true
-# Asked politely, newer versions wait for their clients.
-kill -KILL "$pooler"
-wait "$pooler" || true
-"#;
-
-struct Bouncer {
-    url: String,
-    script: Child,
-}
-
-impl Drop for Bouncer {
-    fn drop(&mut self) {
-        // This closes its input.
-        let _ = self.script.wait();
-    }
-}
-
-impl Bouncer {
-    /// Starts one in front of the database at `url`, with further settings.
-    async fn start(url: &str, mode: &str, settings: &str) -> Self {
-        let (server, database) = url.rsplit_once('/').expect("the URL has a database");
-        let (_, port) = server.rsplit_once(':').expect("the URL has a port");
-        let own = TcpListener::bind("127.0.0.1:0")
-            .and_then(|listener| listener.local_addr())
-            .expect("a free port")
-            .port();
-        let settings = format!(
-            "[databases]\n* = host=127.0.0.1 port={port} user=postgres\n[pgbouncer]\n\
-             listen_addr = 127.0.0.1\nlisten_port = {own}\nunix_socket_dir =\nauth_type = any\n\
-             pool_mode = {mode}\nmax_client_conn = 200\n{settings}\n"
-        );
-        // It refuses to run as root.
-        let mut command = Command::new(if is_root() { "runuser" } else { "sh" });
-        if is_root() {
-            command.args(["-u", "postgres", "--", "sh"]);
-        }
-        let script = command
-            .args(["-c", SCRIPT, "sh", &settings])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("a shell");
-        let bouncer = Self {
-            url: format!("postgres://postgres@127.0.0.1:{own}/{database}"),
-            script,
-        };
-        let up = async {
-            while tokio::net::TcpStream::connect(("127.0.0.1", own))
-                .await
-                .is_err()
-            {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), up)
-            .await
-            .expect("it listens; is pgbouncer installed?");
-        bouncer
-    }
-
-    async fn pool(
-        &self,
-        f: &Fixture,
-        configure: impl FnOnce(AtPoolBuilder) -> AtPoolBuilder,
-    ) -> Result<AtPool, Error> {
-        let builder = AtPool::builder(&self.url).resource("test-db");
-        configure(builder).connect(f.registrar.clone()).await
-    }
+async fn pool_behind(
+    bouncer: &Bouncer,
+    f: &Fixture,
+    configure: impl FnOnce(AtPoolBuilder) -> AtPoolBuilder,
+) -> Result<AtPool, Error> {
+    let builder = AtPool::builder(&bouncer.url).resource("test-db");
+    configure(builder).connect(f.registrar.clone()).await
 }
 
 /// One global transaction of one branch, which changes this account by `amount`.
@@ -182,8 +107,8 @@ async fn agents_hold(f: &Fixture, bouncer: &Bouncer, declared: bool) {
         true => builder.behind_pooler(),
         false => builder,
     };
-    let one = bouncer.pool(f, configure).await.expect("starts");
-    let other = bouncer.pool(f, configure).await.expect("starts");
+    let one = pool_behind(&bouncer, f, configure).await.expect("starts");
+    let other = pool_behind(&bouncer, f, configure).await.expect("starts");
     let tasks = (1..=12).map(|id| work(f, if id % 2 == 0 { &one } else { &other }, id));
     let balances = futures_util::future::join_all(tasks).await;
     let expected: Vec<String> = balances
@@ -245,7 +170,10 @@ fn knows_statements() -> bool {
 async fn a_pooler_that_was_not_declared_works_or_is_named_at_start() {
     let f = Fixture::new(ACCOUNTS).await;
     let bouncer = Bouncer::start(&f.url, "transaction", "").await;
-    is_told(bouncer.pool(&f, |builder| builder).await, "behind_pooler()");
+    is_told(
+        pool_behind(&bouncer, &f, |builder| builder).await,
+        "behind_pooler()",
+    );
     crate::schema::check(&bouncer.url)
         .await
         .expect("it needs no care");
@@ -254,7 +182,10 @@ async fn a_pooler_that_was_not_declared_works_or_is_named_at_start() {
     if knows_statements() {
         agents_hold(&f, &bouncer, false).await;
     } else {
-        is_told(bouncer.pool(&f, |builder| builder).await, "behind_pooler()");
+        is_told(
+            pool_behind(&bouncer, &f, |builder| builder).await,
+            "behind_pooler()",
+        );
     }
 }
 
@@ -263,7 +194,7 @@ async fn a_database_that_is_away_behind_it_is_waited_for() {
     let f = Fixture::new("").await;
     let nowhere = "postgres://postgres@127.0.0.1:1/nowhere";
     let bouncer = Bouncer::start(nowhere, "transaction", "").await;
-    let error = bouncer.pool(&f, AtPoolBuilder::behind_pooler).await;
+    let error = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
     let error = error.expect_err("nobody answers");
     assert!(matches!(error, Error::Database { .. }), "{error}");
 }
@@ -272,7 +203,7 @@ async fn a_database_that_is_away_behind_it_is_waited_for() {
 async fn a_pooler_that_allows_no_transactions_is_named_at_start() {
     let f = Fixture::new(ACCOUNTS).await;
     let bouncer = Bouncer::start(&f.url, "statement", "").await;
-    let started = bouncer.pool(&f, AtPoolBuilder::behind_pooler).await;
+    let started = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
     is_told(started, "pool_mode = transaction");
 }
 
@@ -295,7 +226,7 @@ async fn what_is_finished_is_durable_in_whatever_session() {
     ))
     .await;
     let bouncer = Bouncer::start(&f.url, "transaction", "default_pool_size = 1").await;
-    let pool = bouncer.pool(&f, AtPoolBuilder::behind_pooler).await;
+    let pool = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
     let pool = pool.expect("starts");
     let key = |number| BranchKey {
         xid: xid(number),
@@ -341,7 +272,7 @@ async fn prepared_transactions_and_fences_need_no_session_of_their_own() {
         .await
         .expect("tied");
     let bouncer = Bouncer::start(&f.url, "transaction", "default_pool_size = 3").await;
-    let pool = bouncer.pool(&f, AtPoolBuilder::behind_pooler).await;
+    let pool = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
     let pool = pool.expect("starts");
     tcc::one_of_each(&pool, &f.registrar).await;
     let xa = pool.xa();
@@ -389,7 +320,7 @@ async fn cascades_and_the_capture_work_behind_a_pooler() {
     crate::schema::capture(&f.url, &[])
         .await
         .expect("installed");
-    let pool = bouncer.pool(&f, AtPoolBuilder::behind_pooler).await;
+    let pool = pool_behind(&bouncer, &f, AtPoolBuilder::behind_pooler).await;
     let pool = pool.expect("connects");
     let before = f.dumps(&["accounts", "cards"]).await;
     for (number, sql) in (1..).zip(["DELETE FROM accounts", "UPDATE cards SET id = 2"]) {

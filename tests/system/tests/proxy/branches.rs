@@ -1,0 +1,384 @@
+//! What a client does under an XID is undone exactly, or refused.
+
+use accede_proto::v1::Status;
+use accede_proxy_wire::message::frontend::*;
+use anyhow::Result;
+
+use crate::{
+    client::Client,
+    fixture::{Fixture, TAKE, place},
+};
+
+const UNDONE: &[&[&str]] = &[
+    &["DELETE FROM customer WHERE id < 4"],
+    &["UPDATE customer SET id = id + 100, email = upper(email) WHERE id < 4"],
+    &[
+        "WITH gone AS (DELETE FROM orders WHERE id < 3 RETURNING *) INSERT INTO orders (customer_id, total) SELECT 9, total FROM gone",
+    ],
+    &[
+        "DO $$ BEGIN BEGIN DELETE FROM line; RAISE 'no'; EXCEPTION WHEN OTHERS THEN DELETE FROM note; END; END $$",
+    ],
+    &["UPDATE small SET total = total + 1"],
+    &[
+        "MERGE INTO customer USING (VALUES ('c1'), ('m')) v(e) ON email = e WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT (email) VALUES (e)",
+    ],
+    &[
+        "UPDATE event SET month = 2",
+        "INSERT INTO event_2 VALUES (2, 2)",
+    ],
+    &[
+        "BEGIN",
+        "SAVEPOINT a",
+        "DELETE FROM customer",
+        "ROLLBACK TO a",
+        TAKE,
+        "COMMIT",
+    ],
+    &[
+        "BEGIN",
+        "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+        TAKE,
+        "SET CONSTRAINTS ALL IMMEDIATE",
+        "END",
+    ],
+    &[TAKE, TAKE, "DELETE FROM stock WHERE product = 1"],
+    &[
+        "PREPARE p AS DELETE FROM line",
+        "EXECUTE p",
+        "DISCARD ALL",
+        TAKE,
+    ],
+    &["SET search_path = ''", "UPDATE public.stock SET count = 0"],
+    &[
+        "BEGIN",
+        "CREATE TEMP TABLE t ON COMMIT DROP AS SELECT 1 AS a",
+        "DELETE FROM stock USING t WHERE product = a",
+        "COMMIT",
+    ],
+];
+
+#[tokio::test]
+async fn statements_are_undone_exactly_in_each_protocol() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let before = f.rows().await?;
+    for statements in UNDONE {
+        for protocol in ["simple", "extended", "pipeline"] {
+            let xid = f.begin().await?;
+            let mut client = proxy.client_in(xid).await?;
+            let is_pipelined = protocol == "pipeline" && !statements.contains(&"DISCARD ALL");
+            for unit in statements.chunks(if is_pipelined { statements.len() } else { 1 }) {
+                let answer = match protocol {
+                    "simple" => client.run(unit[0]).await?,
+                    _ => client.pipeline(unit).answer().await?,
+                };
+                let is_quiet = !answer.contains("error") && !answer.contains("notice");
+                assert!(is_quiet, "{protocol} {unit:?}: {answer}: {}", client.error);
+            }
+            assert_ne!(f.rows().await?, before, "{protocol} {statements:?}");
+            f.roll_back(xid).await?;
+            assert_eq!(f.rows().await?, before, "{protocol} {statements:?}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn copies_and_pipelines_commit_and_roll_back() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let (before, mut client) = (f.rows().await?, proxy.client().await?);
+    let rows = |from| String::from_iter((from..from + 1_000).map(|n| format!("{n}\t1\n")));
+    for commits in [false, true] {
+        let xid = f.begin().await?;
+        let set = format!("SET accede.xid = '{xid}'");
+        client.pipeline(&[
+            &set, "BEGIN", TAKE, "COMMIT", "BEGIN", TAKE, "ROLLBACK", TAKE,
+        ]);
+        let expected = "SET, BEGIN, UPDATE 1, COMMIT, BEGIN, UPDATE 1, ROLLBACK, UPDATE 1, idle";
+        assert_eq!(client.answer().await?, expected);
+
+        client.pipeline(&[TAKE, "BEGIN"]);
+        assert!(client.answer().await?.ends_with("BEGIN, open"));
+        client.ok(&["ROLLBACK"]).await?;
+
+        assert_eq!(client.run("COPY stock FROM STDIN").await?, "copy");
+        client.message(COPY_DATA, &rows(100)).message(COPY_DONE, "");
+        assert_eq!(client.answer().await?, "COPY 1000, idle");
+        assert_eq!(
+            client.pipeline(&["COPY stock FROM STDIN"]).answer().await?,
+            "copy"
+        );
+        client
+            .message(COPY_DATA, &rows(2_000))
+            .message(COPY_DONE, "")
+            .message(SYNC, "");
+        assert_eq!(client.answer().await?, "COPY 1000, idle");
+        assert_eq!(client.run("COPY stock FROM STDIN").await?, "copy");
+        client
+            .message(COPY_DATA, "9\t1\nno\n")
+            .message(COPY_DONE, "");
+        assert_eq!(client.answer().await?, "error 22P02, idle");
+
+        if commits {
+            assert_eq!(f.commit(xid).await?, Status::Committed);
+        } else {
+            f.roll_back(xid).await?;
+            assert_eq!(f.rows().await?, before);
+        }
+    }
+    assert_eq!(
+        f.number("SELECT sum(count) FROM stock").await?,
+        800 - 2 + 2_000
+    );
+    Ok(())
+}
+
+/// Statements, the answer to the last one, and a part of its error.
+const REFUSED: &[(&[&str], &str, &str)] = &[
+    (
+        &["TRUNCATE line"],
+        "error 0A000, idle",
+        "TRUNCATE cannot be undone",
+    ),
+    (
+        &["DO $$ BEGIN TRUNCATE line; END $$"],
+        "error 0A000, idle",
+        "table line",
+    ),
+    (
+        &["BEGIN", TAKE, "COMMENT ON TABLE line IS 'x'"],
+        "error 0A000, failed",
+        "COMMENT",
+    ),
+    (
+        &["INSERT INTO keyless VALUES ('x')"],
+        "error 0A000, idle",
+        "primary key",
+    ),
+    (
+        &["INSERT INTO late VALUES (1)"],
+        "error 0A000, idle",
+        "accede schema capture",
+    ),
+    (
+        &["BEGIN", TAKE, "INSERT INTO late VALUES (1)", "COMMIT"],
+        "error 0A000, idle",
+        "table late",
+    ),
+    (
+        &["SELECT lo_from_bytea(0, 'x')"],
+        "error 0A000, idle",
+        "lo_from_bytea",
+    ),
+    (
+        &["SELECT pg_notify('a', 'b')"],
+        "error 0A000, idle",
+        "pg_notify",
+    ),
+    (
+        &["INSERT INTO accede_outbox (topic, body) VALUES ('a', '')"],
+        "error 0A000, idle",
+        "accede_outbox",
+    ),
+    (
+        &["BEGIN; DELETE FROM line; COMMIT"],
+        "error 0A000, idle",
+        "send each on its own",
+    ),
+    (
+        &["BEGIN", TAKE, "COMMIT AND CHAIN"],
+        "error 0A000, failed",
+        "AND CHAIN",
+    ),
+    (
+        &["BEGIN", TAKE, "PREPARE TRANSACTION 'a'"],
+        "error 0A000, failed",
+        "PREPARE TRANSACTION",
+    ),
+    (
+        &["BEGIN", TAKE, "RESET ALL", "DELETE FROM line", "COMMIT"],
+        "error 0A000, idle",
+        "RESET ALL",
+    ),
+    (
+        &[
+            "BEGIN",
+            "SELECT 1",
+            "RESET ALL",
+            TAKE,
+            "SAVEPOINT a",
+            "ROLLBACK TO a",
+            "SELECT 1",
+        ],
+        "error 0A000, failed",
+        "has written outside",
+    ),
+    (
+        &["BEGIN", TAKE, "SET accede.xid = ''", "DELETE FROM note"],
+        "error 0A000, failed",
+        "cannot continue outside",
+    ),
+    (
+        &[
+            "BEGIN",
+            TAKE,
+            "SAVEPOINT a",
+            "SET accede.xid = '0000000000000001'",
+            "SELECT 1",
+            "ROLLBACK TO a",
+            TAKE,
+        ],
+        "error 0A000, failed",
+        "cannot continue in",
+    ),
+    (
+        &["SET client_encoding = LATIN1", TAKE],
+        "error 0A000, idle",
+        "client_encoding=UTF8",
+    ),
+    (
+        &["INSERT INTO stock SELECT n, 1 FROM generate_series(100, 10100) n"],
+        "error 54000, idle",
+        "10000",
+    ),
+    (
+        &["SET accede.xid = 'oops'"],
+        "error 22023, idle",
+        "16 hex digits",
+    ),
+    (
+        &["SET accede.xid = '0000000000000001'", TAKE],
+        "error 40000, idle",
+        "0000000000000001",
+    ),
+    (
+        &["BEGIN", TAKE, "SELECT 1 / 0", "COMMIT"],
+        "ROLLBACK, idle",
+        "division by zero",
+    ),
+    (
+        &[
+            "BEGIN",
+            "SET CONSTRAINTS ALL DEFERRED",
+            "INSERT INTO pair VALUES (1, 1), (2, 1)",
+            "COMMIT",
+        ],
+        "error 23505, idle",
+        "duplicate key",
+    ),
+];
+
+#[tokio::test]
+async fn what_cannot_be_undone_is_refused_and_leaves_nothing() -> Result<()> {
+    let f = Fixture::new().await?;
+    let mut direct = f.client().await?;
+    direct
+        .ok(&["CREATE TABLE pair (id int PRIMARY KEY, a int UNIQUE DEFERRABLE)"])
+        .await?;
+    accede_rm_agent::schema::capture(&f.url, &[]).await?;
+    direct
+        .ok(&["CREATE TABLE late (id int PRIMARY KEY)"])
+        .await?;
+    let (proxy, before) = (f.proxy(&[]).await?, f.rows().await?);
+    for (statements, expected, reason) in REFUSED {
+        for is_simple in [true, false] {
+            let mut client = proxy.client_in(f.begin().await?).await?;
+            let mut answer = String::new();
+            for sql in *statements {
+                answer = match is_simple || sql.starts_with("BEGIN;") {
+                    true => client.run(sql).await?,
+                    false => client.pipeline(&[sql]).answer().await?,
+                };
+            }
+            // The extended protocol completes a statement before it commits.
+            let is_expected = answer == *expected || !is_simple && answer.ends_with(expected);
+            assert!(is_expected, "{statements:?}: {answer}: {}", client.error);
+            assert!(
+                client.error.contains(reason),
+                "{statements:?}: {}",
+                client.error
+            );
+            client.ok(&["COMMIT", "SELECT 1"]).await?;
+            assert_eq!(f.rows().await?, before, "{statements:?}");
+        }
+    }
+    assert_eq!(f.number("SELECT count(*) FROM late").await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_transaction_that_has_only_read_may_change_its_xid() -> Result<()> {
+    let f = Fixture::new().await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let mut client = proxy.client().await?;
+    client
+        .ok(&["BEGIN", "SELECT FROM stock FOR UPDATE"])
+        .await?;
+    client.set(xid).await?;
+    client
+        .ok(&[TAKE, "INSERT INTO visits VALUES ('kept')", "COMMIT"])
+        .await?;
+    client
+        .ok(&[
+            "BEGIN",
+            "SELECT FROM stock",
+            "SET accede.xid = ''",
+            "DELETE FROM note",
+            "COMMIT",
+        ])
+        .await?;
+    f.roll_back(xid).await?;
+    assert_eq!(f.count().await?, 100);
+    assert_eq!(f.number("SELECT count(*) FROM note").await?, 0);
+    assert_eq!(f.number("SELECT count(*) FROM visits").await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_database_refuses_a_missing_proxy_and_a_lost_xid() -> Result<()> {
+    let f = Fixture::new().await?;
+    let mut direct = f.client().await?;
+    direct.set(f.begin().await?).await?;
+    assert_eq!(direct.run(TAKE).await?, "notice AC000, error 0A000, idle");
+    assert!(direct.error.contains("without its undo record"));
+
+    // The proxy's own connections get the setting too.
+    let database = place(&f.url)?.1;
+    let require = format!("ALTER DATABASE {database} SET accede.xid = required");
+    direct.ok(&[&require]).await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let mut client = proxy.client_in(xid).await?;
+    client
+        .ok(&[TAKE, "SET accede.xid = ''", "SELECT FROM stock"])
+        .await?;
+    assert_eq!(client.run(TAKE).await?, "error 0A000, idle");
+    assert!(client.error.contains("outside a global transaction"));
+    f.roll_back(xid).await?;
+    client
+        .ok(&["BEGIN", "SET LOCAL accede.xid = ''", TAKE, "COMMIT"])
+        .await?;
+    assert_eq!(f.count().await?, 99);
+
+    let mut elsewhere = Client::connect(proxy.port, "postgres", "").await?;
+    assert!(elsewhere.set(xid).await.is_err() && elsewhere.error.contains(&database));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_trigger_that_notifies_must_be_allowed() -> Result<()> {
+    let f = Fixture::new().await?;
+    let trigger = "CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NOTIFY a; RETURN NULL; END';
+                   CREATE TRIGGER tell AFTER UPDATE ON stock FOR EACH ROW EXECUTE FUNCTION tell()";
+    f.client().await?.ok(&[trigger]).await?;
+    let xid = f.begin().await?;
+    let strict = f.proxy(&[]).await?;
+    let mut client = strict.client_in(xid).await?;
+    assert_eq!(client.run(TAKE).await?, "error 0A000, idle");
+    assert!(client.error.contains("--allow-trigger"), "{}", client.error);
+    let lenient = f.proxy(&["--allow-trigger", "stock:tell"]).await?;
+    lenient.client_in(xid).await?.ok(&[TAKE]).await?;
+    f.roll_back(xid).await?;
+    assert_eq!(f.count().await?, 100);
+    Ok(())
+}

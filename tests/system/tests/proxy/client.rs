@@ -1,0 +1,169 @@
+//! A client that sends any sequence of messages, which drivers would not let a test do.
+
+use accede_proto::Xid;
+use accede_proxy_wire::message::{self, Header, backend, frontend, string};
+use anyhow::{Context as _, Result, ensure};
+use bytes::BytesMut;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use crate::fixture::SOON;
+
+pub(crate) struct Client {
+    stream: TcpStream,
+    input: BytesMut,
+    output: BytesMut,
+    key: Vec<u8>,
+    /// The message of the last error.
+    pub(crate) error: String,
+}
+
+impl Client {
+    pub(crate) async fn connect(port: u16, database: &str, options: &str) -> Result<Self> {
+        let mut client = Self {
+            stream: TcpStream::connect(("127.0.0.1", port)).await?,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            key: Vec::new(),
+            error: String::new(),
+        };
+        let mut startup = format!("\0\x03\0\0user\0postgres\0database\0{database}\0");
+        if !options.is_empty() {
+            startup += &format!("options\0{options}\0");
+        }
+        client.raw(&u32::try_from(startup.len() + 5)?.to_be_bytes());
+        client.raw(startup.as_bytes()).raw(b"\0");
+        let answer = client.answer().await?;
+        ensure!(answer == "idle", "{answer}: {}", client.error);
+        Ok(client)
+    }
+
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.output.extend_from_slice(bytes);
+        self
+    }
+
+    pub(crate) fn message(&mut self, tag: u8, body: &str) -> &mut Self {
+        message::write(&mut self.output, tag, &[body.as_bytes()]);
+        self
+    }
+
+    pub(crate) fn query(&mut self, sql: &str) -> &mut Self {
+        self.message(frontend::QUERY, &format!("{sql}\0"))
+    }
+
+    pub(crate) fn parse(&mut self, name: &str, sql: &str) -> &mut Self {
+        self.message(frontend::PARSE, &format!("{name}\0{sql}\0\0\0"))
+    }
+
+    pub(crate) fn execute(&mut self, name: &str) -> &mut Self {
+        self.message(frontend::BIND, &format!("\0{name}\0\0\0\0\0\0\0"));
+        self.message(frontend::EXECUTE, "\0\0\0\0\0")
+    }
+
+    /// Statements in the extended protocol, before one Sync.
+    pub(crate) fn pipeline(&mut self, statements: &[&str]) -> &mut Self {
+        for sql in statements {
+            self.parse("", sql).execute("");
+        }
+        self.message(frontend::SYNC, "")
+    }
+
+    pub(crate) async fn send(&mut self) -> Result<()> {
+        Ok(self.stream.write_all(&self.output.split()).await?)
+    }
+
+    /// Runs a simple query.
+    pub(crate) async fn run(&mut self, sql: &str) -> Result<String> {
+        self.query(sql).answer().await
+    }
+
+    /// Runs simple queries, none of which may fail.
+    pub(crate) async fn ok(&mut self, statements: &[&str]) -> Result<()> {
+        for sql in statements {
+            let answer = self.run(sql).await?;
+            ensure!(!answer.contains("error"), "{sql}: {}", self.error);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn set(&mut self, xid: Xid) -> Result<()> {
+        self.ok(&[&format!("SET accede.xid = '{xid}'")]).await
+    }
+
+    /// Sends what is queued, and describes the answer, such as `row 1, SELECT 1, idle`.
+    pub(crate) async fn answer(&mut self) -> Result<String> {
+        self.send().await?;
+        let mut parts = Vec::new();
+        loop {
+            let next = timeout(SOON, self.next()).await;
+            let Some((tag, body)) = next.with_context(|| format!("no answer after {parts:?}"))?
+            else {
+                parts.push("closed".to_owned());
+                return Ok(parts.join(", "));
+            };
+            parts.extend(self.describe(tag, &body));
+            if matches!(tag, backend::READY_FOR_QUERY | backend::COPY_IN_RESPONSE) {
+                return Ok(parts.join(", "));
+            }
+        }
+    }
+
+    fn describe(&mut self, tag: u8, body: &[u8]) -> Option<String> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(string(bytes).0).into_owned();
+        let field = |tag| {
+            body.split(|&byte| byte == 0)
+                .find_map(|field| field.strip_prefix(&[tag]))
+        };
+        Some(match (tag, body) {
+            (backend::READY_FOR_QUERY, b"I") => "idle".to_owned(),
+            (backend::READY_FOR_QUERY, b"T") => "open".to_owned(),
+            (backend::READY_FOR_QUERY, _) => "failed".to_owned(),
+            (backend::COPY_IN_RESPONSE, _) => "copy".to_owned(),
+            (backend::COMMAND_COMPLETE, _) => text(body),
+            (backend::DATA_ROW, _) => format!("row {}", text(body.get(6..)?)),
+            (backend::NOTIFICATION_RESPONSE, _) => format!("notification {}", text(&body[4..])),
+            (backend::NOTICE_RESPONSE, _) => format!("notice {}", text(field(b'C')?)),
+            (backend::ERROR_RESPONSE, _) => {
+                self.error = text(field(b'M')?);
+                format!("error {}", text(field(b'C')?))
+            }
+            (backend::BACKEND_KEY_DATA, _) => {
+                self.key = body.to_vec();
+                return None;
+            }
+            _ => return None,
+        })
+    }
+
+    pub(crate) async fn next(&mut self) -> Option<(u8, BytesMut)> {
+        loop {
+            let header = Header::read(&self.input).expect("a valid message");
+            if let Some(header) = header.filter(|header| header.size() <= self.input.len()) {
+                let mut whole = self.input.split_to(header.size());
+                return Some((header.tag, whole.split_off(message::HEADER_BYTES)));
+            }
+            self.stream
+                .read_buf(&mut self.input)
+                .await
+                .ok()
+                .filter(|&read| read > 0)?;
+        }
+    }
+
+    pub(crate) async fn cancel(&self) -> Result<()> {
+        let mut other = TcpStream::connect(self.stream.peer_addr()?).await?;
+        let length = u32::try_from(8 + self.key.len())?.to_be_bytes();
+        other
+            .write_all(&[&length[..], &80_877_102_u32.to_be_bytes(), &self.key].concat())
+            .await?;
+        ensure!(
+            other.read(&mut [0]).await? == 0,
+            "a cancel request has no answer"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,260 @@
+//! A coordinator, a database with cascades and triggers, and proxies.
+
+use std::{net::SocketAddr, process::Command, time::Duration};
+
+use accede_proto::{
+    Xid,
+    v1::{
+        BeginRequest, CommitRequest, GetOutcomeRequest, RollBackRequest, Status,
+        transactions_client::TransactionsClient,
+    },
+};
+use accede_rm_agent::schema;
+use accede_test_servers::{free_port, postgres, until};
+use accede_tests::daemon::{Daemon, binary};
+use anyhow::{Context as _, Result, ensure};
+use sqlx::{AssertSqlSafe, PgPool, Row as _};
+use tempfile::TempDir;
+use tonic::transport::Channel;
+
+use crate::client::Client;
+
+pub(crate) const SOON: Duration = Duration::from_secs(60);
+
+const SHOP: &str = include_str!("../../../../clients/testing/schema.sql");
+
+const MORE: &str = "
+CREATE TABLE stock (product int PRIMARY KEY, count int NOT NULL);
+INSERT INTO stock SELECT n, 100 FROM generate_series(1, 8) n;
+CREATE TABLE event (id int, month int, PRIMARY KEY (id, month)) PARTITION BY LIST (month);
+CREATE TABLE event_1 PARTITION OF event FOR VALUES IN (1);
+CREATE TABLE event_2 PARTITION OF event FOR VALUES IN (2);
+INSERT INTO event VALUES (1, 1);
+CREATE UNIQUE INDEX ON customer (lower(email));
+CREATE TABLE keyless (what text);
+CREATE TABLE visits (what text);
+CREATE VIEW small AS SELECT * FROM orders WHERE total < 15";
+
+const TABLES: [&str; 8] = [
+    "customer", "orders", "line", "note", "audit", "stock", "event", "keyless",
+];
+
+/// The statement that most tests run.
+pub(crate) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
+
+pub(crate) struct Fixture {
+    pub(crate) home: TempDir,
+    pub(crate) coordinator: Option<Daemon>,
+    coordinator_url: String,
+    transactions: TransactionsClient<Channel>,
+    pub(crate) url: String,
+    pub(crate) direct: PgPool,
+}
+
+pub(crate) struct Proxy {
+    pub(crate) process: Daemon,
+    pub(crate) port: u16,
+    database: String,
+}
+
+/// The port and the database of a URL.
+pub(crate) fn place(url: &str) -> Result<(u16, String)> {
+    let options: sqlx::postgres::PgConnectOptions = url.parse()?;
+    Ok((
+        options.get_port(),
+        options.get_database().context("no database")?.to_owned(),
+    ))
+}
+
+impl Fixture {
+    pub(crate) async fn new() -> Result<Self> {
+        Self::on(postgres::database().await).await
+    }
+
+    pub(crate) async fn on(url: String) -> Result<Self> {
+        let home = TempDir::new()?;
+        let coordinator = Daemon::start(&home.path().join("data"), free_port()).await?;
+        let direct = PgPool::connect(&url).await?;
+        sqlx::raw_sql(AssertSqlSafe(format!("{SHOP}{MORE}")))
+            .execute(&direct)
+            .await?;
+        schema::create(&url).await?;
+        schema::capture(&url, &["visits".to_owned()]).await?;
+        Ok(Self {
+            home,
+            coordinator_url: coordinator.url(),
+            transactions: TransactionsClient::connect(coordinator.url()).await?,
+            coordinator: Some(coordinator),
+            url,
+            direct,
+        })
+    }
+
+    pub(crate) async fn proxy(&self, flags: &[&str]) -> Result<Proxy> {
+        self.proxy_to(&self.url, flags).await
+    }
+
+    /// Starts a proxy, and waits until it is ready.
+    pub(crate) async fn proxy_to(&self, url: &str, flags: &[&str]) -> Result<Proxy> {
+        let proxy = self.spawn(url, flags)?;
+        let ready = until(async || {
+            let answer = proxy.get("readyz").await?;
+            ensure!(answer == "200 ready\n", "{answer}");
+            Ok(())
+        });
+        ready.await.with_context(|| proxy.process.output())?;
+        Ok(proxy)
+    }
+
+    pub(crate) fn spawn(&self, url: &str, flags: &[&str]) -> Result<Proxy> {
+        let (port, http) = (free_port(), SocketAddr::from(([127, 0, 0, 1], free_port())));
+        let mut command = Command::new(binary());
+        command
+            .args(["proxy", url, "--coordinator", &self.coordinator_url])
+            .args(flags);
+        command.args(["--http-listen", &http.to_string()]);
+        if !flags.contains(&"--listen") {
+            command.args(["--listen", &format!("127.0.0.1:{port}")]);
+        }
+        let log = self.home.path().join(format!("proxy-{port}.log"));
+        Ok(Proxy {
+            process: Daemon::run(command, http, log)?,
+            port,
+            database: place(&self.url)?.1,
+        })
+    }
+
+    /// A connection without a proxy.
+    pub(crate) async fn client(&self) -> Result<Client> {
+        let (port, database) = place(&self.url)?;
+        Client::connect(port, &database, "").await
+    }
+
+    pub(crate) async fn begin(&self) -> Result<Xid> {
+        self.begin_for(Duration::from_secs(300)).await
+    }
+
+    pub(crate) async fn begin_for(&self, timeout: Duration) -> Result<Xid> {
+        let request = BeginRequest {
+            name: "test".into(),
+            timeout_ms: timeout.as_millis().try_into()?,
+            ..BeginRequest::default()
+        };
+        let begun = self.transactions.clone().begin(request).await?;
+        Xid::from_u64(begun.get_ref().xid).context("no XID")
+    }
+
+    /// Asks for a commit, and returns how the transaction has ended.
+    pub(crate) async fn commit(&self, xid: Xid) -> Result<Status> {
+        let request = CommitRequest { xid: xid.as_u64() };
+        self.transactions.clone().commit(request).await?;
+        self.ended(xid).await
+    }
+
+    pub(crate) async fn roll_back(&self, xid: Xid) -> Result<()> {
+        let request = RollBackRequest {
+            xid: xid.as_u64(),
+            reason: "the test says so".into(),
+        };
+        self.transactions.clone().roll_back(request).await?;
+        let status = self.ended(xid).await?;
+        ensure!(status == Status::RolledBack, "{xid} is {status:?}");
+        Ok(())
+    }
+
+    pub(crate) async fn ended(&self, xid: Xid) -> Result<Status> {
+        until(async || {
+            let request = GetOutcomeRequest { xid: xid.as_u64() };
+            let status = self
+                .transactions
+                .clone()
+                .get_outcome(request)
+                .await?
+                .get_ref()
+                .status();
+            let has_ended = matches!(
+                status,
+                Status::Committed | Status::RolledBack | Status::Stuck
+            );
+            ensure!(has_ended, "{xid} is {status:?}");
+            Ok(status)
+        })
+        .await
+    }
+
+    pub(crate) async fn number(&self, sql: &str) -> Result<i64> {
+        let sql = AssertSqlSafe(format!("SELECT ({sql})::int8"));
+        Ok(sqlx::raw_sql(sql)
+            .fetch_one(&self.direct)
+            .await?
+            .try_get(0)?)
+    }
+
+    /// What [`TAKE`] changes.
+    pub(crate) async fn count(&self) -> Result<i64> {
+        self.number("SELECT count FROM stock WHERE product = 1")
+            .await
+    }
+
+    /// Waits until a session in the database matches a condition on `pg_stat_activity`.
+    pub(crate) async fn session(&self, condition: &str) -> Result<()> {
+        let sql = format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+             AND pid <> pg_backend_pid() AND {condition}"
+        );
+        until(async || {
+            (self.number(&sql).await? > 0)
+                .then_some(())
+                .context(sql.clone())
+        })
+        .await
+    }
+
+    /// Waits until a commit through a proxy has collected its changes, and gone on to the coordinator.
+    pub(crate) async fn registering(&self) -> Result<()> {
+        self.session("state = 'idle in transaction' AND query LIKE '%accede_capture.collect%'")
+            .await
+    }
+
+    /// All rows, in their binary form.
+    pub(crate) async fn rows(&self) -> Result<Vec<(String, Vec<u8>)>> {
+        let each = TABLES.map(|table| format!("SELECT '{table}', record_send(t) FROM {table} t"));
+        let sql = AssertSqlSafe(each.join(" UNION ALL ") + " ORDER BY 1, 2");
+        Ok(sqlx::query_as(sql).fetch_all(&self.direct).await?)
+    }
+}
+
+impl Proxy {
+    pub(crate) async fn client(&self) -> Result<Client> {
+        Client::connect(self.port, &self.database, "").await
+    }
+
+    pub(crate) async fn client_in(&self, xid: Xid) -> Result<Client> {
+        let mut client = self.client().await?;
+        client.set(xid).await?;
+        Ok(client)
+    }
+
+    /// The status and the body.
+    pub(crate) async fn get(&self, path: &str) -> Result<String> {
+        let client = reqwest::Client::builder().no_proxy().build()?;
+        let response = client
+            .get(format!("{}/{path}", self.process.url()))
+            .send()
+            .await?;
+        Ok(format!(
+            "{} {}",
+            response.status().as_u16(),
+            response.text().await?
+        ))
+    }
+
+    /// Waits until it has exited with an error, and returns what it wrote.
+    pub(crate) async fn refusal(mut self) -> Result<String> {
+        ensure!(
+            !self.process.ended(SOON).await?,
+            "it exited without an error"
+        );
+        Ok(self.process.output())
+    }
+}

@@ -1,0 +1,179 @@
+//! Plays each row of the table on isolation in docs/guides/proxy.md, with the library and the proxy.
+
+use std::{fmt::Write as _, time::Duration};
+
+use accede_proto::{Xid, v1::ListRowLocksRequest, v1::operator_client::OperatorClient};
+use accede_rm_agent::{AtPool, RmAgent, is_retryable};
+use accede_test_servers::{assert_generated, until};
+use anyhow::{Context as _, Result};
+use sqlx::{Connection as _, PgConnection, Row as _, postgres::PgRow, raw_sql};
+
+use crate::fixture::{Fixture, Proxy, TAKE, place};
+
+const READ: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
+const DELETE: &str = "DELETE FROM stock WHERE product = 1";
+
+/// What an undecided transaction has done, and what a second one then tries in one local transaction.
+const CASES: [(&str, &str, &[&str]); 7] = [
+    ("Updating a row that it has updated", TAKE, &[TAKE]),
+    (
+        "`SELECT … FOR UPDATE` of that row, then updating it",
+        TAKE,
+        &[READ, TAKE],
+    ),
+    (
+        "Inserting a key that it has deleted",
+        DELETE,
+        &["INSERT INTO stock VALUES (1, 5)"],
+    ),
+    (
+        "A plain `SELECT` of a row that it has updated",
+        TAKE,
+        &["SELECT count FROM stock WHERE product = 1"],
+    ),
+    (
+        "`SELECT … FOR UPDATE` of that row, without updating it",
+        TAKE,
+        &[READ],
+    ),
+    (
+        "Updating, by its key, a row that it has deleted",
+        DELETE,
+        &[TAKE],
+    ),
+    (
+        "Inserting a key that it has inserted",
+        "INSERT INTO stock VALUES (9, 5)",
+        &["INSERT INTO stock VALUES (9, 5)"],
+    ),
+];
+
+/// What the second transaction's last statement returned.
+fn seen(result: Result<Vec<PgRow>, sqlx::Error>) -> Result<String> {
+    Ok(match result {
+        Ok(rows) => match rows
+            .first()
+            .map(|row| row.try_get::<i32, _>(0))
+            .transpose()?
+        {
+            Some(count) => format!("reads the undecided value ({count})"),
+            None => "finds no row".to_owned(),
+        },
+        Err(error) => match error
+            .as_database_error()
+            .and_then(|error| error.code())
+            .as_deref()
+        {
+            Some("23505") => "fails as a duplicate".to_owned(),
+            _ => return Err(error.into()),
+        },
+    })
+}
+
+async fn in_library(
+    pool: &AtPool,
+    xid: Xid,
+    statements: &[&'static str],
+) -> Result<Vec<PgRow>, sqlx::Error> {
+    let (mut transaction, mut rows) = (pool.begin_in(xid).await?, Vec::new());
+    for sql in statements {
+        rows = sqlx::query(*sql).fetch_all(&mut transaction).await?;
+    }
+    transaction.commit().await.map(|()| rows)
+}
+
+async fn in_proxy(
+    url: &str,
+    xid: Xid,
+    statements: &[&'static str],
+) -> Result<Vec<PgRow>, sqlx::Error> {
+    let (mut connection, mut rows) = (PgConnection::connect(url).await?, Vec::new());
+    raw_sql(sqlx::AssertSqlSafe(format!("SET accede.xid = '{xid}'")))
+        .execute(&mut connection)
+        .await?;
+    let mut transaction = connection.begin().await?;
+    for sql in statements {
+        rows = sqlx::query(*sql).fetch_all(&mut *transaction).await?;
+    }
+    transaction.commit().await.map(|()| rows)
+}
+
+/// Runs `second` while the first transaction is undecided, and rolls the first back if it is waited for.
+async fn play(
+    (f, proxy): (&Fixture, &Proxy),
+    first: &str,
+    second: impl AsyncFnOnce(Xid) -> Result<Vec<PgRow>, sqlx::Error>,
+) -> Result<String> {
+    let (holder, xid, before) = (f.begin().await?, f.begin().await?, f.rows().await?);
+    proxy.client_in(holder).await?.ok(&[first]).await?;
+    let url = f.coordinator.as_ref().context("it runs")?.url();
+    let operator = OperatorClient::connect(url).await?;
+    let waits = until(async || {
+        let locks = operator
+            .clone()
+            .list_row_locks(ListRowLocksRequest::default())
+            .await?;
+        let waited_for = locks
+            .get_ref()
+            .row_locks
+            .iter()
+            .any(|lock| !lock.waiting.is_empty());
+        waited_for.then_some(()).context("nobody waits")
+    });
+    let mut second = Box::pin(second(xid));
+    let outcome = tokio::select! {
+        result = &mut second => {
+            f.roll_back(holder).await?;
+            seen(result)?
+        }
+        waits = waits => {
+            waits?;
+            let (rolled_back, result) = tokio::join!(f.roll_back(holder), second);
+            rolled_back?;
+            // If it held the row in the database, it had to make room for the undo.
+            assert!(result.as_ref().err().is_none_or(is_retryable), "{result:?}");
+            "waits".to_owned()
+        }
+    };
+    f.roll_back(xid).await?;
+    assert_eq!(f.rows().await?, before);
+    Ok(outcome.replace(" (99)", ""))
+}
+
+#[tokio::test]
+async fn the_guide_says_what_is_isolated_less() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
+    let (name, coordinator) = (
+        place(&f.url)?.1,
+        f.coordinator.as_ref().context("it runs")?.url(),
+    );
+    let pool = AtPool::builder(&f.url).lock_wait(Duration::from_secs(60));
+    let agent = RmAgent::builder("library")
+        .coordinator(coordinator)
+        .pool(&name, pool)
+        .start()
+        .await?;
+    let pool = agent.pool(&name)?;
+    let url = format!("postgres://postgres@127.0.0.1:{}/{name}", proxy.port);
+    let mut table =
+        "| While another transaction is undecided | Rust library | Proxy |\n|---|---|---|\n"
+            .to_owned();
+    for (case, first, second) in CASES {
+        let library = play((&f, &proxy), first, async |xid| {
+            in_library(&pool, xid, second).await
+        })
+        .await;
+        let proxied = play((&f, &proxy), first, async |xid| {
+            in_proxy(&url, xid, second).await
+        })
+        .await;
+        let (library, proxied) = (library.context(case)?, proxied.context(case)?);
+        let mark = if library == proxied { "" } else { "**" };
+        writeln!(table, "| {case} | {library} | {mark}{proxied}{mark} |")?;
+    }
+    let test = "-p accede-tests --test proxy isolation";
+    assert_generated("docs/guides/proxy.md", "isolation", &table, test);
+    agent.shutdown().await;
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! Starting, monitoring and stopping a proxy.
+
+use accede_proto::v1::Status;
+use accede_rm_agent::schema;
+use accede_test_servers::until;
+use anyhow::{Context as _, Result};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::fixture::{Fixture, SOON, TAKE};
+
+#[tokio::test]
+async fn a_stop_lets_open_transactions_end() -> Result<()> {
+    let f = Fixture::new().await?;
+    let (mut proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let (mut idle, mut busy) = (proxy.client().await?, proxy.client_in(xid).await?);
+    busy.ok(&["BEGIN", TAKE]).await?;
+    let pid = Pid::from_raw(proxy.process.pid().try_into()?).context("a process id")?;
+    kill_process(pid, Signal::TERM)?;
+    assert_eq!(idle.answer().await?, "error 57P01, closed");
+    assert_eq!(
+        proxy.get("readyz").await?,
+        "503 not ready: the proxy is stopping\n"
+    );
+    assert_eq!(busy.run("COMMIT").await?, "COMMIT, idle");
+    assert_eq!(busy.answer().await?, "error 57P01, closed");
+    assert!(
+        proxy.process.ended(SOON).await?,
+        "{}",
+        proxy.process.output()
+    );
+
+    let _next = f.proxy(&[]).await?;
+    assert_eq!(f.commit(xid).await?, Status::Committed);
+    assert_eq!(f.count().await?, 99);
+    Ok(())
+}
+
+#[tokio::test]
+async fn plain_traffic_goes_on_without_a_coordinator() -> Result<()> {
+    let mut f = Fixture::new().await?;
+    let xid = f.begin().await?;
+    f.coordinator.take().context("it runs")?.kill()?;
+    let proxy = f.spawn(&f.url, &["--lock-wait", "1s", "--max-connections", "1"])?;
+    let mut client = until(async || proxy.client().await).await?;
+    client.ok(&[TAKE]).await?;
+    let refused = proxy
+        .client()
+        .await
+        .err()
+        .context("one client is the limit")?;
+    assert!(refused.to_string().contains("53300"), "{refused}");
+
+    client.set(xid).await?;
+    client.ok(&["SELECT FROM stock"]).await?;
+    assert_eq!(client.run(TAKE).await?, "error 40000, idle");
+    assert_eq!(f.count().await?, 99);
+    assert_eq!(
+        proxy.get("readyz").await?,
+        "503 not ready: the coordinator is unreachable\n"
+    );
+    assert_eq!(proxy.get("healthz").await?, "200 ok\n");
+
+    let metrics = proxy.get("metrics").await?;
+    for line in [
+        "accede_proxy_connections 1",
+        "accede_proxy_ready 0",
+        "accede_proxy_commits_total{result=\"committed\"} 1",
+        "accede_proxy_commits_total{result=\"refused\"} 1",
+    ] {
+        assert!(
+            metrics.lines().any(|found| found == line),
+            "{line} in {metrics}"
+        );
+    }
+    let guide = include_str!("../../../../docs/guides/proxy.md");
+    for name in metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
+    {
+        assert!(guide.contains(name), "the guide lacks {name}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_wrong_start_says_what_to_do() -> Result<()> {
+    let f = Fixture::new().await?;
+    let taken = f.coordinator.as_ref().context("it runs")?.addr.to_string();
+    let cases: [(&str, &[&str], &str); 5] = [
+        ("mysql://a@127.0.0.1/b", &[], "only PostgreSQL"),
+        (&f.url, &["--listen", "0.0.0.0:0"], "--tls-certificate"),
+        (&f.url, &["--listen", "6543"], "127.0.0.1:6543"),
+        (&f.url, &["--listen", &taken], "cannot listen on"),
+        (
+            &f.url,
+            &["--tls-certificate", "/dev/null", "--tls-key", "/dev/null"],
+            "no certificate",
+        ),
+    ];
+    for (url, flags, advice) in cases {
+        let refusal = f.spawn(url, flags)?.refusal().await?;
+        assert!(refusal.contains(advice), "{flags:?}: {refusal}");
+    }
+    schema::remove_capture(&f.url).await?;
+    let refusal = f.spawn(&f.url, &[])?.refusal().await?;
+    assert!(refusal.contains("accede schema capture"), "{refusal}");
+    Ok(())
+}
