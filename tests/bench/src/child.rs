@@ -70,10 +70,17 @@ impl Running {
 
     /// The megabytes of the program that are in memory, its code included, on Linux.
     pub(crate) fn resident_mb(&self) -> anyhow::Result<f64> {
+        self.megabytes("VmRSS:")
+    }
+
+    /// The most that it has had in memory so far.
+    pub(crate) fn peak_mb(&self) -> anyhow::Result<f64> {
+        self.megabytes("VmHWM:")
+    }
+
+    fn megabytes(&self, field: &str) -> anyhow::Result<f64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.program()?))?;
-        let mut words = status
-            .split_whitespace()
-            .skip_while(|word| *word != "VmRSS:");
+        let mut words = status.split_whitespace().skip_while(|word| *word != field);
         let kib: f64 = words.nth(1).context("the process has exited")?.parse()?;
         Ok(kib * 1024.0 / 1e6)
     }

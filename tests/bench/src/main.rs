@@ -9,6 +9,7 @@ mod doors;
 mod messages;
 mod modes;
 mod plain_http;
+mod proxy;
 mod quiet;
 mod repeat;
 mod report;
@@ -58,6 +59,8 @@ enum What {
     Services(services::Options),
     /// Compare AT branches with plain and hand-written transactions on a temporary database.
     At(at::Options),
+    /// Compare the proxy with PgBouncer and with the Rust library, and measure its memory.
+    Proxy(proxy::Options),
     /// Compare all modes with plain transactions and hand-written two-phase commit, on two
     /// databases.
     Modes(modes::Options),
@@ -82,7 +85,7 @@ fn main() -> ExitCode {
         | What::Services(_)
         | What::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
         // Services have as many as there are cores.
-        What::At(_) | What::Modes(_) | What::Messages(_) => {
+        What::At(_) | What::Proxy(_) | What::Modes(_) | What::Messages(_) => {
             tokio::runtime::Builder::new_multi_thread()
         }
     };
@@ -124,6 +127,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
             services::run(options, &accede(arguments)?, arguments.json).await
         }
         What::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
+        What::Proxy(options) => proxy::run(options, &accede(arguments)?, arguments.json).await,
         What::Modes(options) => modes::run(options, &accede(arguments)?, arguments.json).await,
         What::Echo { address } => tc::echo(*address).await,
     }
