@@ -16,7 +16,7 @@ final class Database {
         if (url.getUserInfo() != null) {
             String[] login = url.getUserInfo().split(":", 2);
             pool.setUsername(login[0]);
-            pool.setPassword(login.length > 1 ? login[1] : null);
+            pool.setPassword(login.length > 1 ? login[1] : System.getenv("PGPASSWORD"));
         }
         return new XidDataSource(pool);
     }
