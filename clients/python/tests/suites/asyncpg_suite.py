@@ -54,6 +54,9 @@ def run(directory, port):
     os.environ.update(
         PGHOST=SERVER.hostname, PGPORT=str(port), PGUSER=SERVER.username, PGDATABASE=DATABASE
     )
+    # The server has no TLS. If asyncpg asks for it and is canceled while it connects, it abandons a
+    # future, which fails whichever test is running when the garbage collector finds it.
+    os.environ["PGSSLMODE"] = "disable"
     loader, outcome, results, tracebacks = unittest.TestLoader(), unittest.TestResult(), {}, {}
     suite = unittest.TestSuite(database_tests(loader.discover(directory)))
     assert not loader.errors, loader.errors
