@@ -156,7 +156,10 @@ async fn a_write_that_was_not_captured_fails_before_the_commit() {
         ("DROP TABLE closed", "dropped"),
         ("ALTER TABLE closed ADD x int", "altered"),
         ("DELETE FROM closed; RESET ALL", "RESET ALL"),
-        ("DELETE FROM accede_outbox", "publish"),
+        (
+            "INSERT INTO accede_outbox (topic, body) VALUES ('a', '')",
+            "publish",
+        ),
         ("UPDATE shifted SET id = id + 1", "DEFERRABLE"),
         ("PERFORM tell()", "pg_notify"),
         ("UPDATE closed SET euros = 2", "NOTIFY"),
