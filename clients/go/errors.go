@@ -14,8 +14,7 @@ func (e *BeginError) Error() string {
 
 func (e *BeginError) Unwrap() error { return e.Err }
 
-// RolledBackError means that the coordinator decided to roll the transaction back. All its writes
-// are or will be undone.
+// RolledBackError means that the transaction was rolled back. All its writes are or will be undone.
 type RolledBackError struct {
 	XID    XID
 	Reason string // a code of the protocol, such as "TIMED_OUT" or "REQUESTED"

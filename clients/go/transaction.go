@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 	"unicode"
+
+	"accede/internal/openwrites"
 )
 
 const (
@@ -20,6 +22,9 @@ const (
 
 	decisionCommit   = "DECISION_COMMIT"
 	decisionRollBack = "DECISION_ROLL_BACK"
+
+	stillOpen = "a local transaction that wrote in it was still open at its end; " +
+		"begin and commit it inside the function passed to Transaction"
 )
 
 // Option changes how a transaction begins.
@@ -90,6 +95,11 @@ func (c *Client) Transaction(ctx context.Context, name string, work func(context
 	if err != nil {
 		reason = fmt.Sprint(err)
 		return err
+	}
+	// The coordinator learns of a branch at its local commit. It would commit without this one.
+	if openwrites.Exist(uint64(xid)) {
+		reason = stillOpen
+		return &RolledBackError{xid, "REQUESTED", reason}
 	}
 	succeeded = true
 	return c.Commit(detached, xid)

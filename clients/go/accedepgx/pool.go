@@ -10,6 +10,7 @@ import (
 	"accede"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/multitracer"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -32,9 +33,14 @@ func NewPool(ctx context.Context, connString string) (*pgxpool.Pool, error) {
 
 // Configure makes each connection of a pool join the transaction of the context that acquires it.
 //
-// Call it after you have set your own hooks, which it keeps. PrepareConn and BeforeAcquire then run
-// in the transaction of the acquiring context, and AfterRelease in none.
+// Call it after you have set your own hooks and tracer, which it keeps. PrepareConn and BeforeAcquire
+// then run in the transaction of the acquiring context, and AfterRelease in none.
 func Configure(config *pgxpool.Config) {
+	tracers := []pgx.QueryTracer{writeTracer{}}
+	if own := config.ConnConfig.Tracer; own != nil {
+		tracers = append(tracers, own)
+	}
+	config.ConnConfig.Tracer = multitracer.New(tracers...)
 	//lint:ignore SA1019 pgx ignores the user's BeforeAcquire once PrepareConn is set, so it is called here.
 	prepare, beforeAcquire := config.PrepareConn, config.BeforeAcquire
 	config.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {

@@ -1,0 +1,93 @@
+package tests
+
+import (
+	"cmp"
+	"context"
+	"testing"
+
+	"accede"
+	"accede/accedepgx"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/tracelog"
+)
+
+func stillOpen(t *testing.T, err error) {
+	t.Helper()
+	rolledBack := as[*accede.RolledBackError](t, err)
+	equal(t, rolledBack.Reason, "REQUESTED")
+	contains(t, rolledBack.Error(), "commit it inside")
+	contains(t, why(rolledBack.XID), "still open")
+}
+
+func TestOpenWriteOfDatabaseSQLRollsTheTransactionBack(t *testing.T) {
+	db, rows := accedepgx.OpenDB(openPool(t, poolConfig(2))), newCustomers(t)
+	defer db.Close()
+	tx := must(db.Begin())
+	defer tx.Rollback()
+	stillOpen(t, accede.Transaction(t.Context(), "open", func(ctx context.Context) error {
+		must(db.ExecContext(ctx, insert, rows.email("undone")))
+		must(must(tx.Prepare(insert)).ExecContext(ctx, rows.email("late")))
+		must(tx.Exec("SELECT 1"))
+		check(t, accede.Transaction(accede.Suspend(ctx), "other", nothing))
+		return nil
+	}))
+	contains(t, as[error](t, tx.Commit()).Error(), "40000")
+	rows.expect()
+}
+
+func TestOpenWriteOfPgxRollsTheTransactionBack(t *testing.T) {
+	for name, write := range map[string]func(context.Context, pgx.Tx, string) error{
+		"query": func(ctx context.Context, tx pgx.Tx, email string) error {
+			return tx.QueryRow(ctx, insert+" RETURNING id", email).Scan(new(int))
+		},
+		"batch": func(ctx context.Context, tx pgx.Tx, email string) error {
+			var batch pgx.Batch
+			batch.Queue(insert, email)
+			batch.Queue("SELECT 1")
+			return tx.SendBatch(ctx, &batch).Close()
+		},
+		"copy": func(ctx context.Context, tx pgx.Tx, email string) error {
+			return errorOf(tx.CopyFrom(ctx, pgx.Identifier{"customer"}, []string{"email"}, pgx.CopyFromRows([][]any{{email}})))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
+			var tx pgx.Tx
+			err := accede.Transaction(t.Context(), "open", func(ctx context.Context) error {
+				tx = must(pool.Begin(ctx))
+				return write(ctx, tx, rows.email("late"))
+			})
+			contains(t, as[error](t, tx.Commit(t.Context())).Error(), "40000")
+			stillOpen(t, err)
+			rows.expect()
+		})
+	}
+}
+
+func TestOpenReadOrEndedWriteDoesNotPreventTheCommit(t *testing.T) {
+	config, rows, traced := poolConfig(2), newCustomers(t), false
+	config.ConnConfig.Tracer = &tracelog.TraceLog{LogLevel: tracelog.LogLevelInfo, Logger: tracelog.LoggerFunc(
+		func(_ context.Context, _ tracelog.LogLevel, _ string, data map[string]any) {
+			traced = traced || data["sql"] == insert
+		})}
+	pool := openPool(t, config)
+	held := must(pool.Acquire(t.Context()))
+	defer held.Release()
+	check(t, accede.Transaction(t.Context(), "reads", func(ctx context.Context) error {
+		// This rollback is never sent. pgx closes the connection instead.
+		dropped := must(pool.Begin(ctx))
+		must(dropped.Exec(ctx, insert, rows.email("dropped")))
+		canceled, cancel := context.WithCancel(ctx)
+		cancel()
+		as[error](t, dropped.Rollback(canceled))
+
+		return cmp.Or(
+			accedepgx.Join(ctx, held.Conn()),
+			pgx.BeginFunc(ctx, held, func(tx pgx.Tx) error { return errorOf(tx.Exec(ctx, insert, rows.email("kept"))) }),
+			errorOf(must(held.Begin(ctx)).Exec(ctx, "SELECT id FROM note FOR UPDATE")))
+	}))
+	must(held.Exec(t.Context(), "COMMIT"))
+	equal(t, traced, true)
+	rows.expect("kept")
+}
