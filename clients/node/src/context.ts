@@ -7,6 +7,8 @@ export interface Scope {
   readonly xid: string;
   /** When the transaction times out, on the clock of `performance.now()`. */
   readonly deadline?: number;
+  /** The connections that it has used, if it was begun here. */
+  readonly sessions?: Set<{ hasOpenWrite(xid: string): Promise<boolean> }>;
 }
 
 // A bundler or a second version can load this module twice. With a storage each, the copy that

@@ -11,6 +11,9 @@ const MAX_REASON_BYTES = 512;
 const RETRY_MS = 5000;
 /** Long enough for a restart of the coordinator or a change of leader. */
 const COMMIT_RETRY_MS = 30_000;
+const STILL_OPEN =
+  "a local transaction that wrote, failed or was busy in it was still open at its end; begin and " +
+  "commit it inside the function passed to transaction";
 
 export interface TransactionOptions {
   /** How long the transaction may stay undecided before it is rolled back. Defaults to 60 s. */
@@ -56,11 +59,17 @@ export class Coordinator {
     const joined = currentScope();
     if (joined) return await run(joined);
 
-    const scope = await this.#begin(name, timeoutMs);
+    const scope: Scope = { ...(await this.#begin(name, timeoutMs)), sessions: new Set() };
     const result = await run(scope).catch(async (error: unknown) => {
       await this.#rollBack(scope.xid, error);
       throw error;
     });
+    // The coordinator learns of a branch at its local commit. It would commit without this one.
+    for (const session of scope.sessions ?? []) {
+      if (!(await session.hasOpenWrite(scope.xid))) continue;
+      await this.#rollBack(scope.xid, STILL_OPEN);
+      throw new RolledBackError(scope.xid, "REQUESTED", STILL_OPEN);
+    }
     await this.#commit(scope.xid);
     return result;
   }

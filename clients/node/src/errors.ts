@@ -14,7 +14,7 @@ const EXPLANATIONS: Partial<Record<string, string>> = {
   BRANCH_FAILED: "a branch could be neither prepared nor committed",
 };
 
-/** The work succeeded, but the coordinator decided to roll back. None of its changes persist. */
+/** The work succeeded, but the transaction was rolled back. None of its changes persist. */
 export class RolledBackError extends AccedeError {
   override readonly name = "RolledBackError";
 

@@ -1,13 +1,16 @@
 import { bound, currentScope, currentXid, runIn } from "./context.js";
 import { deferQuery } from "./deferred-query.js";
 import { once, wrap } from "./hook.js";
-import { Session } from "./session.js";
+import { type Connection, Session } from "./session.js";
 
 // The parts of pg that are used here, so that neither pg nor its types are a dependency.
 interface Client {
   connect(): unknown;
   query(text: string): unknown;
 }
+
+/** A client of pg-native has no `connection`. */
+type Wired = Client & { connection?: Connection };
 
 interface Pool extends Client {
   readonly totalCount: number;
@@ -60,8 +63,9 @@ function hookClient(target: Client): void {
       return runIn(undefined, () => connect(...args));
     });
     wrap(target, "query", (client, given, query) => {
-      const session = sessions.get(client) ?? new Session(query);
+      const session = sessions.get(client) ?? new Session(query, (client as Wired).connection);
       sessions.set(client, session);
+      currentScope()?.sessions?.add(session);
       const xid = currentXid() ?? "";
       const args = boundToCaller(given);
       if (session.isReadyFor(xid) || given[0] == null) return query(...args);

@@ -15,6 +15,7 @@ import {
   checkXidsStayApart,
   connectionString,
   rolledBack,
+  STILL_OPEN,
 } from "./support.js";
 
 function newPrisma(t) {
@@ -60,6 +61,13 @@ test("Prisma's interactive transactions keep their XIDs when they query in one t
   await awaitEmails("tick", ["tick kept"]);
 });
 
+test("a transaction that writes inside one of Prisma's rolls back", async (t) => {
+  const inverted = newPrisma(t).$transaction((local) =>
+    transaction("test", () => local.customer.create({ data: { email: "inverted" } })),
+  );
+  await assert.rejects(inverted, STILL_OPEN);
+});
+
 test("Prisma batches findUnique within a transaction, but not across two", async (t) => {
   const prisma = newPrisma(t);
   const selects = [];
@@ -98,6 +106,8 @@ test("Drizzle keeps XIDs apart", async (t) => {
     (email) => db.transaction((local) => local.transaction((inner) => add(inner, email))),
     (email) => db.transaction((local) => add(local, email), { isolationLevel: "repeatable read" }),
   ]);
+  const inverted = db.transaction((local) => transaction("test", () => add(local, "inverted")));
+  await assert.rejects(inverted, STILL_OPEN);
 });
 
 test("TypeORM keeps XIDs apart", async (t) => {
@@ -111,6 +121,10 @@ test("TypeORM keeps XIDs apart", async (t) => {
     (email) => db.getRepository(customer).insert({ email }),
     (email) => db.transaction((local) => local.transaction((tx) => tx.save(customer, { email }))),
   ]);
+  const inverted = db.transaction((local) =>
+    transaction("test", () => local.save(customer, { email: "inverted" })),
+  );
+  await assert.rejects(inverted, STILL_OPEN);
 });
 
 test("what cannot be instrumented is refused", () => {

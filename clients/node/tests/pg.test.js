@@ -15,6 +15,7 @@ import {
   emails,
   OTHER_XID,
   rolledBack,
+  STILL_OPEN,
   XID,
 } from "./support.js";
 
@@ -133,6 +134,50 @@ test("a local transaction cannot span two global ones", async (t) => {
   );
   await assert.rejects(mixed, { code: "0A000" });
   assert.deepEqual(await emails("mixed"), []);
+});
+
+for (const [kind, write] of Object.entries({
+  statement: INSERT,
+  CTE: `WITH added AS (${INSERT} RETURNING id) SELECT id FROM added`,
+})) {
+  test(`an open local write rolls the transaction back: ${kind}`, async (t) => {
+    const pool = newPool(t);
+    const late = locally(pool, async (client) => {
+      const attempt = transaction("test", async () => {
+        await pool.query(INSERT, ["open undone"]);
+        await transaction("joined", () => client.query(write, ["open late"]));
+        await withoutXid(() => transaction("other", () => pool.query("SELECT 1")));
+      });
+      await assert.rejects(attempt, STILL_OPEN);
+    });
+    await assert.rejects(late, { code: "40000" });
+    await awaitEmails("open", []);
+  });
+}
+
+test("an open local transaction that cannot be asked rolls the transaction back", async (t) => {
+  const client = await newClient(t);
+  const cursor = new Cursor("SELECT id FROM note");
+  await client.query("BEGIN");
+  const busy = transaction("test", () => client.query(cursor).read(1));
+  await assert.rejects(busy, STILL_OPEN);
+  await cursor.close();
+  const failed = transaction("test", () => assert.rejects(client.query("SELECT 1 / 0")));
+  await assert.rejects(failed, STILL_OPEN);
+});
+
+test("a local read, or a write that has ended, does not prevent the commit", async (t) => {
+  const [pool, closed] = [newPool(t), await newClient(t)];
+  await locally(pool, (client) =>
+    transaction("test", async () => {
+      await locally(pool, (other) => other.query(INSERT, ["read kept"]));
+      await client.query("SELECT id FROM note FOR UPDATE");
+      await closed.query("BEGIN");
+      await closed.query(INSERT, ["read dropped"]);
+      await closed.end();
+    }),
+  );
+  await awaitEmails("read", ["read kept"]);
 });
 
 test("a task that outlives its transaction cannot write, even in a nested one", async (t) => {

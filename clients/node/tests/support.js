@@ -10,6 +10,7 @@ import pg from "pg";
 
 export const XID = "01c4095368400000";
 export const OTHER_XID = "01c4095368400001";
+export const STILL_OPEN = { name: "RolledBackError", reason: "REQUESTED", message: /still open/ };
 export const connectionString = `${process.env.ACCEDE_TEST_PROXY_URL}?options=-c%20accede.xid%3Drequired`;
 
 export const direct = new pg.Pool({
