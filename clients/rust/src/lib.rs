@@ -1,0 +1,24 @@
+//! Lets Diesel and tokio-postgres join global transactions through `accede proxy`.
+//!
+//! The proxy assigns a connection's writes to the XID that the connection last sent. These hooks
+//! send the current task's XID, or that it has none, whenever a connection leaves its pool. Each
+//! module needs the feature of the same name.
+
+#[cfg(feature = "deadpool-postgres")]
+pub mod deadpool_postgres;
+#[cfg(feature = "diesel")]
+pub mod diesel;
+#[cfg(feature = "tokio-postgres")]
+pub mod tokio_postgres;
+
+/// Returns the statement that tells the proxy the current task's XID, or that it has none.
+///
+/// For drivers without a module here: run it on its own each time a task takes a connection.
+#[must_use]
+pub fn set_xid_statement() -> String {
+    // A saga step knows its XID, but must not join that transaction.
+    match accede_link::context::joinable() {
+        Some(context) => format!("SET accede.xid = '{}'", context.xid()),
+        None => "SET accede.xid = ''".to_owned(),
+    }
+}

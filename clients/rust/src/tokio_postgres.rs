@@ -1,0 +1,15 @@
+//! Support for a single tokio-postgres client, or one from any pool.
+
+use tokio_postgres::{Client, Error};
+
+/// Makes the client's following statements part of the current task's transaction, or of none.
+///
+/// The client keeps that XID until the next call, so **every** task that takes the client must call
+/// this first, even outside a transaction. The borrow is exclusive because tasks that share a
+/// client would write under each other's XIDs.
+///
+/// # Errors
+/// If the connection is lost.
+pub async fn join(client: &mut Client) -> Result<(), Error> {
+    client.batch_execute(&crate::set_xid_statement()).await
+}
