@@ -86,14 +86,6 @@ pub(super) async fn a_statement_dropped_half_way_is_taken_back_with_its_savepoin
     let error = run(&mut part, "SELECT 1").await;
     let error = error.expect_err("cancelled before");
     assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
-    if !DB::CONTINUES {
-        // The driver may have lost its place in the answer, so nothing more can be sent.
-        part.rollback()
-            .await
-            .expect_err("the connection is unusable");
-        tx.commit().await.expect_err("it can only roll back");
-        return assert_eq!(f.stock().await[0], "1,10,a");
-    }
     part.rollback().await.expect("rolled back");
     tx.commit().await.expect("commits");
     assert_eq!(f.stock().await[0], "1,11,a");

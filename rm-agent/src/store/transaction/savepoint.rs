@@ -113,8 +113,8 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.begin_plainly().await?;
                 self.state = State::Busy;
             }
-            State::Broken(_) | State::Busy
-                if returns && !self.savepoints.is_empty() && self.held.can_go_on() => {}
+            State::Broken(_) if returns && !self.savepoints.is_empty() => {}
+            State::Busy if returns && !self.savepoints.is_empty() && self.held.can_go_on() => {}
             State::Busy => return Err(self.stay_cancelled()),
             State::Broken(reason) => return Err(self.stay_broken(&reason)),
         }

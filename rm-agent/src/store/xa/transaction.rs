@@ -212,7 +212,8 @@ impl<DB: Concurrent> XaConnection<DB> {
             State::Idle => self.begin().await.map_err(|error| self.break_by(error))?,
             // Drops whatever a failed or cancelled statement did; the database knows
             // whether there is such a savepoint.
-            State::Broken(_) | State::Busy if returns && self.held.can_go_on() => {}
+            State::Broken(_) if returns => {}
+            State::Busy if returns && self.held.can_go_on() => {}
             State::Busy => {
                 self.held.interrupt();
                 return Err(self.stay_broken(CANCELLED));
