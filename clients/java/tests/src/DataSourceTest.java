@@ -1,8 +1,10 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Action;
+import accede.RolledBackException;
 import accede.XidContext;
 import accede.XidDataSource;
 import com.zaxxer.hikari.HikariDataSource;
@@ -117,12 +119,45 @@ class DataSourceTest {
         }
     }
 
-    @Test
-    void localCommitAfterTheDecisionFails() throws Exception {
-        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
-            commit(() -> rows.insert(connection, "late"));
+    @ParameterizedTest
+    @ValueSource(strings = {"%s", "WITH added AS (%s RETURNING id) SELECT id FROM added", "%s; SELECT 1"})
+    void openLocalWriteRollsTheTransactionBack(String form) throws Exception {
+        try (var rows = new Customers(2, false); var connection = rows.source.getConnection()) {
+            String write = form.formatted(Customers.INSERT.replace("?", "'" + rows.email("late") + "'"));
+            var error = assertThrows(RolledBackException.class, () -> commit(() -> {
+                rows.insert("undone");
+                connection.createStatement().execute(write);
+                XidContext.suspend(() -> commit(() -> { }));
+            }));
+            assertEquals("REQUESTED", error.reason());
+            Support.assertContains("commit it inside", error.getMessage());
+            Support.assertContains("still open", Support.why(error.xid()));
             Support.assertSqlState("40000", connection::commit);
             rows.expect();
+        }
+    }
+
+    @Test
+    void openLocalTransactionThatFailedRollsTheTransactionBack() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            assertThrows(RolledBackException.class, () -> commit(() -> {
+                rows.insert(connection, "twice");
+                Support.assertSqlState("23505", () -> rows.insert(connection, "twice"));
+            }));
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"SELECT id FROM note", "SELECT id FROM note FOR UPDATE"})
+    void openLocalReadDoesNotPreventTheCommit(String read) throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            commit(() -> {
+                rows.insert(connection, "kept");
+                connection.commit();
+                connection.createStatement().execute(read);
+            });
+            connection.commit();
+            rows.expect("kept");
         }
     }
 

@@ -9,6 +9,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
+import java.util.function.Predicate;
 
 /** Begins and ends global transactions. It is thread-safe; create one and share it. */
 public final class Accede {
@@ -19,6 +20,11 @@ public final class Accede {
     private static final Duration ROLL_BACK_PATIENCE = Duration.ofSeconds(5);
     /** The coordinator keeps no more bytes than this. */
     private static final int MAX_REASON_LENGTH = 512;
+    private static final String STILL_OPEN = "a local transaction that wrote or failed in it was still open at its end;"
+            + " begin and commit it inside the lambda, and do not call transaction inside @Transactional";
+
+    /** Set by the JDBC wrapper, so that a service without a database needs no driver. */
+    private static volatile Predicate<Xid> hasOpenWrite = xid -> false;
 
     private final Coordinator coordinator;
     private final Duration commitTimeout;
@@ -26,6 +32,10 @@ public final class Accede {
     private Accede(Coordinator coordinator, Duration commitTimeout) {
         this.coordinator = coordinator;
         this.commitTimeout = commitTimeout;
+    }
+
+    static void checkOpenWritesWith(Predicate<Xid> check) {
+        hasOpenWrite = check;
     }
 
     /** Returns a client with the settings in the environment. */
@@ -78,6 +88,11 @@ public final class Accede {
         } catch (Throwable failure) {
             rollBack(xid, Objects.requireNonNullElse(failure.getMessage(), failure.getClass().getName()));
             throw failure;
+        }
+        // The coordinator learns of a branch at its local commit. It would commit without this one.
+        if (hasOpenWrite.test(xid)) {
+            rollBack(xid, STILL_OPEN);
+            throw new RolledBackException(xid, "REQUESTED", STILL_OPEN);
         }
         commit(xid);
         return value;

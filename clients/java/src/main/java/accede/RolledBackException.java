@@ -1,6 +1,6 @@
 package accede;
 
-/** The coordinator decided to roll the transaction back. All its writes are or will be undone. */
+/** The transaction was rolled back. All its writes are or will be undone. */
 public final class RolledBackException extends AccedeException {
     private static final long serialVersionUID = 1;
 
@@ -38,7 +38,7 @@ public final class RolledBackException extends AccedeException {
         return reason;
     }
 
-    /** Returns the coordinator's explanation, which may be empty. */
+    /** Returns the explanation, which may be empty. */
     public String detail() {
         return detail;
     }
