@@ -4,12 +4,13 @@
 #   suite DIR:TARGET [ARGUMENT…]      a test executable; TARGET is lib, a binary name or a test name
 #   demo_run ARGUMENT…                a run of the shop's demo
 #   client_run SCRIPT                 a script in clients/, run beside a database, a proxy and coordinators
+#   chart_run SUITE                   a suite of tests/kubernetes
 #   alone …                           run with no other test in parallel, because its elections depend on timing
 #
 # Slow tests come first, so that no core is idle at the end.
 
 core_areas=(agent system coordinator client demo cluster)
-all_areas=(guide packages compat agent system brokers databases browser coordinator client demo matrix cluster)
+all_areas=(guide packages compat agent system brokers databases browser coordinator client demo matrix kubernetes cluster)
 
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='curl'
@@ -21,6 +22,7 @@ declare -A needs=(
     [browser]='postgres mariadb chromium prometheus'
     [guide]='postgres curl git venv node'
     [matrix]='postgres mariadb redis ip faketime'
+    [kubernetes]='ip venv helm'
 )
 
 area_coordinator() {
@@ -150,4 +152,10 @@ area_matrix() {
     demo_run --database sqlite "${scenarios[@]}"
     demo_run --cluster
     alone suite tests/system:cluster hosts::
+}
+
+area_kubernetes() {
+    chart_run chart
+    alone chart_run restart
+    if [ "${ACCEDE_TEST_LONG:-}" = 1 ]; then alone chart_run recipes; fi
 }

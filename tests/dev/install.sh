@@ -53,6 +53,23 @@ install_linters() {
     cargo install --locked --root "$target/tools" cargo-deny >&2
 }
 
+# from_conda_forge DIRECTORY PACKAGE…: installs exactly these packages in that directory below target/.
+from_conda_forge() {
+    local directory=$target/$1 conda
+    shift
+    [ "$(cat "$directory/contents" 2>/dev/null)" != "$*" ] || return 0
+    conda=$(command -v micromamba || command -v mamba || command -v conda) || {
+        say "error: micromamba was not found. The tests of the Helm chart need it, or mamba or conda, to install $*."
+        say 'Install it as https://mamba.readthedocs.io describes, and put it on the PATH.'
+        return 1
+    }
+    say "installing $* …"
+    rm -rf "$directory"
+    "$conda" create -q -y -p "$directory" --override-channels -c conda-forge "$@" >&2 ||
+        { say "error: could not install $* from conda-forge"; return 1; }
+    echo "$*" >"$directory/contents"
+}
+
 # at_least PROGRAM OLDEST FOUND URL: fails if the version that was found is older.
 at_least() {
     printf '%s\n' "$2" "$3" | sort --version-sort --check=quiet && return
@@ -76,6 +93,8 @@ need() {
                 tests/servers/scripts/broker-server install "$name" >&2
                 ;;
             linters) install_linters ;;
+            helm) from_conda_forge helm kubernetes-helm=4.2.0 ;;
+            api-server) from_conda_forge kubernetes kubernetes-{server,client}=1.34.3 etcd=3.4.16 ;;
         esac || return
     done
     # Last, so that everything else is installed even if one of these is too old.

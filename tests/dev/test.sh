@@ -127,6 +127,13 @@ client_run() {
     fi
 }
 
+chart_run() {
+    if ! $planning && [[ $1 = *"$filter"* ]]; then
+        "${start:-step}" "$area $1" tests/kubernetes/run "$1"
+        ran_any=true
+    fi
+}
+
 alone() { start=step_alone "$@"; }
 
 # What only --long runs.
@@ -164,7 +171,7 @@ traces_in_collector() {
 
 # More generated cases, and more crashes of the log and the daemon.
 look_harder() {
-    # The slower tests of the client packages, and their guide in every language.
+    # The slower tests of the client packages, their guide in every language, and the Kubernetes recipes.
     export ACCEDE_TEST_LONG=1
     export PROPTEST_CASES=${PROPTEST_CASES:-5000}
     export ACCEDE_TEST_LOG_SEEDS=${ACCEDE_TEST_LOG_SEEDS:-0..2000}
@@ -227,6 +234,7 @@ run_tests() {
     need_areas "${areas[@]}"
     if $long && [[ " ${areas[*]} " = *' databases '* ]]; then need oldest-mysql; fi
     if $long && [[ " ${areas[*]} " = *' guide '* ]]; then need recent-go java; fi
+    if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then need postgres api-server; fi
     if $all; then need linters shellcheck; fi
 
     begin_steps

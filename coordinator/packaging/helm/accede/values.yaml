@@ -1,0 +1,102 @@
+# docs/operations/kubernetes.md explains how to install and operate this chart.
+
+image:
+  # Required. Build the image from coordinator/packaging/Containerfile, and push it to your registry.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# 1, 3 or 5. Changing it takes two steps; see the manual.
+members: 3
+# How many members run; all by default. Only for growing and recovering the cluster.
+replicas: null
+
+# Set either secretName or certManager.issuerRef, unless insecure is true.
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt.
+  secretName: ""
+  certManager:
+    # For example {name: accede-ca, kind: Issuer}. The issuer must fill in ca.crt.
+    issuerRef: {}
+    # Further names for the certificate, such as a load balancer's.
+    extraNames: []
+# The lines of the clients file, as `accede token create` prints them. Changes need no restart.
+clients: []
+# Run without TLS and authentication. Whoever reaches the port can then decide transactions.
+insecure: false
+
+# The coordinator's settings, such as {retention: 1h}; see docs/reference/settings.md.
+settings:
+  log_format: json
+
+# Kubernetes does not let an upgrade change these.
+storage:
+  size: 10Gi
+  # Defaults to the cluster's default class.
+  className: ""
+
+resources:
+  requests: { cpu: 250m, memory: 512Mi }
+
+# How long a member may take to replay its log before it is restarted.
+startupSeconds: 600
+# How long a terminating member keeps serving, while the Service stops sending it new connections.
+drainSeconds: 5
+# The pause between two members in a rolling update. DNS caches may hold a pod's old address this long.
+minReadySeconds: 30
+
+service:
+  type: ClusterIP
+  annotations: {}
+# Part of the members' names, so it cannot change after installation.
+clusterDomain: cluster.local
+# Listen on [::] instead of 0.0.0.0.
+ipv6: false
+
+networkPolicy:
+  enabled: true
+  # Who may reach the client ports, as NetworkPolicy peers. The members always reach each other.
+  clients:
+    - podSelector:
+        matchLabels: { accede-client: "true" }
+  # The same for Prometheus; required with serviceMonitor.
+  scrapers: []
+
+# Both need the Prometheus Operator, which selects them by their labels.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  interval: 30s
+  # A Secret whose key "token" holds a token with the role view; required unless insecure is true.
+  tokenSecret: ""
+alerts:
+  enabled: false
+  labels: {}
+
+# With "required", each member needs a node of its own; "preferred" lets them share one.
+antiAffinity: required
+# Keeps a node drain from evicting more than one member at a time. A single node has no budget.
+disruptionBudget: true
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+# For files that settings name, such as saga_callback_ca.
+extraVolumes: []
+extraVolumeMounts: []
+
+# Runs `accede cluster recover` on the volume of one member: {member: 0, by: WHO, reason: TEXT}.
+# It can lose decisions. Pass it with --set as the manual shows, and never keep it in a values file.
+recover: {}

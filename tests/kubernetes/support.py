@@ -1,0 +1,86 @@
+"""What all suites share."""
+
+import json
+import os
+import subprocess
+import time
+from pathlib import Path
+
+import yaml
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGING = ROOT / "coordinator/packaging"
+CHART = PACKAGING / "helm/accede"
+ACCEDE = os.environ["ACCEDE_TEST_DAEMON"]
+SERVICE = "accede.shop.svc"
+
+# The least that the chart requires.
+BASE = {"image": {"repository": "registry/accede"}, "tls": {"secretName": "accede-tls"}}
+CERT_MANAGER = {"tls": {"certManager": {"issuerRef": {"name": "ca"}, "extraNames": ["outside"]}}}
+INSECURE = {"tls": {}, "insecure": True}
+MONITORED = {
+    "serviceMonitor": {"enabled": True, "tokenSecret": "view", "labels": {"release": "metrics"}},
+    "alerts": {"enabled": True, "labels": {"release": "metrics"}},
+    "networkPolicy": {"scrapers": [{"namespaceSelector": {"matchLabels": {"team": "metrics"}}}]},
+}
+RECOVER = {"replicas": 0, "recover": {"member": 0, "by": "on-call", "reason": 'a: "b", #c'}}
+CUSTOMIZED = {
+    "image": {"repository": "registry:5000/accede", "tag": "1", "pullSecrets": ["pull"]},
+    "settings": {
+        "snapshot_entries": 1000000,
+        "saga_callbacks": ["https://a/", "https://b/"],
+        "seata_listen": "[::]:8091",
+        "log_format": None,
+    },
+    "storage": {"size": "1Ti", "className": "fast"},
+    "service": {"type": "LoadBalancer", "annotations": {"a": "b"}},
+    "clusterDomain": "k8s.internal",
+    "ipv6": True,
+    "drainSeconds": 0,
+    "antiAffinity": "preferred",
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+    "topologySpreadConstraints": [
+        {
+            "maxSkew": 1,
+            "topologyKey": "rack",
+            "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": {},
+        }
+    ],
+    "priorityClassName": "system-cluster-critical",
+    "podLabels": {"team": "shop", "app.kubernetes.io/name": "other"},
+    "podAnnotations": {"c": "d"},
+    "extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}],
+    "extraVolumeMounts": [{"name": "ca", "mountPath": "/ca"}],
+}
+
+
+class CommandError(AssertionError):
+    pass
+
+
+def run(*command, **options):
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300, **options)
+    if done.returncode:
+        raise CommandError(f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def helm(*arguments, values):
+    return run("helm", *arguments, "--namespace=shop", "-f-", input=json.dumps(BASE | values))
+
+
+def render(values, release="accede"):
+    """The chart's objects, by KIND/NAME."""
+    text = helm("template", release, CHART, values=values)
+    objects = filter(None, yaml.safe_load_all(text))
+    return {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
+
+
+def until(what, condition, seconds=60):
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"waited {seconds} s for {what}"
+        time.sleep(0.1)
+    return result

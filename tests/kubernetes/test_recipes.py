@@ -1,0 +1,182 @@
+"""Runs the commands of docs/operations/kubernetes.md as they are written there."""
+
+import os
+import re
+import subprocess
+import time
+import unittest
+from pathlib import Path
+
+import yaml
+
+from control_plane import ControlPlane
+from load import Load
+from node import WORK
+from support import (
+    CERT_MANAGER,
+    CHART,
+    CUSTOMIZED,
+    INSECURE,
+    MONITORED,
+    RECOVER,
+    ROOT,
+    CommandError,
+    render,
+    run,
+    until,
+)
+
+PAGE = (ROOT / "docs/operations/kubernetes.md").read_text()
+# Only a real kubelet serves exec and logs. Helm gets shorter pauses and smaller log segments.
+PRELUDE = f"""
+accede() {{ "$ACCEDE_TEST_DAEMON" "$@"; }}
+helm() {{ command helm "$@" --set minReadySeconds=1,drainSeconds=2,settings.segment_bytes=8MiB; }}
+kubectl() {{
+    case $1 in
+        exec) sh "{WORK}/$2/exec" "${{@:4}}" ;;
+        logs) cat "{WORK}/${{2#job/}}/log" ;;
+        *) command kubectl "$@" ;;
+    esac
+}}
+"""
+# Their operators' definitions are not installed.
+CUSTOM_KINDS = {"Certificate", "ServiceMonitor", "PrometheusRule"}
+UPGRADE = 'helm upgrade accede "$CHART" -f values.yaml'
+ROLLOUT = "kubectl rollout status statefulset/accede"
+
+
+def shell(script):
+    return run("bash", "-euo", "pipefail", "-c", PRELUDE + script)
+
+
+def recipe(heading, index=0):
+    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    began = time.monotonic()
+    output = shell(re.findall(r"```sh\n(.*?)```", section, re.S)[index])
+    print(f"{heading} [{index}]: {time.monotonic() - began:.0f} s", flush=True)
+    return output
+
+
+class Recipes(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        os.chdir("/run")
+        os.environ.update(KUBECONFIG="/run/kubeconfig", CHART=str(CHART), REGISTRY="registry")
+        cls.node = ControlPlane().node
+
+    def test_the_api_server_accepts_each_option(self):
+        sizes = [{"members": members} for members in [1, 3, 5]]
+        for values in [
+            *sizes,
+            INSECURE,
+            CERT_MANAGER | MONITORED,
+            CUSTOMIZED,
+            CUSTOMIZED | RECOVER,
+        ]:
+            objects = render(values, "trial").values()
+            text = yaml.dump_all(each for each in objects if each["kind"] not in CUSTOM_KINDS)
+            strictly = ["--dry-run=server", "--validate=strict", "--warnings-as-errors"]
+            with self.subTest(values):
+                run("kubectl", "create", *strictly, "-f-", input=text)
+
+    def test_the_manual(self):
+        try:
+            self.assertIn("3 of 3", recipe("Install", 1))
+            self.load = Load(self.node, "tls/ca.pem", Path("orders.token").read_text().strip())
+            self.restart_and_replace_a_disk()
+            self.correct_a_setting()
+            self.resize()
+            self.recover()
+            self.use_the_sidecar()
+            self.grow_a_single_node()
+        except (AssertionError, subprocess.TimeoutExpired):
+            print(self.node.logs(), run("kubectl", "get", "pods,pvc,events"))
+            raise
+
+    def has_voters(self, count):
+        self.assertIn(
+            f"{count} of {count}", shell("kubectl exec accede-0 -- /accede cluster status")
+        )
+        self.load.verify()
+
+    def restart_and_replace_a_disk(self):
+        with self.load:
+            recipe("Upgrade or restart")
+            old = self.node.pods["accede-1"].volumes["data-accede-1"]
+            recipe("Replace a disk")
+            self.assertNotEqual(self.node.pods["accede-1"].volumes["data-accede-1"], old)
+        self.has_voters(3)
+
+    def correct_a_setting(self):
+        with self.load:
+            shell(f"{UPGRADE} --set settings.retention=soon")
+            log = WORK / "accede-2/log"
+            until("the refusal", lambda: log.exists() and "soon" in log.read_text())
+            shell(f"{UPGRADE}; kubectl delete pod accede-2; {ROLLOUT}")
+        self.has_voters(3)
+
+    def resize(self):
+        for members, message in [(5, "--set replicas=3"), (1, "cannot shrink")]:
+            with self.assertRaisesRegex(CommandError, message):
+                shell(f"{UPGRADE} --set members={members}")
+        with self.load:
+            recipe("Change the number of members")
+        self.has_voters(5)
+        recipe("Change the number of members", 1)
+        self.has_voters(3)
+
+    def recover(self):
+        shell("kubectl delete pvc data-accede-{1,2} --wait=false; kubectl delete pod accede-{1,2}")
+        until("the loss of the quorum", lambda: not self.node.endpoints())
+        self.assertIn("continues from", recipe("Recover from the loss of a majority"))
+        recipe("Recover from the loss of a majority", 1)
+        self.load.commit()
+        self.has_voters(3)
+
+    def use_the_sidecar(self):
+        server = [ROOT / "tests/servers/scripts/database-server", "postgres"]
+        run(*server, "init", "/run/postgres")
+        with Path("postgres/data/pg_hba.conf").open("a") as rules:
+            rules.write("host all app 10.77.0.0/24 scram-sha-256\n")
+        listen = ["-c", "listen_addresses=127.0.0.1,10.77.0.100"]
+        with Path("postgres.log").open("w") as log:
+            database = subprocess.Popen(
+                [*server, "run", "/run/postgres", "5432", *listen], stderr=log
+            )
+        self.addCleanup(database.wait)
+        self.addCleanup(database.terminate)
+        until("PostgreSQL", lambda: "ready to accept" in Path("postgres.log").read_text())
+        os.environ.update(
+            PASSWORD="secret", DATABASE_URL="postgres://app:secret@10.77.0.100/orders"
+        )
+        shell("""
+            psql postgres://postgres@127.0.0.1 -c "CREATE ROLE app LOGIN PASSWORD 'secret'" \
+                -c 'CREATE DATABASE orders OWNER app'
+            psql "$DATABASE_URL" -c 'CREATE TABLE orders (id int PRIMARY KEY)'
+            accede schema create "$DATABASE_URL"
+            accede schema capture "$DATABASE_URL"
+        """)
+        recipe("The proxy as a sidecar")
+        pod = next(pod for name, pod in self.node.pods.items() if name.startswith("orders"))
+        url = pod.environment(pod.spec["containers"][0])["DATABASE_URL"]
+        for row, method in enumerate(["Commit", "RollBack"]):
+            begun = self.load.call("Begin", {"name": "order", "timeoutMs": 60000})
+            script = (
+                f"SET accede.xid = '{int(begun['xid']):016x}';\nINSERT INTO orders VALUES ({row});"
+            )
+            run("ip", "netns", "exec", pod.network, "psql", "-vON_ERROR_STOP=1", url, input=script)
+            self.load.call(method, begun)
+        until("the undo", lambda: shell('psql "$DATABASE_URL" -Atc "TABLE orders"') == "0\n")
+        run("kubectl", "delete", "deployment", "orders")
+
+    def grow_a_single_node(self):
+        shell(f"""
+            command helm uninstall accede
+            kubectl delete pvc --all
+            helm install accede "$CHART" -f values.yaml --set members=1
+            {ROLLOUT}
+        """)
+        self.load.committed.clear()
+        self.load.commit()
+        shell(f"{UPGRADE} --set replicas=1; {ROLLOUT}; {UPGRADE}; {ROLLOUT}")
+        self.has_voters(3)
