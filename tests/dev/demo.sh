@@ -7,8 +7,14 @@ option() {
     if [[ " ${*:2}" =~ $pattern ]]; then echo "${BASH_REMATCH[1]}"; fi
 }
 
-# Builds the shop in Java or Go, if the arguments of the demo ask for it.
+is_polyglot() { [[ " $* " = *' --polyglot '* ]]; }
+
+# Builds a shop that is not in Rust, if the arguments of the demo ask for one.
 build_other_shop() {
+    if is_polyglot "$@"; then
+        need recent-go node venv && examples/shop/polyglot/build "$target/debug/polyglot-shop" >&2
+        return
+    fi
     case $(option clients "$@") in
         seata) need java && examples/shop/java/build "$target/debug/seata-shop" >&2 ;;
         dtm) need go && examples/shop/go/build "$target/debug/dtm-shop" >&2 ;;
@@ -23,7 +29,7 @@ demo() {
         needed=${database:-postgres}
     fi
     # Unless the user has chosen, any database will do.
-    if [ -z "$database$mode$(option clients "$@")" ] && need && ! need "$needed"; then
+    if [ -z "$database$mode$(option clients "$@")" ] && ! is_polyglot "$@" && need && ! need "$needed"; then
         say 'Falling back to SQLite, which needs no database server.'
         needed=''
         set -- "$@" --database sqlite
@@ -40,7 +46,8 @@ demo() {
     return 1
 }
 
-# Runs the demo, and checks that its JSON says that all scenarios ran and passed.
+# Runs the demo, and checks that its JSON says that all scenarios ran and passed. Lints the polyglot
+# shop too, which needs what its build installs.
 demo_passes() {
     local database mode scenarios result
     database=$(option database "$@") mode=$(option mode "$@")
@@ -48,10 +55,12 @@ demo_passes() {
         *--scenario=*) scenarios=$(grep -o -- --scenario= <<<"$*" | wc -l) ;;
         *--cluster*) scenarios=5 ;;
         *--gateway*) scenarios=6 ;;
+        *--polyglot*) scenarios=8 ;;
         *'--clients dtm'*) scenarios=7 mode=tcc ;;
         *) scenarios=7 ;;
     esac
-    build_other_shop "$@"
+    build_other_shop "$@" || return
+    if is_polyglot "$@"; then examples/shop/polyglot/lint "$target/debug/polyglot-shop" || return; fi
     result=$(env -u ORDER_DATABASE_URL -u STOCK_DATABASE_URL -u ACCOUNT_DATABASE_URL \
         "$target/debug/shop-demo" --json "$@" | tail -n 1) || { echo "$result"; return 1; }
     echo "$result"

@@ -10,7 +10,10 @@ use clap::{
 use shop_api::{database::DatabaseKind, mode::ShopMode};
 use sqlx::{mysql::MySqlConnectOptions, postgres::PgConnectOptions, sqlite::SqliteConnectOptions};
 
-use crate::{clients::Clients, scenarios};
+use crate::{
+    clients::Clients,
+    scenarios::{self, Layout},
+};
 
 /// Runs the example shop and shows that its orders are atomic, even if a process is killed.
 ///
@@ -30,6 +33,9 @@ pub(crate) struct Args {
     /// Run services written for another coordinator, on PostgreSQL.
     #[arg(long, value_name = "KIND", conflicts_with_all = ["database", "mode", "cluster", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
     clients: Option<Clients>,
+    /// Run services in Python, Node and Go, each behind its own `accede proxy`, on PostgreSQL.
+    #[arg(long, conflicts_with_all = ["clients", "database", "mode", "cluster", "gateway", "stop", "order_database_url", "stock_database_url", "account_database_url"])]
+    polyglot: bool,
     /// Run three coordinators, and make the leader fail while customers place orders.
     #[arg(long, conflicts_with_all = ["keep", "stop"])]
     cluster: bool,
@@ -99,9 +105,9 @@ fn mode_names() -> impl TypedValueParser<Value = ShopMode> {
 
 fn scenario_names() -> PossibleValuesParser {
     let all = ShopMode::ALL.into_iter().flat_map(|mode| {
-        [(false, false), (true, false), (false, true)]
+        Layout::ALL
             .into_iter()
-            .flat_map(move |(cluster, gateway)| scenarios::of(mode, cluster, gateway))
+            .flat_map(move |layout| scenarios::of(mode, layout))
     });
     let names: std::collections::BTreeSet<_> = all.map(|scenario| scenario.name).collect();
     names.into()
@@ -140,8 +146,17 @@ fn place(
 }
 
 impl Args {
+    pub(crate) fn layout(&self) -> Layout {
+        match self {
+            Self { cluster: true, .. } => Layout::Cluster,
+            Self { gateway: true, .. } => Layout::Gateway,
+            Self { polyglot: true, .. } => Layout::Proxies,
+            _ => Layout::Plain,
+        }
+    }
+
     fn check_scenarios(&self) -> Result<(), clap::Error> {
-        let known: Vec<&str> = scenarios::of(self.mode, self.cluster, self.gateway)
+        let known: Vec<&str> = scenarios::of(self.mode, self.layout())
             .iter()
             .map(|one| one.name)
             .collect();
@@ -195,7 +210,7 @@ impl Args {
             return Ok(Chosen {
                 kind,
                 mode: self.clients.map_or(self.mode, Clients::mode),
-                clients: self.clients,
+                clients: self.clients.or(self.polyglot.then_some(Clients::Polyglot)),
                 cluster: self.cluster,
                 gateway: self.gateway,
                 own: None,
@@ -269,7 +284,12 @@ mod tests {
         };
         let three = own("postgres://h/a", "postgres://h/b", "postgres://h/c");
         let mismatch = [&["--database", "mariadb"][..], &three].concat();
-        let cases: [(&[&str], &str); 16] = [
+        let cases: [(&[&str], &str); 18] = [
+            (
+                &["--polyglot", "--database", "mysql"],
+                "cannot be used with",
+            ),
+            (&["--scenario", "proxy-killed"], "has no scenario"),
             (&["--clients", "dtm", "--mode", "at"], "cannot be used with"),
             (&["--mode", "nonsense"], "at, xa, tcc, saga, 3pc, mixed"),
             (

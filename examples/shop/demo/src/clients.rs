@@ -1,9 +1,11 @@
-//! Runs the shop with services that were written for another coordinator.
+//! Runs the shop with services in languages other than Rust.
 
 use std::{path::Path, process::Command};
 
 use clap::ValueEnum;
 use shop_api::mode::ShopMode;
+
+use crate::shop::Part;
 
 /// Whose library the services use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -12,29 +14,38 @@ pub(crate) enum Clients {
     Seata,
     /// Services for DTM, in Go with TCC.
     Dtm,
+    /// Services in Python, Node and Go, with AT through `accede proxy`.
+    #[value(skip)]
+    Polyglot,
 }
 
 impl Clients {
     pub(crate) fn mode(self) -> ShopMode {
         match self {
-            Self::Seata => ShopMode::At,
+            Self::Seata | Self::Polyglot => ShopMode::At,
             Self::Dtm => ShopMode::Tcc,
         }
     }
 
-    /// Opens the coordinator's port for them.
-    pub(crate) fn flag(self) -> &'static str {
+    /// Opens the coordinator's port for them, if they need one of their own.
+    pub(crate) fn flag(self) -> Option<&'static str> {
         match self {
-            Self::Seata => "--seata-listen",
-            Self::Dtm => "--dtm-listen",
+            Self::Seata => Some("--seata-listen"),
+            Self::Dtm => Some("--dtm-listen"),
+            Self::Polyglot => None,
         }
     }
 
-    /// What the library needs in each database.
-    pub(crate) fn table(self) -> &'static str {
+    /// What they add to the order, stock and account databases.
+    pub(crate) fn tables(self) -> [&'static str; 3] {
         match self {
-            Self::Seata => include_str!("../../java/undo_log.sql"),
-            Self::Dtm => include_str!("../../go/barrier.sql"),
+            Self::Seata => [include_str!("../../java/undo_log.sql"); 3],
+            Self::Dtm => [include_str!("../../go/barrier.sql"); 3],
+            Self::Polyglot => [
+                include_str!("../../polyglot/schema/order.sql"),
+                include_str!("../../polyglot/schema/stock.sql"),
+                include_str!("../../polyglot/schema/account.sql"),
+            ],
         }
     }
 
@@ -43,24 +54,37 @@ impl Clients {
         match self {
             Self::Seata => "seata-shop",
             Self::Dtm => "dtm-shop",
+            Self::Polyglot => "polyglot-shop",
         }
     }
 
-    /// The part's name and its address follow.
-    pub(crate) fn command(self, programs: &Path) -> Command {
+    /// The command that starts this service. Its address follows.
+    pub(crate) fn command(self, programs: &Path, part: Part) -> Command {
         let folder = programs.join(self.folder());
-        if self == Self::Dtm {
-            return Command::new(folder.join("shop"));
+        let mut command;
+        match (self, part) {
+            (Self::Seata, _) => {
+                command = Command::new("java");
+                let classes = format!("{0}:{0}/jars/*", folder.display());
+                // Four of them start concurrently.
+                command
+                    .args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"])
+                    .args(["-cp", &classes, "Shop", part.name()]);
+            }
+            (Self::Dtm, _) => {
+                command = Command::new(folder.join("shop"));
+                command.arg(part.name());
+            }
+            (Self::Polyglot, Part::Stock) => {
+                command = Command::new("node");
+                command.arg(folder.join("stock/main.js"));
+            }
+            (Self::Polyglot, Part::Account) => command = Command::new(folder.join("account")),
+            (Self::Polyglot, _) => {
+                command = Command::new(folder.join("order/bin/python"));
+                command.args(["-m", "shop", part.name()]);
+            }
         }
-        let mut java = Command::new("java");
-        // Four of them start concurrently.
-        java.args([
-            "-Xmx256m",
-            "-XX:TieredStopAtLevel=1",
-            "-XX:+UseSerialGC",
-            "-cp",
-        ]);
-        java.args([&format!("{0}:{0}/jars/*", folder.display()), "Shop"]);
-        java
+        command
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     args::DatabaseUrls,
     books::{Books, Ordered, PRODUCTS, Product, users},
     pool::Pool,
+    shop::Part,
 };
 
 /// The tables that the demo needs to have for itself, in an order in which they
@@ -85,6 +86,15 @@ impl Databases {
         ]
     }
 
+    /// The database of this service.
+    pub(crate) fn of(&self, service: Part) -> &Pool {
+        match service {
+            Part::Stock => &self.stock,
+            Part::Account => &self.account,
+            _ => &self.order,
+        }
+    }
+
     /// Fails when one of the databases holds one of the demo's tables.
     pub(crate) async fn refuse_used(&self) -> Result<()> {
         for (name, pool) in self.each() {
@@ -111,10 +121,11 @@ impl Databases {
         Ok(())
     }
 
-    /// For services that do not make their own: the shop's tables, and that of their library.
-    pub(crate) async fn create_tables(&self, kind: DatabaseKind, library: &str) -> Result<()> {
-        for ((_, pool), own) in self.each().into_iter().zip(migrations(kind)) {
-            pool.execute(format!("{own}{library}")).await?;
+    /// For services that do not make their own: the shop's tables, and those that they add.
+    pub(crate) async fn create_tables(&self, kind: DatabaseKind, added: [&str; 3]) -> Result<()> {
+        let scripts = migrations(kind).into_iter().zip(added);
+        for ((_, pool), (own, added)) in self.each().into_iter().zip(scripts) {
+            pool.execute(format!("{own}{added}")).await?;
         }
         Ok(())
     }
@@ -280,24 +291,45 @@ async fn prepared(pool: &Pool) -> Result<i64> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::process::Command;
 
     use rustix::process::Signal;
 
     use super::*;
-    use crate::books::tests::{full, items};
+    use crate::{
+        books::tests::{full, items},
+        process::Process,
+    };
+
+    /// Three empty databases.
+    pub(crate) struct TemporaryServer {
+        pub(crate) urls: DatabaseUrls,
+        process: Option<Process>,
+        _home: tempfile::TempDir,
+    }
+
+    impl TemporaryServer {
+        pub(crate) async fn start(kind: DatabaseKind) -> Self {
+            let home = tempfile::tempdir().expect("a folder");
+            // The server runs as another user and must reach its folder in here.
+            let open = Command::new("chmod").arg("711").arg(home.path()).status();
+            assert!(open.expect("runs").success());
+            let port = crate::shop::free_port().expect("one is free");
+            let (process, urls) = crate::server::start(kind, home.path(), port, false)
+                .await
+                .expect("starts");
+            Self {
+                urls,
+                process,
+                _home: home,
+            }
+        }
+    }
 
     async fn are_read_from_real_databases(kind: DatabaseKind) {
-        let home = tempfile::tempdir().expect("a folder");
-        // The server runs as another user and must reach its folder in here.
-        let open = Command::new("chmod").arg("711").arg(home.path()).status();
-        assert!(open.expect("runs").success());
-        let port = crate::shop::free_port().expect("one is free");
-        let (server, urls) = crate::server::start(kind, home.path(), port, false)
-            .await
-            .expect("starts");
-        let databases = Databases::connect(&urls, ShopMode::Mixed)
+        let server = TemporaryServer::start(kind).await;
+        let databases = Databases::connect(&server.urls, ShopMode::Mixed)
             .await
             .expect("connects");
         databases.refuse_used().await.expect("empty");
@@ -337,8 +369,8 @@ mod tests {
         databases.drop_tables().await.expect("drops");
         databases.refuse_used().await.expect("empty again");
         databases.close().await;
-        assert_eq!(server.is_none(), kind == DatabaseKind::Sqlite);
-        if let Some(mut server) = server {
+        assert_eq!(server.process.is_none(), kind == DatabaseKind::Sqlite);
+        if let Some(mut server) = server.process {
             server.signal(Signal::CONT).expect("runs");
             server.stop().await.expect("stops in order");
         }

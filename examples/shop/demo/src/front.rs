@@ -1,5 +1,4 @@
-//! A client for the front service. It uses gRPC for the Rust shop, and JSON for the Java and Go
-//! shops.
+//! A client for the front service. It uses gRPC for the Rust shop, and JSON for the others.
 
 use std::time::Duration;
 

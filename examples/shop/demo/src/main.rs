@@ -19,6 +19,7 @@ mod report;
 mod scenarios;
 mod server;
 mod shop;
+mod side_effects;
 mod wait;
 
 use std::{
@@ -62,8 +63,8 @@ async fn main() -> ExitCode {
 async fn run(args: &Args, on: Chosen) -> Result<bool> {
     let interrupted = interrupted()?;
     tokio::pin!(interrupted);
-    let chosen: Vec<&Scenario> = scenarios::of(on.mode, on.cluster, on.gateway)
-        .iter()
+    let chosen: Vec<&Scenario> = scenarios::of(on.mode, args.layout())
+        .into_iter()
         .filter(|one| args.scenario.is_empty() || args.scenario.iter().any(|name| name == one.name))
         .collect();
     let mut report = Report::new(on.kind, on.mode, chosen.len());

@@ -30,6 +30,8 @@ pub(crate) struct Plan {
     /// The coordinator's port for those clients, or the gateway's for its metrics.
     pub(crate) door: u16,
     pub(crate) ports: [u16; Part::ALL.len()],
+    /// Where each of [`Part::PROXIES`] accepts SQL. Its port in `ports` serves HTTP.
+    pub(crate) sql_ports: [u16; Part::PROXIES.len()],
     /// `None`: there is one coordinator.
     pub(crate) cluster: Option<Cluster>,
     /// Where steps of orders are told, see [`crate::observer::Observers`].
@@ -45,9 +47,14 @@ impl Plan {
         let runs = |part: &Part| match part {
             Part::Second | Part::Third => self.cluster.is_some(),
             Part::Gateway => self.gateway,
+            part if part.is_proxy() => self.has_proxies(),
             _ => true,
         };
         Part::ALL.into_iter().filter(runs).collect()
+    }
+
+    pub(crate) fn has_proxies(&self) -> bool {
+        self.clients == Some(Clients::Polyglot)
     }
 
     fn coordinators(&self) -> String {
@@ -66,15 +73,16 @@ impl Plan {
         format!("http://{}", self.listen(part))
     }
 
-    pub(crate) async fn create_schema(&self, url: &str) -> Result<()> {
+    /// Runs `accede schema VERB URL`.
+    pub(crate) async fn schema(&self, verb: &str, url: &str) -> Result<()> {
         let output = tokio::process::Command::new(self.programs.join("accede"))
-            .args(["schema", "create", url])
+            .args(["schema", verb, url])
             .kill_on_drop(true)
             .output()
             .await?;
         if !output.status.success() {
             bail!(
-                "accede schema create: {}",
+                "accede schema {verb}: {}",
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
@@ -86,8 +94,8 @@ impl Plan {
         // Orders in the mode saga have steps that tell how far they are.
         let mut callbacks = vec![self.observers.clone()];
         command.arg("serve");
-        if let Some(clients) = self.clients {
-            command.args([clients.flag(), &self.door()]);
+        if let Some(flag) = self.clients.and_then(Clients::flag) {
+            command.args([flag, &self.door()]);
             callbacks.extend(Part::SERVICES.map(|part| self.url(part)));
         }
         command
@@ -102,13 +110,49 @@ impl Plan {
         format!("127.0.0.1:{}", self.door)
     }
 
+    /// The databases of [`Part::SERVICES`].
+    fn database_urls(&self) -> [&str; 3] {
+        let urls = &self.databases;
+        [&urls.stock, &urls.account, &urls.order]
+    }
+
+    /// The address and the database of the proxy at this position in [`Part::PROXIES`].
+    fn proxied(&self, position: usize) -> (String, &str) {
+        let listen = format!("127.0.0.1:{}", self.sql_ports[position]);
+        (listen, self.database_urls()[position])
+    }
+
+    /// How the service at this position in [`Part::SERVICES`] reaches its database.
+    fn connection_string(&self, position: usize) -> String {
+        let (proxy, url) = self.proxied(position);
+        if !self.has_proxies() {
+            return url.to_owned();
+        }
+        let name = url.rsplit('/').next().unwrap_or_default();
+        format!("postgres://postgres@{proxy}/{name}?options=-c%20accede.xid%3Drequired")
+    }
+
+    fn proxy(&self, part: Part) -> Command {
+        let (listen, url) = self.proxied(part as usize - Part::PROXIES[0] as usize);
+        let mut command = Command::new(self.programs.join("accede"));
+        command
+            .args(["proxy", url, "--listen", &listen])
+            .args(["--http-listen", &self.listen(part)])
+            .args(["--coordinator", &self.coordinators()]);
+        command
+    }
+
     fn service(&self, part: Part) -> Command {
         let mut command;
         if let Some(clients) = self.clients {
-            command = clients.command(&self.programs);
+            let coordinator = match clients.flag() {
+                Some(_) => self.door(),
+                None => self.coordinators(),
+            };
+            command = clients.command(&self.programs, part);
             command
-                .args([part.name(), &self.listen(part)])
-                .env("COORDINATOR", self.door());
+                .arg(self.listen(part))
+                .env("COORDINATOR", coordinator);
         } else {
             command = Command::new(self.programs.join(format!("shop-{}", part.name())));
             command
@@ -120,16 +164,14 @@ impl Plan {
                 .env_remove("SHOP_BROKER")
                 .envs(self.broker.iter().map(|url| ("SHOP_BROKER", url)));
         }
-        let DatabaseUrls {
-            order,
-            stock,
-            account,
-        } = &self.databases;
-        for (service, database) in Part::SERVICES.into_iter().zip([stock, account, order]) {
+        for (position, service) in Part::SERVICES.into_iter().enumerate() {
             let name = service.name().to_uppercase();
             // A URL may hold a password: not where others can list it.
             if part == service {
-                command.env(format!("{name}_DATABASE_URL"), database);
+                command.env(
+                    format!("{name}_DATABASE_URL"),
+                    self.connection_string(position),
+                );
             } else if part == Part::Front {
                 command.env(format!("{name}_URL"), self.url(service));
             }
@@ -141,6 +183,7 @@ impl Plan {
         let mut command = match part.is_coordinator() {
             true => self.coordinator(part),
             false if part == Part::Gateway => Gateway::of(self).command(self)?,
+            false if part.is_proxy() => self.proxy(part),
             false => self.service(part),
         };
         command.current_dir(&self.home);
@@ -171,17 +214,12 @@ pub(crate) fn programs(clients: Option<Clients>, gateway: bool) -> Result<PathBu
     let folder = own
         .parent()
         .context("the demo's executable has no parent directory")?;
-    for program in [
-        "accede",
-        "shop-stock",
-        "shop-account",
-        "shop-order",
-        "shop-front",
-    ]
-    .into_iter()
-    .chain(gateway.then_some("shop-gateway"))
-    .chain(clients.map(Clients::folder))
-    {
+    let services = match clients {
+        Some(clients) => vec![clients.folder()],
+        None => vec!["shop-stock", "shop-account", "shop-order", "shop-front"],
+    };
+    let gateway = gateway.then_some("shop-gateway");
+    for program in ["accede"].into_iter().chain(services).chain(gateway) {
         ensure!(
             folder.join(program).exists(),
             "{program} is not in {}; run ./dev demo, which builds it",

@@ -30,6 +30,7 @@ use crate::{
     process::Process,
     report::Progress,
     server,
+    side_effects::SideEffects,
     wait::until,
 };
 
@@ -46,6 +47,9 @@ pub(crate) enum Part {
     /// The other two coordinators of a cluster.
     Second,
     Third,
+    StockProxy,
+    AccountProxy,
+    OrderProxy,
     Stock,
     Account,
     Order,
@@ -54,10 +58,13 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Coordinator,
         Self::Second,
         Self::Third,
+        Self::StockProxy,
+        Self::AccountProxy,
+        Self::OrderProxy,
         Self::Stock,
         Self::Account,
         Self::Order,
@@ -66,6 +73,8 @@ impl Part {
     ];
     /// The services with a database.
     pub(crate) const SERVICES: [Self; 3] = [Self::Stock, Self::Account, Self::Order];
+    /// The proxies of those services, in the polyglot shop.
+    pub(crate) const PROXIES: [Self; 3] = [Self::StockProxy, Self::AccountProxy, Self::OrderProxy];
 
     pub(crate) const MEMBERS: [Self; 3] = [Self::Coordinator, Self::Second, Self::Third];
 
@@ -73,11 +82,18 @@ impl Part {
         Self::MEMBERS.contains(&self)
     }
 
+    pub(crate) fn is_proxy(self) -> bool {
+        Self::PROXIES.contains(&self)
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Coordinator => "coordinator",
             Self::Second => "coordinator-2",
             Self::Third => "coordinator-3",
+            Self::StockProxy => "stock-proxy",
+            Self::AccountProxy => "account-proxy",
+            Self::OrderProxy => "order-proxy",
             Self::Stock => "stock",
             Self::Account => "account",
             Self::Order => "order",
@@ -98,6 +114,8 @@ pub(crate) struct Shop {
     pub(crate) kind: DatabaseKind,
     pub(crate) mode: ShopMode,
     pub(crate) clients: Option<Clients>,
+    /// Only the polyglot shop has cascades and triggers.
+    pub(crate) side_effects: Option<SideEffects>,
     own_databases: bool,
     // Fields drop in this order: the server after its clients, the files last.
     server: Option<Process>,
@@ -143,6 +161,7 @@ impl Shop {
             gateway: chosen.gateway,
             door: free_port()?,
             ports: free_ports()?,
+            sql_ports: free_ports()?,
             cluster: match chosen.cluster {
                 true => Some(Cluster::start().await?),
                 false => None,
@@ -172,6 +191,7 @@ impl Shop {
             kind: chosen.kind,
             mode: chosen.mode,
             clients: chosen.clients,
+            side_effects: None,
             own_databases,
             databases,
             server,
@@ -190,12 +210,21 @@ impl Shop {
         let databases = &self.plan.databases;
         if let Some(clients) = self.clients {
             self.databases
-                .create_tables(self.kind, clients.table())
+                .create_tables(self.kind, clients.tables())
                 .await?;
-        } else {
-            for url in [&databases.order, &databases.stock, &databases.account] {
-                self.plan.create_schema(url).await?;
+        }
+        let verbs: &[&str] = match self.clients {
+            None => &["create"],
+            Some(Clients::Polyglot) => &["create", "capture"],
+            Some(Clients::Seata | Clients::Dtm) => &[],
+        };
+        for url in [&databases.order, &databases.stock, &databases.account] {
+            for verb in verbs {
+                self.plan.schema(verb, url).await?;
             }
+        }
+        if self.plan.has_proxies() {
+            self.side_effects = Some(SideEffects::before_orders(&self.databases).await?);
         }
         // The services need not wait for the coordinator, so all start concurrently.
         progress.doing("starting the coordinator and the services");
@@ -206,6 +235,14 @@ impl Shop {
             self.ready(part).await?;
         }
         self.databases.fill().await
+    }
+
+    /// The processes that run phase two in the databases.
+    pub(crate) fn agents(&self) -> [Part; 3] {
+        match self.plan.has_proxies() {
+            true => Part::PROXIES,
+            false => Part::SERVICES,
+        }
     }
 
     fn process(&mut self, part: Part) -> Result<&mut Process> {
@@ -236,9 +273,10 @@ impl Shop {
                     return gateway.metrics().await.map(drop);
                 }
                 if speaks_json {
+                    let path = if part.is_proxy() { "readyz" } else { "health" };
                     let answer = front::http()
                         .build()?
-                        .get(format!("{url}/health"))
+                        .get(format!("{url}/{path}"))
                         .send()
                         .await?;
                     return Ok(answer.error_for_status().map(drop)?);

@@ -5,7 +5,9 @@ use anyhow::{Result, ensure};
 use shop_api::{mode::ShopMode, v1::Item};
 use tonic::Code;
 
-use super::{Placing, item, last_step, rolled_back, settled, settled_as, written_down};
+use super::{
+    Placing, checked_books, item, last_step, rolled_back, settled, settled_as, written_down,
+};
 use crate::{
     books::{Books, CUP, POOR_USER, SEAT, TEAPOT},
     operator::is_observers,
@@ -17,7 +19,8 @@ use crate::{
 const PATIENCE_MS: u32 = 6_000;
 
 /// The stock service dies with its branch committed locally; then the account
-/// has too little money. Stock's branch can be undone only once it is back.
+/// has too little money. Stock's branch can be undone only once it is back,
+/// unless a proxy is its agent.
 pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 2), item(SEAT, 1)];
@@ -31,6 +34,12 @@ pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     placing
         .refused(Code::FailedPrecondition, "not enough money")
         .await?;
+    if shop.agents() == Part::PROXIES {
+        rolled_back(shop, &xid).await?;
+        settled_as(shop, before).await?;
+        shop.mend().await?;
+        return Ok("its proxy rolled back while the service was down".to_owned());
+    }
     let detail = shop.operator.until_stands(&xid, Stand::RollingBack).await?;
     // Where money is frozen the account's branch is there before it refuses. An observer's are not
     // what this is about.
@@ -61,7 +70,7 @@ pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     Ok("rolled back automatically after the service restarted".to_owned())
 }
 
-/// The services are frozen with all branches done, so nobody can acknowledge
+/// The agents are frozen with all branches done, so nobody can acknowledge
 /// phase two; commit is decided, the coordinator dies and comes back.
 pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
@@ -74,7 +83,7 @@ pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     let held = placing.watch.reach(done).await?;
     let xid = held.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
-    for part in Part::SERVICES {
+    for part in shop.agents() {
         shop.freeze(part)?;
     }
     drop(held);
@@ -95,14 +104,14 @@ pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     );
     ensure!(
         shop.databases.nothing_left().await.is_err(),
-        "phase two ran before the services resumed"
+        "phase two ran before the agents resumed"
     );
-    for part in Part::SERVICES {
+    for part in shop.agents() {
         shop.thaw(part)?;
     }
     shop.operator.until_stands(&xid, Stand::Committed).await?;
     settled_as(shop, before.with("coordinator-killed", 2, &items)).await?;
-    for part in Part::SERVICES {
+    for part in shop.agents() {
         shop.ready(part).await?;
     }
     shop.ready(Part::Front).await?;
@@ -158,6 +167,10 @@ pub(super) async fn front(shop: &mut Shop) -> Result<String> {
     let held = placing.watch.reach(done).await?;
     let xid = held.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
+    if shop.side_effects.is_some() {
+        // The cascades and triggers of all three databases have written what must be undone.
+        checked_books(shop).await?;
+    }
     shop.kill(Part::Front)?;
     drop(held);
     ensure!(

@@ -7,6 +7,7 @@ mod hot_product;
 mod killed;
 mod message;
 mod plain;
+mod proxy;
 
 use std::{future::Future, pin::Pin, time::Duration};
 
@@ -39,14 +40,29 @@ pub(crate) struct Scenario {
     pub(crate) run: fn(&mut Shop) -> Story<'_>,
 }
 
+/// Which processes run besides one coordinator and the services.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    Plain,
+    Cluster,
+    Gateway,
+    Proxies,
+}
+
+impl Layout {
+    pub(crate) const ALL: [Self; 4] = [Self::Plain, Self::Cluster, Self::Gateway, Self::Proxies];
+}
+
 /// Those of a mode, in the order in which they run.
-pub(crate) fn of(mode: ShopMode, on_cluster: bool, behind_gateway: bool) -> &'static [Scenario] {
-    match mode {
-        _ if on_cluster => &cluster::ALL,
-        _ if behind_gateway => &gateway::ALL,
-        ShopMode::Message => &message::ALL,
+pub(crate) fn of(mode: ShopMode, layout: Layout) -> Vec<&'static Scenario> {
+    let common: &[Scenario] = match (layout, mode) {
+        (Layout::Cluster, _) => &cluster::ALL,
+        (Layout::Gateway, _) => &gateway::ALL,
+        (_, ShopMode::Message) => &message::ALL,
         _ => &ALL,
-    }
+    };
+    let further = (layout == Layout::Proxies).then_some(&proxy::KILLED);
+    common.iter().chain(further).collect()
 }
 
 const COMMITTED: Scenario = Scenario {
@@ -194,12 +210,20 @@ pub(crate) async fn settled(shop: &Shop) -> Result<Books> {
         async || {
             shop.operator.nothing_open().await?;
             shop.databases.nothing_left().await?;
-            let books = shop.databases.read().await?;
-            books.check()?;
-            Ok(books)
+            checked_books(shop).await
         },
     )
     .await
+}
+
+/// Reads the books, and fails unless they hold only whole orders.
+async fn checked_books(shop: &Shop) -> Result<Books> {
+    let books = shop.databases.read().await?;
+    books.check()?;
+    if let Some(side_effects) = &shop.side_effects {
+        side_effects.check(&shop.databases, &books).await?;
+    }
+    Ok(books)
 }
 
 /// Everything is settled and the books are these.

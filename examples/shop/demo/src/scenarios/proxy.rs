@@ -1,0 +1,70 @@
+//! A scenario that kills each service's `accede proxy` with SIGKILL in the middle of an order.
+
+use accede_proto::v1::Status as Stand;
+use anyhow::{Result, ensure};
+use tonic::Code;
+
+use super::{Placing, Scenario, item, last_step, rolled_back, settled, settled_as};
+use crate::{
+    books::{CUP, TEAPOT},
+    shop::{Part, Shop},
+};
+
+pub(super) const KILLED: Scenario = Scenario {
+    name: "proxy-killed",
+    about: "each service's proxy is killed in the middle of an order",
+    run: |shop| Box::pin(run(shop)),
+};
+
+async fn run(shop: &mut Shop) -> Result<String> {
+    // These customers have no order yet, so the cascades have rows to delete.
+    for (proxy, user) in Part::PROXIES.into_iter().zip(10..) {
+        before_the_next_step(shop, proxy, user).await?;
+    }
+    after_the_last_step(shop, 13).await?;
+    Ok("3 unfinished orders rolled back, and 1 finished order committed".to_owned())
+}
+
+/// The order has taken its first product, and still needs every service.
+async fn before_the_next_step(shop: &mut Shop, proxy: Part, user: i64) -> Result<()> {
+    let before = settled(shop).await?;
+    let items = [item(TEAPOT, 1), item(CUP, 2)];
+    let mut placing = Placing::start(shop, proxy.name(), user, &items);
+    let held = placing.watch.reach(1).await?;
+    let xid = held.step.xid.clone();
+    shop.operator.until_done(&xid, 1).await?;
+    shop.kill(proxy)?;
+    drop(held);
+    placing.refused(Code::Aborted, "").await?;
+    if proxy == Part::StockProxy {
+        shop.operator.until_stands(&xid, Stand::RollingBack).await?;
+        let middle = shop.databases.read().await?;
+        ensure!(
+            middle.stock[&TEAPOT.number] == before.stock[&TEAPOT.number] - 1,
+            "the stock change was undone while its proxy was down"
+        );
+    }
+    shop.mend().await?;
+    rolled_back(shop, &xid).await?;
+    settled_as(shop, before).await
+}
+
+/// All branches are done, so the order commits without any proxy. It gets that far only if every
+/// service has reconnected since the last kills.
+async fn after_the_last_step(shop: &mut Shop, user: i64) -> Result<()> {
+    let before = settled(shop).await?;
+    let items = [item(TEAPOT, 1), item(CUP, 2)];
+    let mut placing = Placing::start(shop, "proxies", user, &items);
+    let done = last_step(shop, &items);
+    let held = placing.watch.reach(done).await?;
+    let xid = held.step.xid.clone();
+    shop.operator.until_done(&xid, done).await?;
+    for proxy in Part::PROXIES {
+        shop.kill(proxy)?;
+    }
+    drop(held);
+    placing.ordered().await?;
+    shop.mend().await?;
+    shop.operator.until_stands(&xid, Stand::Committed).await?;
+    settled_as(shop, before.with("proxies", user, &items)).await
+}

@@ -1,0 +1,171 @@
+//! Checks the rows that cascades and triggers write in the polyglot shop.
+//!
+//! No service names these tables in its SQL. Their content follows from the orders, so a rollback
+//! that misses them, or that fires a trigger again, leaves a difference.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+
+use crate::{books::Books, databases::Databases, shop::Part};
+
+/// Tables that lose rows to a cascade. Each query returns the user and the product whose order
+/// deletes a row, with 0 for any product, and the row with its parent as text.
+const CASCADES: [(Part, &str, &str); 3] = [
+    (
+        Part::Stock,
+        "alerts",
+        "SELECT user_id, product, concat(w, a) FROM watches w JOIN alerts a ON a.watch_id = w.id",
+    ),
+    (
+        Part::Account,
+        "coupons",
+        "SELECT user_id, 0::bigint, concat(w, c) FROM welcome_offers w JOIN coupons c USING (user_id)",
+    ),
+    (
+        Part::Order,
+        "cart_items",
+        "SELECT user_id, 0::bigint, concat(c, i) FROM carts c JOIN cart_items i USING (user_id)",
+    ),
+];
+
+type CascadeRow = (i64, i64, String);
+
+/// The rows of each of [`CASCADES`] before the first order.
+pub(crate) struct SideEffects(Vec<Vec<CascadeRow>>);
+
+impl SideEffects {
+    pub(crate) async fn before_orders(databases: &Databases) -> Result<Self> {
+        let mut all = Vec::new();
+        for (service, table, sql) in CASCADES {
+            let rows = databases.of(service).rows(sql).await?;
+            ensure!(!rows.is_empty(), "{table} has no rows to delete");
+            all.push(rows);
+        }
+        Ok(Self(all))
+    }
+
+    /// Fails unless the tables hold exactly what the orders in `books` have left.
+    pub(crate) async fn check(&self, databases: &Databases, books: &Books) -> Result<()> {
+        for ((service, table, sql), initial) in CASCADES.into_iter().zip(&self.0) {
+            let kept = initial
+                .iter()
+                .filter(|(user, product, _)| !has_ordered(books, *user, *product));
+            let found = databases.of(service).rows(sql).await?;
+            same_rows(table, kept.cloned().collect(), found)?;
+        }
+        for (service, table, columns, expected) in written_by_triggers(books) {
+            let sql = format!("SELECT {columns} FROM {table}");
+            same_rows(table, expected, databases.of(service).rows(&sql).await?)?;
+        }
+        Ok(())
+    }
+}
+
+fn has_ordered(books: &Books, user: i64, product: i64) -> bool {
+    let orders = books.orders.values().filter(|order| order.user == user);
+    let mut items = orders.flat_map(|order| &order.items);
+    items.any(|(ordered, _)| product == 0 || product == *ordered)
+}
+
+/// A table, two of its columns, and the rows that they must hold.
+type Written = (Part, &'static str, &'static str, Vec<(i64, i64)>);
+
+fn written_by_triggers(books: &Books) -> [Written; 3] {
+    let (mut movements, mut ledger, mut points) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for order in books.orders.values() {
+        ledger.push((order.user, -order.paid));
+        for &(product, count) in &order.items {
+            movements.push((product, -count));
+            *points.entry(order.user).or_insert(0) += count;
+        }
+    }
+    let loyalty = points.into_iter().collect();
+    [
+        (Part::Stock, "movements", "product, change", movements),
+        (Part::Account, "ledger", "user_id, change", ledger),
+        (Part::Order, "loyalty", "user_id, points", loyalty),
+    ]
+}
+
+/// Compares rows in any order. Duplicates count.
+fn same_rows<T: Ord + std::fmt::Debug>(table: &str, expected: Vec<T>, found: Vec<T>) -> Result<()> {
+    let mut surplus = BTreeMap::new();
+    for (rows, sign) in [(expected, -1), (found, 1)] {
+        for row in rows {
+            *surplus.entry(row).or_insert(0) += sign;
+        }
+    }
+    match surplus.into_iter().find(|(_, count)| *count != 0) {
+        None => Ok(()),
+        Some((row, ..0)) => bail!("{table} lacks the row {row:?}"),
+        Some((row, _)) => bail!("{table} has the row {row:?}, which no order explains"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shop_api::{database::DatabaseKind, mode::ShopMode};
+
+    use super::*;
+    use crate::{clients::Clients, databases::tests::TemporaryServer};
+
+    #[tokio::test]
+    async fn an_undo_that_misses_a_cascade_or_a_trigger_is_found() {
+        let kind = DatabaseKind::Postgres;
+        let server = TemporaryServer::start(kind).await;
+        let databases = Databases::connect(&server.urls, ShopMode::At)
+            .await
+            .unwrap();
+        let tables = Clients::Polyglot.tables();
+        databases.create_tables(kind, tables).await.unwrap();
+        databases.fill().await.unwrap();
+        let side_effects = SideEffects::before_orders(&databases).await.unwrap();
+        let books = databases.read().await.unwrap();
+        side_effects.check(&databases, &books).await.unwrap();
+        // Each is changed and changed back as a naive undo would. The tables that are checked last
+        // come first, so that each mistake is the first one found.
+        for (service, sql, expected) in [
+            (
+                Part::Order,
+                "INSERT INTO orders VALUES (1, 'a', 7, 0); \
+                 INSERT INTO order_items VALUES (1, 1, 1, 2); \
+                 DELETE FROM order_items; DELETE FROM orders",
+                "loyalty has the row (7, 2)",
+            ),
+            (
+                Part::Account,
+                "UPDATE accounts SET balance = balance - 5 WHERE user_id = 7; \
+                 UPDATE accounts SET balance = balance + 5 WHERE user_id = 7",
+                "ledger has the row (7, -5)",
+            ),
+            (
+                Part::Stock,
+                "UPDATE stock SET count = count - 2 WHERE product = 1; \
+                 UPDATE stock SET count = count + 2 WHERE product = 1",
+                "movements has the row (1, -2)",
+            ),
+            (
+                Part::Order,
+                "DELETE FROM carts WHERE user_id = 7; INSERT INTO carts VALUES (7)",
+                "cart_items lacks the row (7, 0",
+            ),
+            (
+                Part::Account,
+                "DELETE FROM welcome_offers WHERE user_id = 7; INSERT INTO welcome_offers VALUES (7)",
+                "coupons lacks the row (7, 0",
+            ),
+            (
+                Part::Stock,
+                "DELETE FROM watches WHERE user_id = 7 AND product = 1; \
+                 INSERT INTO watches (user_id, product) VALUES (7, 1)",
+                "alerts lacks the row (7, 1",
+            ),
+        ] {
+            databases.of(service).execute(sql.to_owned()).await.unwrap();
+            assert_eq!(databases.read().await.unwrap(), books);
+            let error = side_effects.check(&databases, &books).await.unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"gorm.io/gorm"
+	"gorm.io/gorm/clause"
+)
+
+const attempts = 5
+
+var errNotEnoughMoney = errors.New("not enough money")
+
+type payment struct {
+	User int64 `json:"user"`
+	Paid int64 `json:"paid"`
+}
+
+type account struct {
+	UserID  int64 `gorm:"primaryKey"`
+	Balance int64
+}
+
+type welcomeOffer struct {
+	UserID int64 `gorm:"primaryKey"`
+}
+
+// Returns the new balance. A trigger adds the payment to the ledger, and a cascade deletes the
+// offer's coupons. A global rollback undoes both.
+func debit(db *gorm.DB, p payment) (int64, error) {
+	var debited account
+	err := inTransaction(db, func(tx *gorm.DB) error {
+		debited = account{}
+		update := tx.Model(&debited).Clauses(clause.Returning{}).
+			Where("user_id = ? AND balance >= ?", p.User, p.Paid).
+			Update("balance", gorm.Expr("balance - ?", p.Paid))
+		if update.Error != nil {
+			return update.Error
+		}
+		if update.RowsAffected == 0 {
+			return fmt.Errorf("%w in the account of user %d", errNotEnoughMoney, p.User)
+		}
+		return tx.Delete(&welcomeOffer{}, p.User).Error
+	})
+	return debited.Balance, err
+}
+
+// Runs a local transaction, and repeats it after SQLSTATE 40001. The proxy returns that when the
+// transaction has written a row that another global transaction must restore.
+func inTransaction(db *gorm.DB, work func(*gorm.DB) error) error {
+	for attempt := 1; ; attempt++ {
+		err := db.Transaction(work)
+		var failure *pgconn.PgError
+		if attempt == attempts || !errors.As(err, &failure) || failure.Code != "40001" {
+			return err
+		}
+		time.Sleep(rand.N(time.Duration(attempt) * 20 * time.Millisecond))
+	}
+}

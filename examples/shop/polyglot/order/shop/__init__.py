@@ -1,0 +1,1 @@
+"""The front and the order service: one Django project, which the demo runs twice."""

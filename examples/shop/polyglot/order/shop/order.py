@@ -1,0 +1,47 @@
+"""The order service. Its code is plain Django; settings.py connects it to Accede."""
+
+import itertools
+import random
+import time
+from http import HTTPStatus
+
+from django.db import Error, transaction
+from psycopg.errors import SerializationFailure, UniqueViolation
+
+from shop.models import Cart, Order, OrderItem
+from shop.web import OrderRequest, RefusalError, routes
+
+ATTEMPTS = 5
+
+
+@transaction.atomic
+def save(request: OrderRequest) -> int:
+    """A trigger awards points, and a cascade empties the cart. A global rollback undoes both."""
+    order = Order.objects.create(
+        reference=request["reference"], user_id=request["user"], paid=request["paid"]
+    )
+    OrderItem.objects.bulk_create(
+        OrderItem(order=order, position=position, **item)
+        for position, item in enumerate(request["items"], 1)
+    )
+    Cart.objects.filter(user_id=request["user"]).delete()
+    return order.id
+
+
+def create(request: OrderRequest) -> int:
+    """Repeats the local transaction after SQLSTATE 40001, and returns the order's id."""
+    attempts = itertools.count(1)
+    while True:
+        try:
+            return save(request)
+        except Error as error:
+            if isinstance(error.__cause__, UniqueViolation):
+                text = f"order {request['reference']} already exists"
+                raise RefusalError(HTTPStatus.CONFLICT, text) from error
+            attempt = next(attempts)
+            if attempt == ATTEMPTS or not isinstance(error.__cause__, SerializationFailure):
+                raise RefusalError(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
+            time.sleep(random.uniform(0, 0.02 * attempt))
+
+
+urlpatterns = routes("", create)
