@@ -122,6 +122,8 @@ class Recipes(unittest.TestCase):
         with self.load:
             recipe("Change the number of members")
         self.has_voters(5)
+        with self.assertRaisesRegex(CommandError, "still vote"):
+            shell(f"{UPGRADE} --set members=3")
         recipe("Change the number of members", 1)
         self.has_voters(3)
 

@@ -46,5 +46,9 @@
   {{- if and (eq (int $values.members) 1) (gt $before 1) }}
     {{- fail "a cluster cannot shrink to one member; keep members at 3 or 5" }}
   {{- end }}
+  {{- /* Stopped voters still count toward the quorum, which the rolling update would then lose. */}}
+  {{- if gt (dig "status" "readyReplicas" 0 . | int) (int $values.members) }}
+    {{- fail "the members that would be stopped still vote; run `accede cluster remove` for each of them first" }}
+  {{- end }}
 {{- end }}
 {{- end }}
