@@ -170,6 +170,9 @@ impl WallTime {
     /// 2026-01-01 00:00 UTC, the epoch of XID timestamps.
     pub const XID_EPOCH: Self = Self(1_767_225_600_000);
 
+    /// The latest time that a clock is believed to show, in November 2060.
+    pub const LATEST_BELIEVED: Self = Self(Self::XID_EPOCH.0 + crate::worker::LATEST_BELIEVED_MS);
+
     /// Returns the milliseconds since the XID epoch, saturating at 0.
     #[must_use]
     pub const fn since_xid_epoch(self) -> u64 {

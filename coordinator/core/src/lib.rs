@@ -46,6 +46,7 @@ mod row_lock;
 mod runs;
 mod saga;
 mod snapshot;
+mod spoilt;
 mod state;
 mod status;
 mod subscription;

@@ -15,15 +15,50 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Wall time, for display and lease floors only.
+/// Wall time, for display and lease floors only. Ranges of XIDs follow it and never move back, so
+/// it is never later than [`WallTime::LATEST_BELIEVED`].
 #[expect(
     clippy::disallowed_methods,
     reason = "the one clock reader of this crate"
 )]
 pub(crate) fn wall() -> WallTime {
+    static READINGS: Mutex<Readings> = Mutex::new(Readings::NONE);
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let ms = since.map_or(0, |since| since.as_millis());
-    WallTime(u64::try_from(ms).unwrap_or(u64::MAX))
+    let shown = WallTime(since.map_or(0, millis));
+    READINGS.lock().believe(shown, now())
+}
+
+/// What the system clock has shown.
+struct Readings {
+    last_believed: Option<(WallTime, Instant)>,
+    is_wrong: bool,
+}
+
+impl Readings {
+    const NONE: Self = Self {
+        last_believed: None,
+        is_wrong: false,
+    };
+
+    fn believe(&mut self, shown: WallTime, now: Instant) -> WallTime {
+        let was_wrong = std::mem::replace(&mut self.is_wrong, shown > WallTime::LATEST_BELIEVED);
+        if !self.is_wrong {
+            self.last_believed = Some((shown, now));
+            return shown;
+        }
+        if !was_wrong {
+            tracing::warn!(
+                unix_ms = shown.0,
+                "the system clock is beyond the year 2060 and is ignored; set it right"
+            );
+        }
+        // Without an earlier reading, only the latest time is sure not to repeat a token after a
+        // restore.
+        let estimate = self.last_believed.map_or(shown, |(wall, at)| {
+            WallTime(wall.0 + millis(now.saturating_duration_since(at)))
+        });
+        estimate.min(WallTime::LATEST_BELIEVED)
+    }
 }
 
 /// A moment by both clocks.

@@ -146,11 +146,18 @@ impl OwnWorker {
         Ok(())
     }
 
-    /// Renews the lease whenever this daemon leads: its end would roll back what is open.
+    /// Renews the lease whenever this daemon leads: its end would roll back what is open. The same
+    /// goes for the leases that keep spoilt worker ids from clients.
     async fn keep_alive(self: Arc<Self>) {
         let mut office = self.hub.office_changes();
         loop {
             let is_ours = self.hub.office().is_some() && self.hub.state.read().has_lease(PROCESS);
+            if self.hub.office().is_some() {
+                // Before the renewal, which replaces a spoilt id of its own.
+                let commands = self.hub.state.read().set_spoilt_workers_aside();
+                let job = |command| Job::Command(command, ReplyTo::Nobody);
+                self.hub.intake.submit(commands.into_iter().map(job));
+            }
             if is_ours && let Err(refusal) = self.renew().await {
                 tracing::debug!(reason = %refusal.message, "could not renew the lease for unary calls");
             }
@@ -179,7 +186,9 @@ impl Maker {
         // The parts above the worker, counted as one number.
         let from_time = wall.since_xid_epoch().max(lease.floor_ms) << Self::SEQUENCE_BITS;
         let begun = lease.begun_through.map_or(0, Xid::get);
-        let after = self.last.max(begun) >> Self::WORKER_BITS;
+        // The range of another worker id may have been far ahead of this one's.
+        let last = Xid::new(self.last).filter(|last| last.worker() == lease.worker);
+        let after = last.map_or(0, Xid::get).max(begun) >> Self::WORKER_BITS;
         let next = from_time.max(after + 1);
         if next >> Self::SEQUENCE_BITS >= lease.ceiling_ms {
             return None;

@@ -1,5 +1,7 @@
 //! Runs members on separate hosts with TLS, and injects network, disk and clock faults.
 
+mod wrong_clock;
+
 use std::{env, fs, path::PathBuf, process::Command, time::Duration};
 
 use accede_tests::{clock, daemon::binary, setting};

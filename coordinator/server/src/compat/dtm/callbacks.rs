@@ -69,7 +69,9 @@ impl Call {
             not_before_ms: if wait_ms == 0 {
                 0
             } else {
-                transaction.began_wall().0.saturating_add(wait_ms)
+                // Nor must one that was far ahead at the begin make the wait longer.
+                let began = transaction.began_wall().min(clock::wall());
+                began.0.saturating_add(wait_ms)
             },
         })
     }

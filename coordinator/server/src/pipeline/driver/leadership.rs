@@ -44,7 +44,9 @@ impl Driver {
     pub(super) async fn propose_office(&mut self) {
         self.follow_the_log();
         let retention = self.hub.config.retention();
-        let commands = TakeOffice { retention }.with_level();
+        let mut commands = Vec::from(TakeOffice { retention }.with_level());
+        // In the same entry, so that no client gets such an id first.
+        commands.extend(self.hub.state.read().set_spoilt_workers_aside());
         self.propose(&commands, Vec::new(), Vec::new(), Kind::TakeOffice)
             .await;
     }
