@@ -8,6 +8,8 @@ pub mod callback;
 pub mod cloud_event;
 pub mod header;
 pub mod message;
+#[doc(hidden)]
+pub mod text_file;
 mod trace;
 mod xid;
 

@@ -144,6 +144,12 @@ func TestTokenFileCanBeRotated(t *testing.T) {
 	equal(t, strings.Contains(text, "outdated-secret"), false)
 	check(t, os.WriteFile(file, []byte(os.Getenv("ACCEDE_TEST_TOKEN")+"\n"), 0o600))
 	check(t, client.Transaction(t.Context(), "secure", nothing))
+	utf16 := []byte{0xff, 0xfe}
+	for _, letter := range []byte(os.Getenv("ACCEDE_TEST_TOKEN") + "\r\n") {
+		utf16 = append(utf16, letter, 0)
+	}
+	check(t, os.WriteFile(file, utf16, 0o600))
+	check(t, client.Transaction(t.Context(), "secure", nothing))
 }
 
 func TestClientCertificate(t *testing.T) {

@@ -94,10 +94,12 @@ function isLoopback({ hostname }: URL): boolean {
 
 async function read(what: string, file: string | undefined): Promise<string | undefined> {
   if (!file) return undefined;
-  const text = await readFile(file, "utf8").catch((error: unknown) => {
+  const bytes = await readFile(file).catch((error: unknown) => {
     // Not the file's name: people put the secret itself where its file belongs.
     const { code } = error as NodeJS.ErrnoException;
     throw new Error(`cannot read the client's ${what} file: ${String(code)}`);
   });
-  return text.replace(/^\uFEFF/, "");
+  // Windows PowerShell writes UTF-16. Neither byte of its byte order mark occurs in UTF-8.
+  const encoding = bytes[0] === 0xff ? "utf-16le" : bytes[0] === 0xfe ? "utf-16be" : "utf-8";
+  return new TextDecoder(encoding).decode(bytes);
 }

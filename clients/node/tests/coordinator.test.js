@@ -100,6 +100,8 @@ test("TLS works with a token, and a token file is read anew", async () => {
   await assert.rejects(coordinator.transaction("test", assert.fail), BeginError);
   writeFileSync(tokenFile, `\uFEFF${token}\r\n`);
   await coordinator.transaction("test", () => {});
+  writeFileSync(tokenFile, `\uFEFF${token}\r\n`, "utf16le");
+  await coordinator.transaction("test", () => {});
 });
 
 test("bad credentials are explained without the secret", async () => {

@@ -104,8 +104,9 @@ def test_a_token_file_is_read_again(tmp_path):
     with pytest.raises(accede.CannotBeginError, match="401") as raised:
         commit(coordinator)
     assert "wrong-secret" not in str(raised.value)
-    file.write_text(f"\ufeff{TOKEN}\r\n", "utf-8")
-    commit(coordinator)
+    for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
+        file.write_text(f"\ufeff{TOKEN}\r\n", encoding)
+        commit(coordinator)
 
 
 def test_an_unknown_certificate_authority_is_refused(monkeypatch):

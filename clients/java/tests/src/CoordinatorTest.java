@@ -161,6 +161,8 @@ class CoordinatorTest {
         assertFalse(message.contains("outdated-secret"));
         Files.writeString(file, TOKEN + "\n");
         commit(accede);
+        Files.write(file, ("\ufeff" + TOKEN + "\r\n").getBytes("UTF-16LE"));
+        commit(accede);
     }
 
     @Test

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 import ssl
@@ -14,6 +15,12 @@ File = Union[str, "os.PathLike[str]"]
 
 class CredentialsError(Exception):
     """Names neither a secret nor its file, because people put one where the other belongs."""
+
+
+def _decode(content: bytes) -> str:
+    # Windows PowerShell writes UTF-16.
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")
 
 
 @dataclass(frozen=True)
@@ -30,7 +37,7 @@ class Credentials:
         token = self.token
         if self.token_file:
             try:
-                token = Path(self.token_file).read_text("utf-8-sig", errors="replace")
+                token = _decode(Path(self.token_file).read_bytes())
             except OSError as error:
                 raise CredentialsError(
                     f"cannot read the client's token file: {error.strerror}"

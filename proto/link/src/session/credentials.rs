@@ -112,9 +112,10 @@ impl Credentials {
 
 /// An error does not name the file: people put the secret itself where its file belongs.
 fn read(what: &str, file: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(file);
-    let text = text.map_err(|error| format!("cannot read the client's {what} file: {error}"))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    let bytes = std::fs::read(file);
+    let bytes = bytes.map_err(|error| format!("cannot read the client's {what} file: {error}"))?;
+    accede_proto::text_file::decode(&bytes)
+        .ok_or_else(|| format!("the client's {what} file is not text; save it as UTF-8"))
 }
 
 fn certificates(what: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

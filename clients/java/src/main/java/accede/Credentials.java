@@ -93,7 +93,10 @@ final class Credentials {
     /** The error has neither the path nor a cause, because people put the secret itself where its file belongs. */
     private static String read(String what, Path file) throws IOException {
         try {
-            return Files.readString(file).replace("\ufeff", "");
+            byte[] bytes = Files.readAllBytes(file);
+            // Windows PowerShell writes UTF-16. Neither byte of its byte order mark occurs in UTF-8.
+            boolean isUtf16 = bytes.length > 0 && (bytes[0] == (byte) 0xff || bytes[0] == (byte) 0xfe);
+            return new String(bytes, isUtf16 ? StandardCharsets.UTF_16 : StandardCharsets.UTF_8).replace("\ufeff", "");
         } catch (IOException error) {
             throw new IOException("cannot read the client's " + what + " file: " + error.getClass().getSimpleName());
         }
