@@ -6,15 +6,13 @@ mod example;
 mod lock;
 mod message;
 mod proxy;
+mod repair;
 mod settings;
 mod subscription;
 
 use std::{path::PathBuf, time::Duration};
 
-use accede_proto::{
-    Xid,
-    v1::{RepairVerb, Status},
-};
+use accede_proto::{Xid, v1::Status};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
@@ -25,6 +23,7 @@ pub(crate) use self::{
     lock::{Lock, RowLocks, Run, Service},
     message::{AgentOf, Message, Relay, Which},
     proxy::{Proxy, ProxyMode},
+    repair::{Repair, Scope},
     subscription::{Remove, Subscription},
 };
 use crate::{client::Target, console, text, tx::Named, view};
@@ -190,13 +189,8 @@ Examples:
         /// The transaction id: 16 hex digits, or dtm: followed by its gid.
         xid: Named,
     },
-    /// Repair the stuck branches of a transaction. The operator and the reason are recorded.
-    #[command(after_help = "\
-`accede tx why XID` shows which verbs apply. No repair reverses the transaction's decision.
-
-Examples:
-  accede tx repair 000c1f40a2e00001 retry --by ann --reason 'the disk was replaced'
-  accede tx repair 000c1f40a2e00001 --branch 2 accept --by ann --reason 'stock was recounted'")]
+    /// Repair the stuck branches of one transaction or of many. The operator and the reason are
+    /// recorded.
     Repair(Repair),
     /// Begin a transaction and print its id, for scripts and experiments.
     #[command(after_help = "\
@@ -315,52 +309,10 @@ impl ValueEnum for StatusArg {
     }
 }
 
-/// `tx repair`.
-#[derive(Debug, Args)]
-pub(crate) struct Repair {
-    /// The transaction id: 16 hex digits.
-    pub(crate) xid: Xid,
-    /// The repair to perform.
-    pub(crate) verb: VerbArg,
-    /// Repair only this branch instead of all stuck ones.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) branch: Option<u32>,
-    /// The operator name to record.
-    #[arg(long, value_name = "WHO", value_parser = not_blank)]
-    pub(crate) by: String,
-    /// The reason to record.
-    #[arg(long, value_name = "TEXT", value_parser = not_blank)]
-    pub(crate) reason: String,
-}
-
 fn not_blank(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("it must not be empty, because it is recorded".to_owned()),
         text => Ok(text.to_owned()),
-    }
-}
-
-/// A verb of `tx repair`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum VerbArg {
-    /// Retry with a fresh retry budget.
-    Retry,
-    /// Undo the branch regardless of what its rows contain now.
-    Apply,
-    /// Keep the current rows and drop the undo record.
-    Accept,
-    /// End the transaction without this branch.
-    Skip,
-}
-
-impl From<VerbArg> for RepairVerb {
-    fn from(verb: VerbArg) -> Self {
-        match verb {
-            VerbArg::Retry => Self::Retry,
-            VerbArg::Apply => Self::Apply,
-            VerbArg::Accept => Self::Accept,
-            VerbArg::Skip => Self::Skip,
-        }
     }
 }
 

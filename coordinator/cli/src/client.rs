@@ -27,7 +27,7 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// How long the coordinator may take to answer.
 const ANSWER: Duration = Duration::from_secs(30);
 /// Largest answer, in bytes. It has room for a full list of transactions.
-const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
 /// Whom a command asks, and how.
 #[derive(Debug, Args)]

@@ -7,7 +7,8 @@ use std::{
     time::Duration,
 };
 
-use accede_link::session::normalize_addresses;
+use accede_link::session::{ConnectProblem, Credentials, Dialer, normalize_addresses};
+use accede_proto::v1::refusal::Code;
 use accede_tm_client::{Error, Lock, TransactionClient};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{
@@ -21,6 +22,7 @@ use crate::{args::Run, client::Target, failure::Failure, output::Output};
 
 const NOT_GOT: u8 = 75;
 const LOST: u8 = 76;
+const NOT_ALLOWED: u8 = 77;
 /// From SIGTERM to SIGKILL. A lock counts as lost 5 s before its lease can end.
 const TIME_TO_STOP: Duration = Duration::from_secs(3);
 
@@ -30,6 +32,10 @@ const TIME_TO_STOP: Duration = Duration::from_secs(3);
 /// With the exit code of a command that has failed, or one that tells what became of the lock.
 pub(crate) async fn run(what: Run, at: &Target, output: Output) -> Result<(), Failure> {
     let addresses = normalize_addresses(&at.addresses).map_err(Failure::usage)?;
+    // The session would take unusable credential files for an outage.
+    for address in &addresses {
+        Dialer::new(address, &Credentials::from_env()).map_err(Failure::usage)?;
+    }
     let builder = TransactionClient::builder(addresses.first().cloned().unwrap_or_default())
         .name("accede lock run");
     let client = addresses
@@ -59,10 +65,7 @@ async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
         None => request,
     };
     let lock = tokio::select! {
-        lock = request.into_future() => lock.map_err(|error| match error {
-            Error::InvalidOption { .. } => Failure::usage(error),
-            _ => Failure::Exit(NOT_GOT, error.to_string()),
-        })?,
+        lock = request.into_future() => lock.map_err(not_got)?,
         _ = signals.recv() => return Err(Failure::Exit(NOT_GOT, "a signal interrupted the wait for the lock".to_owned())),
     };
     let (token, program) = (lock.token(), what.command[0].display());
@@ -88,6 +91,30 @@ async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
             format!("{program} ended with {status}"),
         )),
     }
+}
+
+/// Scripts take [`NOT_GOT`] for "try again later", so it is not for what needs a person.
+fn not_got(error: Error) -> Failure {
+    let code = match &error {
+        Error::InvalidOption { .. } => return Failure::usage(error),
+        Error::Refused { refusal, .. }
+            if matches!(refusal.code, Code::Invalid | Code::TooLarge) =>
+        {
+            return Failure::usage(error);
+        }
+        Error::CannotBegin {
+            problem: Some(problem),
+            ..
+        } => match problem {
+            ConnectProblem::NotAccepted { .. } => NOT_ALLOWED,
+            ConnectProblem::Unreachable { reason, .. } if reason.contains("certificate") => {
+                NOT_ALLOWED
+            }
+            _ => NOT_GOT,
+        },
+        _ => NOT_GOT,
+    };
+    Failure::Exit(code, error.to_string())
 }
 
 /// `None`: the lock was lost. Nothing of the command runs afterwards.

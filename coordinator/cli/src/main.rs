@@ -3,6 +3,7 @@
 mod access;
 mod args;
 mod backup;
+mod bulk_repair;
 mod by_hand;
 mod check_config;
 mod client;
@@ -15,6 +16,7 @@ mod failure;
 mod file;
 mod lock;
 mod lock_run;
+mod log_text;
 mod manual;
 mod message;
 mod output;
@@ -30,7 +32,7 @@ mod view;
 
 use std::{io, process::ExitCode};
 
-use accede_explain::{text, why};
+use accede_explain::{escape, text, why};
 use clap::Parser as _;
 use mimalloc::MiMalloc;
 use serde::Serialize;
@@ -131,7 +133,13 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
 /// The sentence goes to stderr; with `--json` stdout ends with it as well. If neither can be
 /// written, the exit code still tells.
 fn report(failure: &Failure, output: Output) {
-    let _ = output::write_line(&mut io::stderr().lock(), &format!("accede: {failure}"));
+    let sentence = format!("accede: {failure}");
+    let sentence = match failure {
+        // It quotes only the user's own input, and may point at a place in a file.
+        Failure::Usage(_) => escape::lines(&sentence),
+        _ => escape::line(&sentence),
+    };
+    let _ = output::write_line(&mut io::stderr().lock(), &sentence);
     if output.json {
         let failed = Failed {
             error: failure.to_string(),

@@ -1,11 +1,17 @@
 //! Prints results as a table, or as JSON on the last line of stdout.
+//!
+//! Other people's text is escaped here: each cell of a table stays one line, and no result contains
+//! control characters but line feeds, tabs and the colours of a status.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::{
+    borrow::Cow,
+    io::{self, IsTerminal as _, Write},
+};
 
 use comfy_table::{Cell, Color, Table, presets::NOTHING};
 use serde::Serialize;
 
-use crate::failure::Failure;
+use crate::{escape, failure::Failure};
 
 /// How results are written.
 #[derive(Clone, Copy, Debug)]
@@ -31,24 +37,45 @@ impl Output {
     /// When stdout cannot be written; a reader that went away is no error.
     pub(crate) fn write(self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
         let line = if self.json {
-            serde_json::to_string(value).map_err(Failure::failed)?
+            escape::json(&serde_json::to_string(value).map_err(Failure::failed)?).into_owned()
+        } else if self.colour {
+            keeping_colours(text.trim_end())
         } else {
-            text.trim_end().to_owned()
+            escape::lines(text.trim_end()).into_owned()
         };
         write_line(&mut io::stdout().lock(), &line)
     }
 
     /// An empty table with these column titles.
     pub(crate) fn table(self, titles: &[&str]) -> Table {
-        let mut table = Table::new();
-        table.load_style(NOTHING).set_header(titles);
-        if self.colour {
-            table.enforce_styling();
-        } else {
-            table.force_no_tty();
-        }
+        let mut table = bare_table(self.colour);
+        table.set_header(titles);
         table
     }
+}
+
+fn bare_table(colour: bool) -> Table {
+    let mut table = Table::new();
+    table.load_style(NOTHING);
+    if colour {
+        table.enforce_styling();
+    } else {
+        table.force_no_tty();
+    }
+    table
+}
+
+/// Escapes all but the sequences that [`status_cell`] produces.
+fn keeping_colours(text: &str) -> String {
+    let colours = ["[38;5;9m", "[38;5;10m", "[38;5;11m", "[39m"];
+    let mut parts = text.split('\u{1b}');
+    let mut shown = escape::lines(parts.next().unwrap_or_default()).into_owned();
+    for part in parts {
+        let is_colour = colours.iter().any(|colour| part.starts_with(colour));
+        shown.push_str(if is_colour { "\u{1b}" } else { "\\u{1b}" });
+        shown.push_str(&escape::lines(part));
+    }
+    shown
 }
 
 /// Whether the user asked for no colours (<https://no-color.org>).
@@ -82,9 +109,20 @@ pub(crate) fn status_cell(status: &str) -> Cell {
     }
 }
 
-/// A table without the spaces that pad its last column.
+/// A table with its cells escaped, and without the spaces that pad its last column.
 pub(crate) fn trimmed(table: &Table) -> String {
-    let lines: Vec<String> = table.lines().map(|l| l.trim_end().to_owned()).collect();
+    let escaped = |cell: &Cell| match escape::line(&cell.content()) {
+        Cow::Borrowed(_) => cell.clone(),
+        Cow::Owned(text) => Cell::new(text),
+    };
+    let mut shown = bare_table(table.should_style());
+    if let Some(header) = table.header() {
+        shown.set_header(header.clone());
+    }
+    for row in table.row_iter() {
+        shown.add_row(row.cell_iter().map(escaped));
+    }
+    let lines: Vec<String> = shown.lines().map(|l| l.trim_end().to_owned()).collect();
     lines.join("\n")
 }
 
@@ -121,10 +159,13 @@ mod tests {
                 colour,
             }
             .table(&["status"]);
-            table.add_row([status_cell("stuck")]);
+            table.add_rows(["stuck", "active", "committed"].map(|word| [status_cell(word)]));
+            table.add_row(["\u{1b}[39m"]);
             trimmed(&table)
         };
         assert!(render(true).contains("\u{1b}["));
+        assert_eq!(keeping_colours(&render(true)), render(true));
+        assert_eq!(keeping_colours("\u{1b}[2J\r"), "\\u{1b}[2J\\r");
         assert!(!render(false).contains('\u{1b}'));
     }
 }

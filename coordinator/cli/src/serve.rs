@@ -20,6 +20,7 @@ use tracing_subscriber::EnvFilter;
 use crate::{
     console,
     failure::Failure,
+    log_text::{EscapedFields, EscapedJson},
     output::{self, Output},
     text,
 };
@@ -132,10 +133,10 @@ pub(crate) fn log_to_stderr(filter: &str, format: LogFormat) -> Result<(), Failu
         .with_env_filter(filter)
         .with_writer(io::stderr);
     let set = match format {
-        LogFormat::Json => log.json().try_init(),
+        LogFormat::Json => log.json().with_writer(|| EscapedJson).try_init(),
         LogFormat::Text => {
             let colour = io::stderr().is_terminal() && !output::no_colour();
-            log.with_ansi(colour).try_init()
+            log.with_ansi(colour).fmt_fields(EscapedFields).try_init()
         }
     };
     set.map_err(Failure::failed)

@@ -3,16 +3,16 @@
 use accede_proto::{
     Xid,
     v1::{
-        GetStatusRequest, GetTransactionRequest, ListTransactionsRequest, RepairRequest,
-        RepairVerb, Search, TransactionDetail, insight_client::InsightClient,
+        GetStatusRequest, GetTransactionRequest, ListTransactionsRequest, RepairRequest, Search,
+        TransactionDetail, insight_client::InsightClient,
     },
 };
 use serde::Serialize;
 use tonic::Status;
 
 use crate::{
-    args::{List, Repair, Tx},
-    by_hand,
+    args::{List, Repair, Scope, Tx},
+    bulk_repair, by_hand,
     client::Coordinator,
     failure::Failure,
     output::Output,
@@ -122,13 +122,17 @@ async fn detail(named: Named, from: &mut Coordinator) -> Result<TransactionDetai
 }
 
 async fn repair(what: Repair, mut from: Coordinator, output: Output) -> Result<(), Failure> {
-    let verb = RepairVerb::from(what.verb);
+    let (scope, verb) = what.scope_and_verb()?;
+    let Scope::One(xid) = scope else {
+        return bulk_repair::run(&what, verb, &from, output).await;
+    };
+    let (by, reason) = what.record(verb)?;
     let request = RepairRequest {
-        xid: what.xid.as_u64(),
+        xid: xid.as_u64(),
         branch: what.branch.unwrap_or(0),
         verb: verb.into(),
-        by: what.by,
-        reason: what.reason,
+        by,
+        reason,
     };
     let answer = from.operator.repair(request).await;
     let branches = answer
@@ -138,13 +142,11 @@ async fn repair(what: Repair, mut from: Coordinator, output: Output) -> Result<(
     let names: Vec<String> = branches.iter().map(|n| format!("branch {n}")).collect();
     let word = view::verb_word(verb);
     let text = format!(
-        "{word}: {} of transaction {}. Run `accede tx why {}` to follow its progress.",
-        text::list(&names),
-        what.xid,
-        what.xid
+        "{word}: {} of transaction {xid}. Run `accede tx why {xid}` to follow its progress.",
+        text::list(&names)
     );
     let repaired = Repaired {
-        xid: what.xid.to_string(),
+        xid: xid.to_string(),
         verb: word,
         branches,
     };

@@ -4,6 +4,7 @@
 //! and do only what the visitor could with `accede`, and they work the same inside the daemon and
 //! remotely.
 
+mod bulk_repair;
 mod clock;
 mod frame;
 mod limits;
@@ -79,6 +80,10 @@ where
         .route(
             "/console/repair",
             post(repair::repair).get(Redirect::to("/console")),
+        )
+        .route(
+            "/console/repairs",
+            get(bulk_repair::ask).post(bulk_repair::repair),
         )
         .route(
             "/console/login",

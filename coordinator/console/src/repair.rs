@@ -6,7 +6,10 @@ use accede_explain::{
 };
 use accede_proto::{
     Xid,
-    v1::{BranchDetail, DropMessageRequest, Mode, RepairRequest, RepairVerb, TransactionSummary},
+    v1::{
+        BranchDetail, DropMessageRequest, Mode, RepairRequest, RepairVerb, TransactionSummary,
+        Viewer,
+    },
 };
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
@@ -80,12 +83,32 @@ fn form(
                 }
             }
             .fields {
-                @if !rights.has_name { label { "Your name (recorded)" input name="by" required maxlength="40"; } }
-                label.wide { "Reason (recorded)" input name="reason" required maxlength="300" autocomplete="off"; }
+                (record_fields(rights))
                 button { "Repair branch " (branch.branch) }
             }
         }
     }
+}
+
+/// Who repairs, and why.
+pub(crate) fn record_fields(rights: Rights) -> Markup {
+    html! {
+        @if !rights.has_name { label { "Your name (recorded)" input name="by" required maxlength="40"; } }
+        label.wide { "Reason (recorded)" input name="reason" required maxlength="300" autocomplete="off"; }
+    }
+}
+
+/// Whoever is logged in cannot sign as somebody else.
+pub(crate) fn signer(viewer: &Viewer, typed: &str) -> String {
+    match viewer.name.as_str() {
+        "" => typed.trim().to_owned(),
+        login => login.to_owned(),
+    }
+}
+
+/// `Unspecified` for a word that is no verb.
+pub(crate) fn verb_of(word: &str) -> RepairVerb {
+    RepairVerb::from_str_name(&format!("REPAIR_VERB_{}", word.to_uppercase())).unwrap_or_default()
 }
 
 #[derive(Deserialize)]
@@ -121,10 +144,8 @@ async fn carry_out(visit: &Visit, body: &str) -> Result<String, Status> {
         .parse::<Xid>()
         .map_err(|error| Status::invalid_argument(error.to_string()))?
         .as_u64();
-    // Whoever is logged in cannot sign as somebody else.
-    let login = Some(visit.viewer().await?.name).filter(|name| !name.is_empty());
     let (by, reason) = (
-        login.unwrap_or(by.trim().to_owned()),
+        signer(&visit.viewer().await?, &by),
         reason.trim().to_owned(),
     );
     if verb == COMPENSATE {
@@ -137,11 +158,10 @@ async fn carry_out(visit: &Visit, body: &str) -> Result<String, Status> {
         };
         visit.operator().drop_message(visit.call(request)).await?;
     } else {
-        let verb = RepairVerb::from_str_name(&format!("REPAIR_VERB_{}", verb.to_uppercase()));
         let request = RepairRequest {
             xid,
             branch,
-            verb: verb.unwrap_or_default().into(),
+            verb: verb_of(&verb).into(),
             by,
             reason,
         };

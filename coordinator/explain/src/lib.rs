@@ -1,5 +1,8 @@
-//! Formats the coordinator's responses as readable text for the CLI and the console.
+//! Formats the coordinator's responses as readable text for the CLI and the console, and holds
+//! what else the two share.
 
+pub mod bulk;
+pub mod escape;
 pub mod members;
 pub mod text;
 pub mod why;

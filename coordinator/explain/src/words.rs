@@ -2,6 +2,9 @@
 
 use accede_proto::v1::{Decision, Mode, RepairVerb, RollBackReason, Status, roll_back_reason};
 
+/// The resource whose rows are the named locks.
+pub const LOCKS: &str = "accede.locks";
+
 /// Formats an XID as 16 hexadecimal digits.
 pub fn xid(bits: u64) -> String {
     format!("{bits:016x}")

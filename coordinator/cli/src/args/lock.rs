@@ -25,7 +25,8 @@ The command receives its fencing token in ACCEDE_LOCK_TOKEN and the lock id in A
 its own process group, so it cannot read from the terminal. Signals are forwarded to that group. If the
 lock is lost, the group gets SIGTERM, then SIGKILL 3 s later. No process in the group outlives accede.
 
-Exit code: the command's own; 75 if the lock could not be acquired, 76 if it was lost.
+Exit code: the command's own; 75 if the lock is busy or the coordinator is unavailable, 76 if the lock
+was lost, 77 if the credentials were refused or lack the role decide.
 
 Examples:
   accede lock run month-end -- ./month-end.sh

@@ -2,6 +2,8 @@
 
 use accede_rm_agent::schema::OtherRole;
 
+use crate::escape;
+
 /// What follows the result of `schema create` and `schema check`; empty if there is nothing to say.
 pub(crate) fn other_roles(found: &Result<Vec<OtherRole>, String>) -> String {
     let roles = match found {
@@ -11,7 +13,7 @@ pub(crate) fn other_roles(found: &Result<Vec<OtherRole>, String>) -> String {
             return format!(
                 "\nCould not determine whether other roles can read or write the tables ({}); run `accede schema \
                  check` as an administrator to find out.",
-                visible(reason)
+                escape::line(reason)
             );
         }
     };
@@ -27,7 +29,7 @@ pub(crate) fn other_roles(found: &Result<Vec<OtherRole>, String>) -> String {
             .to_owned(),
     );
     let statements = roles.iter().flat_map(|role| &role.statements);
-    lines.extend(statements.map(|statement| format!("  {}", visible(statement))));
+    lines.extend(statements.map(|statement| format!("  {}", escape::line(statement))));
     lines.join("\n")
 }
 
@@ -41,14 +43,5 @@ fn describe(role: &OtherRole) -> String {
         true => String::new(),
         false => format!(", and so can its members: {}", role.members.join(", ")),
     };
-    visible(&format!("  {} can {access}{members}", role.role))
-}
-
-/// A name must not be able to forge a line among statements that are pasted.
-pub(super) fn visible(text: &str) -> String {
-    let shown = |one: char| match one.is_control() {
-        true => one.escape_debug().to_string(),
-        false => one.to_string(),
-    };
-    text.chars().map(shown).collect()
+    escape::line(&format!("  {} can {access}{members}", role.role)).into_owned()
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use accede_rm_agent::schema::{Captured, Refusal, TableSupport};
 
-use super::roles::visible;
-use crate::output::{Output, trimmed};
+use crate::{
+    escape,
+    output::{Output, trimmed},
+};
 
 const STATEMENTS: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
 
@@ -19,7 +21,7 @@ pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: O
         Ok(tables) if tables.is_empty() => return String::new(),
         Ok(tables) => tables,
         Err(reason) => {
-            let reason = visible(reason);
+            let reason = escape::line(reason);
             return format!("\nCould not determine which statements your tables accept: {reason}");
         }
     };
@@ -33,15 +35,15 @@ pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: O
     let mut shown = output.table(&["TABLE", STATEMENTS[0], STATEMENTS[1], STATEMENTS[2]]);
     let mut by_remedy: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for table in limited {
-        let name = visible(&table.table);
+        let name = escape::line(&table.table);
         let verdicts = refusals(table).map(|refusal| refusal.map_or("ok", |_| "refused"));
-        shown.add_row([name.as_str()].into_iter().chain(verdicts));
+        shown.add_row([&*name].into_iter().chain(verdicts));
         for Refusal { reason, advice, .. } in refusals(table).into_iter().flatten() {
             // Alternatives follow the first semicolon, and are specific to one table.
             let remedy = advice
                 .split_once("; ")
                 .map_or(&**advice, |(first, _)| first);
-            let line = format!("  {name}: {}", visible(reason));
+            let line = format!("  {name}: {}", escape::line(reason));
             let lines = by_remedy.entry(remedy).or_default();
             if !lines.contains(&line) {
                 lines.push(line);
@@ -52,7 +54,7 @@ pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: O
     for (remedy, lines) in by_remedy {
         parts.push(format!(
             "To fix these, {}:\n{}",
-            visible(remedy),
+            escape::line(remedy),
             lines.join("\n")
         ));
     }
@@ -74,7 +76,7 @@ pub(crate) fn captured(found: &Captured) -> String {
         ),
     ] {
         if !tables.is_empty() {
-            lines.push(format!("{what}: {}.", visible(&tables.join(", "))));
+            lines.push(format!("{what}: {}.", escape::line(&tables.join(", "))));
         }
     }
     lines.push("Run `accede schema check` with the application's URL to see what remains.".into());

@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use super::{hex, xid};
 use crate::{
+    escape,
     output::{Output, trimmed},
     text,
 };
@@ -121,11 +122,6 @@ fn why(waiting: &WaitingMessage, id: &str) -> String {
     }
 }
 
-/// What senders wrote must not steer the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
-}
-
 impl From<ListMessagesResponse> for WaitingMessagesView {
     fn from(list: ListMessagesResponse) -> Self {
         Self {
@@ -160,7 +156,7 @@ impl WaitingMessagesView {
                 &text::duration(message.age_ms),
                 &message.waits_for.replace('_', " "),
             ]
-            .map(printable)
+            .map(str::to_owned)
         }));
         let more = if self.more {
             "More messages match: raise --limit. "
@@ -178,7 +174,7 @@ impl WaitingMessagesView {
         let all: Vec<String> = self
             .messages
             .iter()
-            .map(|message| printable(&message.why))
+            .map(|message| escape::line(&message.why).into_owned())
             .collect();
         all.join("\n")
     }
@@ -196,7 +192,7 @@ impl WaitingMessagesView {
             ]
         });
         let lines: String = parts
-            .filter_map(|(name, value)| Some(format!("{name:<10} {}\n", printable(value?))))
+            .filter_map(|(name, value)| Some(format!("{name:<10} {}\n", escape::line(value?))))
             .collect();
         format!("{lines}\n{}", self.reasons())
     }

@@ -2,8 +2,13 @@
 //! documentation.
 
 mod backup;
+mod bulk_repair;
+mod credentials;
 mod daemon;
+mod foreign_text;
 mod repair;
+mod sagas;
+mod site;
 mod subscription;
 
 use std::{

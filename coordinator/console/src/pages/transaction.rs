@@ -32,7 +32,7 @@ pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> Made {
             h2 { (if has_ended { "How it ended" } else { "Why it has not ended" }) }
             @for sentence in sentences(detail.clone()) { p.why { (user(&sentence)) } }
         }
-        @if !timeline.steps.is_empty() { (saga::section(&timeline.steps, &detail.branches)) }
+        @if !timeline.steps.is_empty() { (saga::section(&timeline.steps, &summary, &detail.branches)) }
         (lanes::section(&timeline, &summary, &detail.branches))
         @for branch in &detail.branches { (repair::section(&summary, branch, rights)) }
     };

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Made, Rights, transaction};
 use crate::{
+    bulk_repair,
     frame::Page,
     limits::PAGE_ROWS,
     parts::situation,
@@ -145,6 +146,8 @@ pub(super) async fn page(visit: &Visit, rights: Rights) -> Made {
     } else {
         "No transaction matches."
     };
+    let lists_stuck = (filters.status == "stuck" || filters.waits_for == "person")
+        && !found.transactions.is_empty();
     let body = html! {
         h1 #title { "Transactions" }
         section #filters { form.fields action="/console/tx" {
@@ -157,6 +160,7 @@ pub(super) async fn page(visit: &Visit, rights: Rights) -> Made {
             button { "Filter" }
         } }
         section #list {
+            @if lists_stuck && rights.may_operate { p { (bulk_repair::link(filters.resource.trim())) } }
             (situation::table(&found.transactions, if_empty))
             @if found.next != 0 { p {
                 @if ended_early { "There are too many transactions for a single search. " }

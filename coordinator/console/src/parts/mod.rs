@@ -6,7 +6,7 @@ pub(crate) mod lanes;
 pub(crate) mod saga;
 pub(crate) mod situation;
 
-use accede_explain::{text, words};
+use accede_explain::{escape, text, words};
 use accede_proto::v1::Status;
 use maud::{Markup, html};
 
@@ -16,10 +16,7 @@ pub(crate) fn user(text: &str) -> Markup {
 }
 
 pub(crate) fn visible(text: &str) -> String {
-    let steers = |c: char| {
-        (c.is_control() && !c.is_ascii_whitespace())
-            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
+    let steers = |one: char| escape::steers(one) && !one.is_ascii_whitespace();
     text.replace(steers, "\u{fffd}")
 }
 

@@ -1,7 +1,9 @@
 //! Draws a saga's plan as a graph. Each step is one column to the right of its last dependency.
 
 use accede_explain::text;
-use accede_proto::v1::{BranchDetail, PlannedStep};
+use accede_proto::v1::{
+    BranchDetail, Decision, PlannedStep, TransactionSummary, roll_back_reason::Code,
+};
 use maud::{Markup, html};
 
 use super::{table, user, visible};
@@ -14,7 +16,18 @@ const ROW: usize = 68;
 /// Letters of a name that fit into a box.
 const LETTERS: usize = 16;
 
-pub(crate) fn section(steps: &[PlannedStep], branches: &[BranchDetail]) -> Markup {
+pub(crate) fn section(
+    steps: &[PlannedStep],
+    summary: &TransactionSummary,
+    branches: &[BranchDetail],
+) -> Markup {
+    let failed = failed_branch(steps, summary);
+    let state = |step: &PlannedStep| {
+        let branch = branches.iter().find(|branch| branch.branch == step.branch);
+        branch.map_or(("soft", "not started"), |branch| {
+            state(branch, summary.decision(), failed == Some(branch.branch))
+        })
+    };
     let places = places(steps);
     let (right, bottom) = places
         .iter()
@@ -25,7 +38,7 @@ pub(crate) fn section(steps: &[PlannedStep], branches: &[BranchDetail]) -> Marku
             &step.name,
             &step.resource,
             &text::list(&after),
-            state(step, branches).1,
+            state(step).1,
         ]
         .map(user)
     });
@@ -38,7 +51,7 @@ pub(crate) fn section(steps: &[PlannedStep], branches: &[BranchDetail]) -> Marku
                         @for from in earlier(step, &places) { path d=(arrow(*from, *to)) {} }
                     }
                     @for (step, (x, y)) in steps.iter().zip(&places) {
-                        @let (class, word) = state(step, branches);
+                        @let (class, word) = state(step);
                         @let name: String = visible(&step.name).chars().take(LETTERS).collect();
                         svg class=(class) x=(x) y=(y) width=(WIDTH + 2) height=(HEIGHT + 2) {
                             rect x="1" y="1" width=(WIDTH) height=(HEIGHT) rx="6" {}
@@ -85,17 +98,37 @@ fn arrow(from: (usize, usize), to: (usize, usize)) -> String {
     format!("M{x},{start} {way} m-6,-4 6,4 -6,4")
 }
 
-/// The class of its colour, and its word.
-fn state<'a>(step: &PlannedStep, branches: &'a [BranchDetail]) -> (&'static str, &'a str) {
-    let Some(branch) = branches.iter().find(|branch| branch.branch == step.branch) else {
-        return ("soft", "not started");
+/// The step whose failure caused the rollback. The reason begins with its name.
+fn failed_branch(steps: &[PlannedStep], summary: &TransactionSummary) -> Option<u32> {
+    let reason = summary
+        .reason
+        .as_ref()
+        .filter(|reason| reason.code() == Code::StepFailed)?;
+    let named = steps
+        .iter()
+        .filter(|step| reason.detail.starts_with(&format!("{}: ", step.name)));
+    Some(named.max_by_key(|step| step.name.len())?.branch)
+}
+
+/// The class of its colour, and its words.
+fn state(
+    branch: &BranchDetail,
+    decision: Decision,
+    has_failed: bool,
+) -> (&'static str, &'static str) {
+    let (class, words, after_failure) = match (branch.status.as_str(), branch.direction.as_str()) {
+        ("stuck", _) => ("stuck", "stuck", "failed, stuck"),
+        ("skipped", _) => ("stuck", "skipped", "failed, skipped"),
+        ("accepted", _) => ("stuck", "accepted", "failed, accepted"),
+        (_, "run") if branch.problem.is_some() => return ("rolling-back", "an attempt failed"),
+        (_, "run") => return ("active", "running"),
+        (_, "done") if decision == Decision::RollBack => {
+            return ("rolling-back", "done, to compensate");
+        }
+        (_, "done") => return ("committed", "done"),
+        ("finishing", _) => ("rolling-back", "compensating", "failed, compensating"),
+        ("finished", _) => ("rolled-back", "compensated", "failed, compensated"),
+        _ => ("rolling-back", "to compensate", "failed, to compensate"),
     };
-    match (branch.status.as_str(), branch.direction.as_str()) {
-        (status @ ("stuck" | "skipped" | "accepted"), _) => ("stuck", status),
-        (_, "run") if branch.problem.is_some() => ("rolling-back", "an attempt failed"),
-        (_, "run") => ("active", "running"),
-        (_, "done") => ("committed", "done"),
-        (_, "compensate") => ("rolling-back", "compensating"),
-        (_, word) => ("rolled-back", word),
-    }
+    (class, if has_failed { after_failure } else { words })
 }

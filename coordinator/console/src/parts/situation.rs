@@ -1,7 +1,7 @@
 //! Lists transactions along with what each is waiting for.
 
 use accede_explain::words;
-use accede_proto::v1::{Situation, WaitsFor};
+use accede_proto::v1::{Decision, Mode, Situation, WaitsFor};
 use maud::{Markup, html};
 
 use super::{duration, status, user, xid};
@@ -26,6 +26,10 @@ pub(crate) fn table(all: &[Situation], if_empty: &str) -> Markup {
 
 pub(crate) fn waits_for(one: &Situation) -> Markup {
     let resource = user(&one.resource);
+    let lock = one
+        .summary
+        .as_ref()
+        .filter(|summary| summary.modes().any(|mode| mode == Mode::Lock));
     html! {
         @match one.waits_for() {
             WaitsFor::Person => { "manual repair at " (resource) }
@@ -33,11 +37,18 @@ pub(crate) fn waits_for(one: &Situation) -> Markup {
             WaitsFor::NextAttempt => {
                 "attempt " (one.attempts + 1) " at " (resource) ", in " (duration(one.next_attempt_in_ms))
             }
-            WaitsFor::RowLock => { "a row of " (resource) ", behind " (xid(one.behind)) }
+            WaitsFor::RowLock => {
+                @if one.resource == words::LOCKS { "the named lock" } @else { "a row of " (resource) }
+                ", behind " (xid(one.behind))
+            }
             WaitsFor::EarlierMessage => { "an earlier message, " (xid(one.behind)) }
             WaitsFor::Answer => { "a response from " (resource) }
             WaitsFor::LocalCommit => { "the local commit at " (resource) }
-            WaitsFor::Application => "its application",
+            WaitsFor::Application => @match lock.map(|lock| lock.decision()) {
+                None => "its application",
+                Some(Decision::Unspecified) => "its holder to release this named lock",
+                Some(_) => "the transactions under this named lock",
+            },
             WaitsFor::Unspecified => @if let Some(reason) = one.summary.as_ref().and_then(|summary| summary.reason.as_ref()) {
                 span.soft { "nothing; " (user(&words::roll_back_sentence(reason))) }
             },

@@ -1,11 +1,9 @@
-//! Explains what a branch is waiting for and which repairs apply to it.
+//! Explains what a branch is waiting for.
 
-use accede_proto::v1::{
-    BranchDetail, Decision, Mode, PhaseTwoProblem, RepairVerb, TransactionSummary,
-};
+use accede_proto::v1::{BranchDetail, Decision, Mode, PhaseTwoProblem, TransactionSummary};
 
-use super::Why;
-use crate::{text, words};
+use super::{Why, repair_command, repairs};
+use crate::{escape, text, words};
 
 /// Phase two is still owed.
 pub(super) fn is_open(branch: &BranchDetail) -> bool {
@@ -23,7 +21,7 @@ pub(super) fn name(branch: &BranchDetail) -> String {
     };
     let step = match branch.step.as_str() {
         "" => String::new(),
-        step => format!(", to {} step {step}", branch.direction),
+        step => format!(", step {step}"),
     };
     let mode = match branch.mode() {
         Mode::At | Mode::Unspecified => String::new(),
@@ -32,10 +30,71 @@ pub(super) fn name(branch: &BranchDetail) -> String {
     format!("branch {}{mode} on {}", branch.branch, branch.resource)
 }
 
+/// The coordinator calls it itself, so it has no agent. DTM's branches end in `#` and their id.
+pub(super) fn is_called(branch: &BranchDetail) -> bool {
+    let is_url = |name: &str| {
+        let scheme = name
+            .split_once("://")
+            .map(|(scheme, _)| scheme.to_ascii_lowercase());
+        matches!(scheme.as_deref(), Some("http" | "https" | "grpc" | "grpcs"))
+    };
+    match branch.mode() {
+        Mode::Saga | Mode::Tcc | Mode::Xa => {
+            is_url(&branch.resource) || branch.resource.contains('#')
+        }
+        Mode::Message => is_url(&branch.agent),
+        _ => false,
+    }
+}
+
+/// An attempt is under way. Those that ran a step or prepared a branch count too, but are over.
+fn has_order(branch: &BranchDetail) -> bool {
+    branch.attempt > 0 && (branch.status == "finishing" || branch.direction == "run")
+}
+
+fn attempt(branch: &BranchDetail) -> String {
+    let doing = match branch.direction.as_str() {
+        "run" => "is running",
+        "compensate" => "is being compensated",
+        _ => "is being finished",
+    };
+    let how = match branch.agent.as_str() {
+        _ if is_called(branch) => "is a call from the coordinator to its URL".to_owned(),
+        "" => "was sent to an agent".to_owned(),
+        agent => format!("was sent to {agent}"),
+    };
+    format!("{doing}: attempt {} {how}", branch.attempt)
+}
+
+/// Steps are compensated one at a time, the last one first.
+fn step_in_line(step: &BranchDetail, all: &[BranchDetail]) -> String {
+    let so_far = match step.direction.as_str() {
+        "done" => "is done",
+        _ => "did not complete",
+    };
+    let is_ahead = |other: &&BranchDetail| {
+        other.branch > step.branch && other.mode() == Mode::Saga && is_open(other)
+    };
+    let ahead = match all.iter().rfind(is_ahead) {
+        Some(other) if !other.step.is_empty() => format!("that of step {}", other.step),
+        Some(other) => format!("that of branch {}", other.branch),
+        None => "its turn".to_owned(),
+    };
+    format!("{so_far}, and its compensation is waiting for {ahead}")
+}
+
 impl Why {
     /// One unfinished branch of a decided transaction, or a step that runs.
-    pub(super) fn branch(&mut self, summary: &TransactionSummary, branch: &BranchDetail) {
-        let state = if branch.status == "stuck" {
+    pub(super) fn branch(
+        &mut self,
+        summary: &TransactionSummary,
+        branch: &BranchDetail,
+        all: &[BranchDetail],
+    ) {
+        let compensates = branch.direction == "compensate";
+        let state = if branch.status == "stuck" && compensates {
+            "is stuck in its compensation".to_owned()
+        } else if branch.status == "stuck" {
             "is stuck".to_owned()
         } else if branch.status == "pre-committed" {
             "has acknowledged the commit decision and is waiting for the other branches to do \
@@ -60,24 +119,15 @@ impl Why {
                 0 if branch.mode() == Mode::Message => {
                     format!("will be asked about a half message in {next}")
                 }
+                _ if compensates => format!("will have its compensation retried in {next}"),
                 _ => format!("will be retried in {next}"),
             }
-        } else if branch.mode() == Mode::Message && branch.attempt > 0 && branch.agent.is_empty() {
+        } else if branch.mode() == Mode::Message && has_order(branch) && branch.agent.is_empty() {
             "is waiting for its subscriber to finish earlier messages".to_owned()
-        } else if branch.attempt > 0 {
-            let agent = match branch.agent.as_str() {
-                "" => "an agent".to_owned(),
-                agent => agent.to_owned(),
-            };
-            format!(
-                "{}: attempt {} was sent to {agent}",
-                if branch.direction == "run" {
-                    "is running"
-                } else {
-                    "is being finished"
-                },
-                branch.attempt
-            )
+        } else if has_order(branch) {
+            attempt(branch)
+        } else if !branch.step.is_empty() && summary.decision() == Decision::RollBack {
+            step_in_line(branch, all)
         } else if branch.mode() == Mode::Lock {
             let work = words::xid(branch.held_back_by);
             self.offer(
@@ -130,84 +180,21 @@ impl Why {
             self.say(format!("Last error: {}", full_stop(&problem.reason)));
         }
         if !problem.difference.is_empty() {
-            self.say(format!(
-                "The rows have changed since the branch wrote them:\n{}",
-                indented(&problem.difference)
-            ));
+            let introduction = "The rows have changed since the branch wrote them:";
+            self.quote(introduction, &problem.difference);
         }
-        if !problem.repair_statement.is_empty() {
-            self.say(format!(
-                "This SQL would restore them to their state before the branch:\n{}",
-                indented(&problem.repair_statement)
-            ));
+        let statement = &problem.repair_statement;
+        if !statement.is_empty() {
+            let introduction = "This SQL would restore them to their state before the branch:";
+            self.quote(introduction, statement);
         }
-    }
-}
-
-/// Returns the repairs that an operator can apply to a branch, each with a description of its
-/// effect.
-pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(RepairVerb, String)> {
-    let mut all = Vec::new();
-    let mut offer = |verb, effect: &str| all.push((verb, effect.to_owned()));
-    if branch.status != "stuck" {
-        if branch.waiting_for_agent && branch.status == "finishing" {
-            offer(
-                RepairVerb::Skip,
-                &format!(
-                    "Ends the transaction without this branch. Use this only if {} is \
-                     permanently gone.",
-                    branch.resource
-                ),
+        if escape::lines(statement) != statement.as_str() {
+            self.say(
+                "Its control characters are shown as escapes. `accede tx show --json` has the \
+                 exact statement.",
             );
         }
-        return all;
     }
-    offer(
-        RepairVerb::Retry,
-        "Retries the branch with a fresh retry budget. Use this after you have fixed the cause.",
-    );
-    // Only AT compares rows with what it left, and so has something to do in spite of it.
-    let of_rows = matches!(branch.mode(), Mode::At | Mode::Unspecified);
-    if summary.decision() == Decision::RollBack && of_rows {
-        offer(
-            RepairVerb::Apply,
-            "Undoes the branch regardless of what its rows contain now. Later changes to \
-             those rows are lost.",
-        );
-    }
-    if summary.decision() == Decision::RollBack {
-        offer(
-            RepairVerb::Accept,
-            match of_rows {
-                true => "Keeps the rows as they are now and deletes the undo record.",
-                false => "Keeps the current state. The agent stops trying to undo the branch.",
-            },
-        );
-    }
-    offer(
-        RepairVerb::Skip,
-        match of_rows {
-            true => "Ends the transaction without this branch and leaves its database as it is.",
-            false => {
-                "Ends the transaction without this branch. Its agent receives no further orders for it."
-            }
-        },
-    );
-    all
-}
-
-/// Returns the `accede tx repair` command line for a repair.
-pub fn repair_command(
-    summary: &TransactionSummary,
-    branch: &BranchDetail,
-    verb: RepairVerb,
-) -> String {
-    let verb = words::verb_word(verb);
-    format!(
-        "accede tx repair {} --branch {} {verb} --by \"$USER\" --reason \"…\"",
-        words::xid(summary.xid),
-        branch.branch
-    )
 }
 
 fn full_stop(sentence: &str) -> String {
@@ -216,9 +203,4 @@ fn full_stop(sentence: &str) -> String {
         true => sentence.to_owned(),
         false => format!("{sentence}."),
     }
-}
-
-fn indented(block: &str) -> String {
-    let lines: Vec<String> = block.lines().map(|line| format!("    {line}")).collect();
-    lines.join("\n")
 }

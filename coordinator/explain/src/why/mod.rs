@@ -3,6 +3,7 @@
 //! The explanation is a pure function of the coordinator's response, so every case has a unit test.
 
 mod branch;
+mod repair;
 #[cfg(test)]
 mod tests;
 
@@ -11,8 +12,8 @@ use accede_proto::v1::{
 };
 use serde::Serialize;
 
-pub use self::branch::{repair_command, repairs};
-use crate::{text, words};
+pub use self::repair::{repair_command, repairs};
+use crate::{escape, text, words};
 
 /// Fifty years. A DTM transaction without a timeout has more than this left.
 const NO_TIME_OUT_MS: u64 = 50 * 365 * 86_400_000;
@@ -80,12 +81,22 @@ pub fn why(detail: &TransactionDetail) -> Why {
 }
 
 impl Why {
-    fn say(&mut self, sentence: String) {
-        self.sentences.push(sentence);
+    /// Names and reasons come from others, so a sentence is escaped as a whole.
+    fn say(&mut self, sentence: impl AsRef<str>) {
+        self.sentences
+            .push(escape::line(sentence.as_ref()).into_owned());
     }
 
-    fn offer(&mut self, command: String, effect: impl Into<String>) {
-        let effect = effect.into();
+    /// Indents every line of the block, so that none can pass for a sentence or a command.
+    fn quote(&mut self, introduction: &str, block: &str) {
+        let block = escape::lines(block);
+        let lines: Vec<String> = block.lines().map(|line| format!("    {line}")).collect();
+        self.sentences
+            .push(format!("{introduction}\n{}", lines.join("\n")));
+    }
+
+    fn offer(&mut self, command: String, effect: impl AsRef<str>) {
+        let effect = escape::line(effect.as_ref()).into_owned();
         let action = Action { command, effect };
         if !self.actions.contains(&action) {
             self.actions.push(action);
@@ -120,7 +131,7 @@ impl Why {
             .iter()
             .any(|branch| branch.mode() == Mode::Lock)
         {
-            self.say("It is a named lock that is currently held.".to_owned());
+            self.say("It is a named lock that is currently held.");
             let effect = "Revokes the lock and rolls back the holder's undecided work under it.";
             return self.offer(format!("accede tx rollback {}", self.xid), effect);
         }
@@ -138,7 +149,7 @@ impl Why {
         let (steps, open): (Vec<_>, Vec<_>) =
             of_status(detail, "registered").partition(|branch| branch.direction == "run");
         for step in &steps {
-            self.branch(summary, step);
+            self.branch(summary, step, &detail.branches);
         }
         if open.is_empty() && !steps.is_empty() {
             return;
@@ -183,7 +194,7 @@ impl Why {
             text::duration(summary.age_ms)
         ));
         for branch in detail.branches.iter().filter(|b| branch::is_open(b)) {
-            self.branch(summary, branch);
+            self.branch(summary, branch, &detail.branches);
             if branch.next_attempt_in_ms > 0 {
                 let xid = words::xid(summary.xid);
                 self.offer(
@@ -207,10 +218,13 @@ impl Why {
             [one] => format!("transaction {one} is ahead of it"),
             many => format!("transactions {} are ahead of it", text::list(many)),
         };
+        let request = match waiting.resource.as_str() {
+            words::LOCKS => format!("It has been waiting {since} for the named lock"),
+            resource => format!("A request on {resource} has been waiting {since} for {locks}"),
+        };
         self.say(format!(
-            "A request on {} has been waiting {since} for {locks}: {ahead} (holding a lock or \
-             queued earlier). The request will time out in {until}.",
-            waiting.resource
+            "{request}: {ahead} (holding a lock or queued earlier). The request will time out \
+             in {until}."
         ));
         for holder in holders {
             self.offer(
@@ -245,7 +259,7 @@ impl Why {
             summary.branches
         ));
         for branch in detail.branches.iter().filter(|b| branch::is_open(b)) {
-            self.branch(summary, branch);
+            self.branch(summary, branch, &detail.branches);
         }
         self.exceptions(detail);
     }
@@ -268,14 +282,21 @@ impl Why {
     /// Branches that a person ended differently stay on the record.
     fn exceptions(&mut self, detail: &TransactionDetail) {
         for branch in of_status(detail, "accepted") {
-            self.say(format!(
-                "An operator accepted {} as is: its rows were kept and its undo record was deleted.",
-                branch::name(branch)
-            ));
+            let rest = match branch.mode() {
+                Mode::At | Mode::Unspecified => {
+                    "its rows were kept and its undo record was deleted"
+                }
+                _ => "it was not undone, and its effect stays",
+            };
+            let name = branch::name(branch);
+            self.say(format!("An operator accepted {name} as is: {rest}."));
         }
         for branch in of_status(detail, "skipped") {
             let rest = match branch.mode() {
                 Mode::Message => "that subscription did not receive the message",
+                _ if !branch.step.is_empty() => {
+                    "it was not compensated, so its effect must be undone manually"
+                }
                 _ => {
                     "the transaction continues without it, and anything it left in its \
                      database must be cleaned up manually"

@@ -144,9 +144,7 @@ pub(crate) fn direction(branch: &core::Branch) -> &'static str {
     match (branch.status(), branch.action()) {
         (BranchStatus::Registered, core::Action::Run) => "run",
         (BranchStatus::Done, _) | (BranchStatus::Finished, core::Action::Run) => "done",
-        (BranchStatus::Finished | BranchStatus::Accepted | BranchStatus::Skipped, _) => {
-            "compensated"
-        }
+        (BranchStatus::Finished, _) => "compensated",
         _ => "compensate",
     }
 }

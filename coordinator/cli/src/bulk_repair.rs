@@ -1,0 +1,96 @@
+//! Implements `accede tx repair --status stuck`.
+
+use std::io::{self, Write as _};
+
+use accede_explain::bulk::{self, Answer, Calls, Selection};
+use accede_proto::v1::{
+    GetTransactionRequest, Matches, RepairRequest, RepairVerb, Search, TransactionDetail,
+    insight_client::InsightClient,
+};
+use serde_json::json;
+
+use crate::{
+    args::Repair,
+    client::{Coordinator, MAX_ANSWER_BYTES},
+    failure::Failure,
+    output::{Output, write_line},
+    view,
+};
+
+impl Calls for Coordinator {
+    async fn search(&self, search: Search) -> Answer<Matches> {
+        let mut insight =
+            InsightClient::new(self.connection.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
+        Ok(insight.list_matches(search).await?.into_inner())
+    }
+
+    async fn detail(&self, xid: u64) -> Answer<TransactionDetail> {
+        let (mut operator, request) = (self.operator.clone(), GetTransactionRequest { xid });
+        Ok(operator.get_transaction(request).await?.into_inner())
+    }
+
+    async fn repair(&self, request: RepairRequest) -> Answer<()> {
+        self.operator.clone().repair(request).await.map(drop)
+    }
+}
+
+/// Counts the stuck branches, asks, and repairs them.
+///
+/// # Errors
+/// When the operator does not confirm, or the coordinator cannot be asked or refuses.
+pub(crate) async fn run(
+    what: &Repair,
+    verb: RepairVerb,
+    at: &Coordinator,
+    output: Output,
+) -> Result<(), Failure> {
+    let (by, reason) = what.record(verb)?;
+    let resource = what.resource.as_deref().unwrap_or_default();
+    let selection = Selection::find(at, verb, resource, u64::MAX).await;
+    let selection = selection.map_err(|status| at.failure(&status))?;
+    let description = selection.describe().join("\n");
+    if !selection.branches.is_empty() {
+        write_line(&mut io::stderr(), &description)?;
+        if !what.yes {
+            confirm()?;
+        }
+    }
+    let repaired = selection.repair(at, &by, &reason).await;
+    let done = repaired.describe(verb);
+    if let Some(status) = &repaired.stopped {
+        return Err(Failure::failed(format!(
+            "{}; until then, {done}; run the command again for the rest",
+            at.failure(status)
+        )));
+    }
+    let text = match selection.branches.is_empty() {
+        true => description,
+        false => format!("{done}. Run `accede tx list --status stuck` to see what remains."),
+    };
+    let branches = repaired.branches.iter();
+    let branches = branches.map(|(xid, branch)| json!({"xid": view::xid(*xid), "branch": branch}));
+    let result = json!({
+        "verb": view::verb_word(verb),
+        "transactions": bulk::transactions(&repaired.branches),
+        "repaired": branches.collect::<Vec<_>>(),
+        "no_longer_stuck": repaired.no_longer_stuck,
+        "not_applicable": selection.unsuited,
+    });
+    output.write(&result, &text)
+}
+
+fn confirm() -> Result<(), Failure> {
+    write!(io::stderr(), "Continue? [y/N] ").map_err(Failure::failed)?;
+    let mut answer = String::new();
+    // What cannot be read is no consent.
+    let _ = io::stdin().read_line(&mut answer);
+    if !answer.ends_with('\n') {
+        write_line(&mut io::stderr(), "")?;
+    }
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed(
+            "nothing was repaired, because it was not confirmed; answer y, or pass --yes",
+        )),
+    }
+}

@@ -1,0 +1,59 @@
+//! Tests token files, and how `lock run` ends without the right credentials.
+
+use std::fs;
+
+use accede_tests::eventually;
+use anyhow::Result;
+
+use crate::{
+    daemon::accede,
+    site::{SOON, spawn},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_may_be_utf_16_and_a_refusal_is_no_busy_lock() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let mut clients = Vec::new();
+    for role in ["view", "decide"] {
+        let create = ["token", "create", role, role, "--to", &path(role)];
+        clients.extend(accede(&create).output()?.stdout);
+    }
+    fs::write(path("clients"), clients)?;
+    let text = format!("\u{feff}{}\r\n", fs::read_to_string(path("decide"))?);
+    for (name, bytes) in [
+        ("le", u16::to_le_bytes as fn(u16) -> [u8; 2]),
+        ("be", u16::to_be_bytes),
+    ] {
+        fs::write(
+            path(name),
+            text.encode_utf16().flat_map(bytes).collect::<Vec<_>>(),
+        )?;
+    }
+    let daemon = spawn(folder.path(), &["--clients-file", &path("clients")])?;
+    let lock_run = |token: &str| {
+        let mut command = accede(&[
+            "--coordinator",
+            &daemon.url(),
+            "lock",
+            "run",
+            "job",
+            "--",
+            "true",
+        ]);
+        command
+            .env("ACCEDE_CLIENT_TOKEN_FILE", path(token))
+            .output()
+            .ok()?
+            .status
+            .code()
+    };
+    eventually("the daemon serves", SOON, async || {
+        lock_run("decide").filter(|code| *code == 0)
+    })
+    .await?;
+    for (token, code) in [("le", 0), ("be", 0), ("view", 77), ("missing", 2)] {
+        assert_eq!(lock_run(token), Some(code), "{token}");
+    }
+    Ok(())
+}

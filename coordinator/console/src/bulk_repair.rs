@@ -1,0 +1,180 @@
+//! The page that repairs many stuck branches: it counts them, and asks for confirmation.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use accede_explain::{
+    bulk::{Answer, Calls, Selection},
+    text, words,
+};
+use accede_proto::v1::{
+    GetTransactionRequest, Matches, RepairRequest, RepairVerb, Search, TransactionDetail, Viewer,
+};
+use axum::response::Response;
+use http::StatusCode;
+use maud::{Markup, html};
+use serde::Deserialize;
+use tonic::Status;
+
+use crate::{
+    frame::{Page, STUCK},
+    pages::Rights,
+    parts::user,
+    repair::{record_fields, signer, verb_of},
+    visit::{self, Visit},
+};
+
+const TITLE: &str = "Repair in bulk";
+const ADDRESS: &str = "/console/repairs";
+const VERBS: [RepairVerb; 4] = [
+    RepairVerb::Retry,
+    RepairVerb::Apply,
+    RepairVerb::Accept,
+    RepairVerb::Skip,
+];
+
+impl Calls for Visit {
+    async fn search(&self, search: Search) -> Answer<Matches> {
+        Visit::search(self, search).await
+    }
+
+    async fn detail(&self, xid: u64) -> Answer<TransactionDetail> {
+        let request = self.call(GetTransactionRequest { xid });
+        Ok(self.operator().get_transaction(request).await?.into_inner())
+    }
+
+    async fn repair(&self, request: RepairRequest) -> Answer<()> {
+        self.operator().repair(self.call(request)).await.map(drop)
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Sent {
+    resource: String,
+    verb: String,
+    /// The highest XID and the fingerprint of what the operator saw. A form has no room for all.
+    through: u64,
+    fingerprint: u64,
+    by: String,
+    reason: String,
+}
+
+impl Sent {
+    fn verb(&self) -> Answer<RepairVerb> {
+        match verb_of(&self.verb) {
+            _ if self.verb.is_empty() => Ok(RepairVerb::Retry),
+            RepairVerb::Unspecified => Err(Status::invalid_argument(
+                "the repair must be retry, apply, accept or skip",
+            )),
+            verb => Ok(verb),
+        }
+    }
+
+    async fn select(&self, visit: &Visit, through: u64) -> Answer<Selection> {
+        Selection::find(visit, self.verb()?, &self.resource, through).await
+    }
+}
+
+fn fingerprint(selection: &Selection) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    selection.branches.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Leads here from a list of stuck transactions.
+pub(crate) fn link(resource: &str) -> Markup {
+    let query = serde_urlencoded::to_string([("resource", resource)]).unwrap_or_default();
+    html! { a href={ (ADDRESS) "?" (query) } { (TITLE) } }
+}
+
+pub(crate) async fn ask(visit: Visit) -> Response {
+    answer(&visit, None).await
+}
+
+pub(crate) async fn repair(visit: Visit, body: String) -> Response {
+    answer(&visit, Some(&body)).await
+}
+
+async fn answer(visit: &Visit, confirmed: Option<&str>) -> Response {
+    let viewer = match visit.viewer().await {
+        Ok(viewer) => viewer,
+        Err(refusal) => return Page::refused(visit, &refusal).framed(visit, None),
+    };
+    let page = match confirmed {
+        _ if !viewer.may_operate => Err(Status::permission_denied(
+            "Repairs require the operate role.",
+        )),
+        Some(body) => carry_out(visit, &viewer, body).await,
+        None => question(visit, &viewer).await,
+    };
+    let page = page.unwrap_or_else(|refusal| Page::refused(visit, &refusal));
+    // A selection reads every stuck transaction, which is too much for live updates.
+    Page {
+        is_live: false,
+        ..page
+    }
+    .framed(visit, Some(&viewer))
+}
+
+async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
+    let sent: Sent = visit::form(visit.request.uri.query().unwrap_or_default())?;
+    let (selection, verb) = (sent.select(visit, u64::MAX).await?, sent.verb()?);
+    let body = html! {
+        h1 #title { (TITLE) }
+        section #filters { form.fields action=(ADDRESS) {
+            label { "Repair" select name="verb" { @for one in VERBS {
+                option selected[one == verb] { (words::verb_word(one)) }
+            } } }
+            label.wide { "Only on this resource" input name="resource" value=(sent.resource); }
+            button { "Count" }
+        } }
+        section #selection {
+            @for line in selection.describe() { p.why { (user(&line)) } }
+            @if let Some((through, _)) = selection.branches.last() {
+                form.fields method="post" action=(ADDRESS) {
+                    input type="hidden" name="verb" value=(words::verb_word(verb));
+                    input type="hidden" name="resource" value=(sent.resource);
+                    input type="hidden" name="through" value=(through);
+                    input type="hidden" name="fingerprint" value=(fingerprint(&selection));
+                    (record_fields(Rights::of(viewer)))
+                    button {
+                        "Confirm: " (words::verb_word(verb)) " "
+                        (text::count(selection.branches.len() as u64, "branch"))
+                    }
+                }
+            }
+        }
+    };
+    Ok(Page::still(TITLE, body))
+}
+
+async fn carry_out(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
+    let sent: Sent = visit::form(body)?;
+    let selection = sent.select(visit, sent.through).await?;
+    if fingerprint(&selection) != sent.fingerprint {
+        return Err(Status::failed_precondition(
+            "The stuck branches are no longer those that you confirmed. Go back and count them again.",
+        ));
+    }
+    let by = signer(viewer, &sent.by);
+    let repaired = selection.repair(visit, &by, sent.reason.trim()).await;
+    visit.console.shown.forget();
+    let status = match &repaired.stopped {
+        Some(refusal) => Page::refused(visit, refusal).status,
+        None => StatusCode::OK,
+    };
+    let body = html! {
+        h1 #title { (TITLE) }
+        section #result.alarm[repaired.stopped.is_some()] {
+            p.why { (repaired.describe(sent.verb()?)) "." }
+            @if let Some(refusal) = &repaired.stopped {
+                p.why { "Then the repair stopped: " (user(refusal.message())) }
+            }
+            p { a href=(STUCK) { "What is still stuck" } }
+        }
+    };
+    Ok(Page {
+        status,
+        ..Page::still(TITLE, body)
+    })
+}

@@ -1,0 +1,206 @@
+//! Repairs many stuck branches: selects them, describes the selection, and repairs one by one.
+//!
+//! Only the branches that were selected, and so confirmed, are repaired. Each gets its own record.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use accede_proto::v1::{Matches, RepairRequest, RepairVerb, Search, Status, TransactionDetail};
+use futures_util::future::join_all;
+use tonic::Code;
+
+use crate::{escape, text, why::repairs, words};
+
+/// Transactions in one page of the search.
+const PAGE: u32 = 1_000;
+/// Calls that are in flight together, so that they share log entries.
+const AT_ONCE: usize = 32;
+/// Resources that a description names. The others are counted.
+const NAMED: usize = 10;
+
+/// The calls that a bulk repair makes.
+pub trait Calls: Sync {
+    /// `Insight.ListMatches`.
+    fn search(&self, search: Search) -> impl Future<Output = Answer<Matches>> + Send;
+    /// `Operator.GetTransaction`.
+    fn detail(&self, xid: u64) -> impl Future<Output = Answer<TransactionDetail>> + Send;
+    /// `Operator.Repair`.
+    fn repair(&self, request: RepairRequest) -> impl Future<Output = Answer<()>> + Send;
+}
+
+/// The coordinator's response to a call.
+pub type Answer<T> = Result<T, tonic::Status>;
+
+/// The stuck branches that one verb is to be applied to.
+#[derive(Debug, Default)]
+pub struct Selection {
+    verb: RepairVerb,
+    /// XIDs and branch numbers, in ascending order.
+    pub branches: Vec<(u64, u32)>,
+    /// The number of stuck branches that the verb does not apply to.
+    pub unsuited: u64,
+    by_resource: BTreeMap<String, u64>,
+    effects: BTreeSet<String>,
+}
+
+/// The result of a bulk repair.
+#[derive(Debug, Default)]
+pub struct Repaired {
+    /// XIDs and branch numbers.
+    pub branches: Vec<(u64, u32)>,
+    /// The number of branches that were no longer stuck.
+    pub no_longer_stuck: u64,
+    /// The error that ended the repair early.
+    pub stopped: Option<tonic::Status>,
+}
+
+/// The branch or its transaction has moved on since it was listed.
+fn has_moved_on(refusal: &tonic::Status) -> bool {
+    matches!(refusal.code(), Code::NotFound | Code::FailedPrecondition)
+}
+
+/// Counts the transactions of branches that are in ascending order.
+pub fn transactions(branches: &[(u64, u32)]) -> u64 {
+    branches.chunk_by(|a, b| a.0 == b.0).count() as u64
+}
+
+fn counted(branches: &[(u64, u32)]) -> String {
+    format!(
+        "{} of {}",
+        text::count(branches.len() as u64, "stuck branch"),
+        text::count(transactions(branches), "transaction")
+    )
+}
+
+impl Selection {
+    /// Selects the stuck branches on `resource`, or on all resources if it is empty, of the
+    /// transactions up to the XID `through`.
+    ///
+    /// # Errors
+    /// The error of a call.
+    pub async fn find(
+        calls: &impl Calls,
+        verb: RepairVerb,
+        resource: &str,
+        through: u64,
+    ) -> Answer<Self> {
+        let mut selection = Self {
+            verb,
+            ..Self::default()
+        };
+        let mut search = Search {
+            statuses: vec![Status::Stuck.into()],
+            resource: resource.to_owned(),
+            limit: PAGE,
+            ..Search::default()
+        };
+        loop {
+            let page = calls.search(search.clone()).await?;
+            let summaries = page.transactions.into_iter().filter_map(|one| one.summary);
+            let xids: Vec<u64> = summaries
+                .map(|one| one.xid)
+                .filter(|xid| *xid <= through)
+                .collect();
+            for some in xids.chunks(AT_ONCE) {
+                for answer in join_all(some.iter().map(|xid| calls.detail(*xid))).await {
+                    match answer {
+                        Ok(detail) => selection.add(detail, resource),
+                        Err(refusal) if has_moved_on(&refusal) => {}
+                        Err(error) => return Err(error),
+                    }
+                }
+            }
+            if page.next == 0 {
+                return Ok(selection);
+            }
+            search.after = page.next;
+        }
+    }
+
+    fn add(&mut self, detail: TransactionDetail, resource: &str) {
+        let summary = detail.summary.unwrap_or_default();
+        for branch in detail.branches {
+            if branch.status != "stuck" || !(resource.is_empty() || branch.resource == resource) {
+                continue;
+            }
+            let mut offers = repairs(&summary, &branch).into_iter();
+            let Some((_, effect)) = offers.find(|(verb, _)| *verb == self.verb) else {
+                self.unsuited += 1;
+                continue;
+            };
+            self.effects.insert(effect);
+            self.branches.push((summary.xid, branch.branch));
+            *self.by_resource.entry(branch.resource).or_default() += 1;
+        }
+    }
+
+    /// Describes the selection for the operator who is to confirm it, one line per element.
+    pub fn describe(&self) -> Vec<String> {
+        let verb = words::verb_word(self.verb);
+        let mut lines = vec![match self.branches.is_empty() {
+            true => "No stuck branch matches.".to_owned(),
+            false => format!("`{verb}` applies to {}:", counted(&self.branches)),
+        }];
+        let mut resources: Vec<_> = self.by_resource.iter().collect();
+        resources.sort_by(|a, b| b.1.cmp(a.1));
+        let (named, others) = resources.split_at(resources.len().min(NAMED));
+        for (resource, count) in named {
+            lines.push(format!("  {count} on {}", escape::line(resource)));
+        }
+        if !others.is_empty() {
+            let count: u64 = others.iter().map(|(_, count)| **count).sum();
+            let others = text::count(others.len() as u64, "other resource");
+            lines.push(format!("  {count} on {others}"));
+        }
+        lines.extend(self.effects.iter().cloned());
+        if self.unsuited > 0 {
+            let unsuited = text::count(self.unsuited, "stuck branch");
+            lines.push(format!(
+                "Left out: {unsuited} that `{verb}` does not apply to."
+            ));
+        }
+        lines
+    }
+
+    /// Repairs the branches, and stops at the first error.
+    pub async fn repair(&self, calls: &impl Calls, by: &str, reason: &str) -> Repaired {
+        let mut repaired = Repaired::default();
+        for some in self.branches.chunks(AT_ONCE) {
+            let answers = join_all(some.iter().map(|&(xid, branch)| {
+                calls.repair(RepairRequest {
+                    xid,
+                    branch,
+                    verb: self.verb.into(),
+                    by: by.to_owned(),
+                    reason: reason.to_owned(),
+                })
+            }));
+            let answers = answers.await;
+            for (branch, answer) in some.iter().zip(answers) {
+                match answer {
+                    Ok(()) => repaired.branches.push(*branch),
+                    Err(refusal) if has_moved_on(&refusal) => repaired.no_longer_stuck += 1,
+                    Err(error) => repaired.stopped = Some(error),
+                }
+            }
+            if repaired.stopped.is_some() {
+                break;
+            }
+        }
+        repaired
+    }
+}
+
+impl Repaired {
+    /// Says what was done, without a full stop.
+    pub fn describe(&self, verb: RepairVerb) -> String {
+        let done = format!(
+            "`{}` was applied to {}",
+            words::verb_word(verb),
+            counted(&self.branches)
+        );
+        match self.no_longer_stuck {
+            0 => done,
+            count => format!("{done}, but not to {count} that had moved on meanwhile"),
+        }
+    }
+}

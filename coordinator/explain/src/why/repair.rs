@@ -1,0 +1,85 @@
+//! Says which repairs apply to a branch, and what each of them does.
+
+use accede_proto::v1::{BranchDetail, Decision, Mode, RepairVerb, TransactionSummary};
+
+use super::branch::is_called;
+use crate::words;
+
+/// Returns the repairs that an operator can apply to a branch, each with a description of its
+/// effect.
+pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(RepairVerb, String)> {
+    let mut all = Vec::new();
+    let mut offer = |verb, effect: &str| all.push((verb, effect.to_owned()));
+    if branch.status != "stuck" {
+        if branch.waiting_for_agent && branch.status == "finishing" {
+            offer(
+                RepairVerb::Skip,
+                &format!(
+                    "Ends the transaction without this branch. Use this only if {} is \
+                     permanently gone.",
+                    branch.resource
+                ),
+            );
+        }
+        return all;
+    }
+    offer(
+        RepairVerb::Retry,
+        "Retries the branch with a fresh retry budget. Use this after you have fixed the cause.",
+    );
+    // Only AT compares rows with what it left, and so has something to do in spite of it.
+    if summary.decision() == Decision::RollBack && has_rows(branch) {
+        offer(
+            RepairVerb::Apply,
+            "Undoes the branch regardless of what its rows contain now. Later changes to \
+             those rows are lost.",
+        );
+    }
+    if summary.decision() == Decision::RollBack {
+        offer(RepairVerb::Accept, accepting(branch));
+    }
+    offer(RepairVerb::Skip, skipping(branch));
+    all
+}
+
+fn has_rows(branch: &BranchDetail) -> bool {
+    matches!(branch.mode(), Mode::At | Mode::Unspecified)
+}
+
+fn accepting(branch: &BranchDetail) -> &'static str {
+    if has_rows(branch) {
+        "Keeps the rows as they are now and deletes the undo record."
+    } else if is_called(branch) {
+        "Goes on without calling the URL again, and records the branch as accepted: its effect \
+         is meant to stay."
+    } else {
+        "Keeps the current state. The agent stops trying to undo the branch."
+    }
+}
+
+fn skipping(branch: &BranchDetail) -> &'static str {
+    if has_rows(branch) {
+        "Ends the transaction without this branch and leaves its database as it is."
+    } else if branch.mode() == Mode::Message {
+        "Drops the message for this subscription, which does not receive it."
+    } else if is_called(branch) {
+        "Goes on without calling the URL again, and records the branch as skipped: you take \
+         care of its effect manually."
+    } else {
+        "Ends the transaction without this branch. Its agent receives no further orders for it."
+    }
+}
+
+/// Returns the `accede tx repair` command line for a repair.
+pub fn repair_command(
+    summary: &TransactionSummary,
+    branch: &BranchDetail,
+    verb: RepairVerb,
+) -> String {
+    let verb = words::verb_word(verb);
+    format!(
+        "accede tx repair {} --branch {} {verb} --by \"$USER\" --reason \"…\"",
+        words::xid(summary.xid),
+        branch.branch
+    )
+}
