@@ -6,6 +6,7 @@
 #   client_run SCRIPT                 a script in clients/, run beside a database, a proxy and coordinators
 #   chart_run SUITE                   a suite of tests/kubernetes
 #   alone …                           run with no other test in parallel, because its elections depend on timing
+#   slow …                            --all leaves it out, for CI's sake; it runs with its area and with --long
 #
 # Slow tests come first, so that no core is idle at the end.
 
@@ -119,7 +120,8 @@ area_databases() {
         on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
         ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb
     fi
-    for mode in at xa tcc saga; do demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
+    for mode in at xa; do demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
+    for mode in tcc saga; do slow demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
 }
 
 area_brokers() {
@@ -131,9 +133,11 @@ area_brokers() {
 area_browser() { suite tests/system:browser; }
 
 area_guide() {
-    suite tests/system:guide
-    suite rm-agent/macros:compile_fail
-    suite tm-client/macros:compile_fail
+    # Each of these compiles its dependencies again, for minutes.
+    slow suite tests/system:guide getting_started:: builds_and_runs
+    slow suite rm-agent/macros:compile_fail
+    slow suite tm-client/macros:compile_fail
+    version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs
 }
 
 area_matrix() {
@@ -146,9 +150,11 @@ area_matrix() {
     suite tests/fuzz:corpus
     suite tests/fuzz:lib
     suite tests/bench:accede-bench
-    for mode in xa tcc saga 3pc message; do demo_run --mode "$mode"; done
+    for mode in xa tcc saga 3pc message; do demo_run --mode "$mode" "${scenarios[@]}"; done
     demo_run --gateway
-    for mode in at xa tcc saga; do demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
+    # MySQL runs the first two in CI.
+    for mode in at xa; do slow demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
+    for mode in tcc saga; do demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
     demo_run --database sqlite "${scenarios[@]}"
     demo_run --cluster
     alone suite tests/system:cluster hosts::

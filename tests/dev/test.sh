@@ -136,6 +136,8 @@ chart_run() {
 
 alone() { start=step_alone "$@"; }
 
+slow() { if $planning || $long || ! $all; then "$@"; fi; }
+
 # What only --long runs.
 long_steps() {
     step_alone 'planted bugs' cargo test --profile sim --locked -p accede-core --features planted-bugs --test stories small_worlds::

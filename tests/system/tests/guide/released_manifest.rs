@@ -1,7 +1,11 @@
 //! Checks that a manifest written for a release still resolves. It also builds the agent with the
 //! oldest supported sqlx.
 
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use accede_tests::daemon::{Daemon, binary, free_port};
 use anyhow::{Result, ensure};
@@ -29,14 +33,12 @@ fn run(command: &mut Command, folder: &Path) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn version_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
-    let _building = repository::BUILDING.lock().await;
-    let home = tempfile::tempdir()?;
+/// Writes a program that requires version 0.2.0 and sqlx 0.9.0, and returns its folder.
+fn program_in(home: &Path) -> Result<PathBuf> {
     // The example's dependencies, which the tutorial builds anyway.
     let example = ["example", "rust", "app", "--from", &repository::URL];
-    run(Command::new(binary()).args(example), home.path())?;
-    let app = home.path().join("app");
+    run(Command::new(binary()).args(example), home)?;
+    let app = home.join("app");
     let manifest = fs::read_to_string(app.join("Cargo.toml"))?
         .replace("{ git =", r#"{ version = "0.2.0", git ="#)
         .replace("[dependencies]", "[dependencies]\nsqlx = \"=0.9.0\"");
@@ -49,7 +51,24 @@ async fn version_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
     fs::write(app.join("src/main.rs"), MAIN)?;
     let savings = include_str!("../system/released/savings.rs");
     fs::write(app.join("src/savings.rs"), savings)?;
+    Ok(app)
+}
 
+#[test]
+fn version_0_2_0_with_sqlx_0_9_0_resolves() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let app = program_in(home.path())?;
+    run(Command::new("cargo").args(["update", "--workspace"]), &app)?;
+    let locked = fs::read_to_string(app.join("Cargo.lock"))?;
+    assert!(locked.contains("name = \"sqlx-core\"\nversion = \"0.9.0\""));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
+    let _building = repository::BUILDING.lock().await;
+    let home = tempfile::tempdir()?;
+    let app = program_in(home.path())?;
     let daemon = Daemon::start(&home.path().join("data"), free_port()).await?;
     let mut cargo = Command::new("cargo");
     let printed = run(cargo.args(["run", "--bin", "trips", &daemon.url()]), &app)?;
@@ -57,7 +76,5 @@ async fn version_0_2_0_with_sqlx_0_9_0_builds_and_runs() -> Result<()> {
         printed.contains(r#""giro: 70", "savings: 30""#),
         "{printed}"
     );
-    let locked = fs::read_to_string(app.join("Cargo.lock"))?;
-    assert!(locked.contains("name = \"sqlx-core\"\nversion = \"0.9.0\""));
     Ok(())
 }
