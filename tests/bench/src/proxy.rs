@@ -125,7 +125,7 @@ impl Proxy {
             [accede].into_iter().chain(words),
         )?;
         let url = format!("postgres://postgres@{listen}/postgres");
-        let listens = until(async || Ok(PgConnection::connect(&url).await?.close().await?));
+        let listens = until(async || Ok(connect_pooled(&url).await?.close().await?));
         listens.await.with_context(|| running.tail())?;
         Ok(Self { running, url })
     }
@@ -217,11 +217,11 @@ async fn branches(
     [direct, proxied]: [&String; 2],
     clients: u32,
 ) -> anyhow::Result<Figures> {
-    // With its own name, each of the two agents finishes only its own branches.
+    // A database has one name, so either agent may finish a branch. That costs the same in both.
     let pool = AtPool::builder(direct).max_connections(clients);
     let agent = RmAgent::builder("bench").coordinator(&coordinator.address);
-    let agent = agent.pool("library", pool).start().await?;
-    let library = agent.pool("library")?;
+    let agent = agent.pool("postgres", pool).start().await?;
+    let library = agent.pool("postgres")?;
     let proxied = PgPoolOptions::new()
         .max_connections(clients)
         .test_before_acquire(false)

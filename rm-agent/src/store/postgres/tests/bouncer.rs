@@ -107,8 +107,8 @@ async fn agents_hold(f: &Fixture, bouncer: &Bouncer, declared: bool) {
         true => builder.behind_pooler(),
         false => builder,
     };
-    let one = pool_behind(&bouncer, f, configure).await.expect("starts");
-    let other = pool_behind(&bouncer, f, configure).await.expect("starts");
+    let one = pool_behind(bouncer, f, configure).await.expect("starts");
+    let other = pool_behind(bouncer, f, configure).await.expect("starts");
     let tasks = (1..=12).map(|id| work(f, if id % 2 == 0 { &one } else { &other }, id));
     let balances = futures_util::future::join_all(tasks).await;
     let expected: Vec<String> = balances
