@@ -88,6 +88,30 @@ groups:
         annotations:
           summary: "An fsync takes more than 100 ms on average, and every commit waits for one."
           console: /console
+      - alert: AccedeDiskHangs
+        expr: accede_log_flush_pending_seconds > 5
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "A write to the log does not finish. A single node decides nothing meanwhile, and a cluster cannot count on this member."
+          action: "check the disk of the data directory"
+          console: /console/cluster
+      - alert: AccedeCertificateExpires
+        expr: time() + 14 * 86400 - (accede_certificate_expiry_timestamp_seconds > 0) > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "The TLS certificate or its authority expires within 14 days, or has expired."
+          action: "accede status shows the date; renew it as in docs/operations/security.md"
+          console: /console/cluster
+      - alert: AccedeReloadFailed
+        expr: accede_reload_failed > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A changed certificate or clients file cannot be used, and the next start may fail."
+          action: "accede status names the file and the reason"
+          console: /console/cluster
       - alert: AccedeOverloaded
         expr: rate(accede_refusals_total{code="OVERLOADED"}[5m]) > 0
         for: 5m

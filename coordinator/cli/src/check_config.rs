@@ -59,6 +59,10 @@ fn ours(all: impl Iterator<Item = (OsString, OsString)>) -> Vec<(String, String)
 /// As [`load`].
 pub(crate) fn run(given: &args::Settings, output: Output) -> Result<(), Failure> {
     let settings = load(given)?;
+    settings
+        .server
+        .check_certificate()
+        .map_err(Failure::usage)?;
     let mut table = output.table(&["setting", "value", "from"]);
     let mut checked = Checked {
         file: given.file.clone(),

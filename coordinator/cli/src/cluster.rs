@@ -31,7 +31,11 @@ pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Resul
             let answer = at.cluster.list_members(Empty {}).await;
             let view =
                 MembersView::from(answer.map_err(|status| at.failure(&status))?.into_inner());
-            output.write(&view, &view.to_text(output))
+            output.write(&view, &view.to_text(output))?;
+            match view.lacks_quorum() {
+                true => Err(Failure::Shown("the cluster has no quorum".to_owned())),
+                false => Ok(()),
+            }
         }
         Cluster::Transfer { name } => {
             let to = MemberName {

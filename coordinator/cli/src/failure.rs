@@ -11,6 +11,8 @@ pub(crate) enum Failure {
     Failed(String),
     /// The same with another exit code.
     Exit(u8, String),
+    /// The result is on stdout, and is bad news: exit code 1.
+    Shown(String),
 }
 
 impl Failure {
@@ -27,7 +29,7 @@ impl Failure {
     /// Never 0.
     pub(crate) fn code(&self) -> u8 {
         match self {
-            Self::Failed(_) => 1,
+            Self::Failed(_) | Self::Shown(_) => 1,
             Self::Usage(_) => 2,
             Self::Exit(code, _) => *code,
         }
@@ -37,9 +39,10 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Usage(reason) | Self::Failed(reason) | Self::Exit(_, reason) => {
-                f.write_str(reason)
-            }
+            Self::Usage(reason)
+            | Self::Failed(reason)
+            | Self::Exit(_, reason)
+            | Self::Shown(reason) => f.write_str(reason),
         }
     }
 }

@@ -140,7 +140,7 @@ fn report(failure: &Failure, output: Output) {
         _ => escape::line(&sentence),
     };
     let _ = output::write_line(&mut io::stderr().lock(), &sentence);
-    if output.json {
+    if output.json && !matches!(failure, Failure::Shown(_)) {
         let failed = Failed {
             error: failure.to_string(),
             exit_code: failure.code(),

@@ -2,7 +2,6 @@
 
 use accede_proxy::{Config, Error, Mode, Proxy, with_proxy_advice};
 use accede_rm_agent::AtPool;
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::{
     args::{self, ProxyMode},
@@ -31,7 +30,8 @@ pub(crate) async fn run(
     }
     let (agent, name) = agent_of(&given.agent, &given.url, "proxy", coordinator, output)?;
     let mut signals = Signals::new()?;
-    allow_many_sockets();
+    // Each client takes two descriptors.
+    accede_server::raise_file_limit();
     let start = async {
         let agent = agent.pool(name, pool(given)).start().await?;
         Proxy::start(&config(given), agent, name).await
@@ -85,15 +85,6 @@ fn config(given: &args::Proxy) -> Config {
         tls: given.tls_certificate.clone().zip(given.tls_key.clone()),
         insecure: given.insecure,
         max_connections: given.max_connections as usize,
-    }
-}
-
-/// Each client takes two descriptors, and the usual soft limit is 1,024.
-fn allow_many_sockets() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }
 

@@ -10,13 +10,17 @@ pub struct Majority {
     leader: Option<String>,
     voters: usize,
     voters_present: usize,
+    needs_recovery: bool,
 }
 
 impl Majority {
     /// Counts the voters and how many of them are reachable.
     pub fn of(
         ClusterMembers {
-            seen_by, members, ..
+            seen_by,
+            members,
+            needs_recovery,
+            ..
         }: &ClusterMembers,
     ) -> Self {
         let voters = members
@@ -29,7 +33,13 @@ impl Majority {
             leader: leader.map(|one| one.name.clone()),
             voters: voters.count(),
             voters_present: present.count(),
+            needs_recovery: *needs_recovery,
         }
+    }
+
+    /// Returns whether enough voters are reachable to decide anything.
+    pub fn has_quorum(&self) -> bool {
+        self.voters_present > self.voters / 2
     }
 
     /// Describes how many voters are reachable and what that means for the cluster.
@@ -41,6 +51,12 @@ impl Majority {
             ..
         } = self;
         let outlook = match (present.checked_sub(voters / 2 + 1), &self.leader) {
+            _ if self.needs_recovery => {
+                return "Most voters have lost their data, so no leader can be elected. Unless their \
+                        disks come back, only `accede cluster recover` helps: stop all members, and \
+                        run it on the one with the highest APPLIED."
+                    .to_owned();
+            }
             _ if *voters == 0 => {
                 return format!(
                     "{seen_by} has not joined a cluster yet. It needs a running leader whose \

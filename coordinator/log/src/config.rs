@@ -4,7 +4,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use crate::cluster::limits::{ELECTION_LEAST, ELECTION_MOST};
 use crate::error::OpenError;
 use crate::fs::{Fs, RealFs};
 use crate::identity::Seat;
@@ -89,6 +91,8 @@ pub struct LogConfig {
     pub max_in_flight_bytes: usize,
     /// Size of the in-memory cache for recent entries, in bytes.
     pub cache_bytes: usize,
+    /// How long cluster members wait for each other; see [`ELECTION_MOST`].
+    pub election_timeout: Duration,
     /// The file system. Crash tests use a simulated one.
     pub fs: Arc<dyn Fs>,
     /// Write on the caller's thread. Needed in simulated time, which does not wait for other
@@ -113,6 +117,7 @@ impl LogConfig {
             max_in_flight: 16 * 1024,
             max_in_flight_bytes: 64 * 1024 * 1024,
             cache_bytes: DEFAULT_CACHE_BYTES,
+            election_timeout: ELECTION_MOST,
             fs: Arc::new(RealFs),
             writes_inline: false,
             seat: None,
@@ -128,6 +133,11 @@ impl LogConfig {
         MAX_ENTRY_BYTES.min(usize::try_from(room).unwrap_or(MAX_ENTRY_BYTES))
     }
 
+    /// Returns a timeout between members, in proportion to `election_timeout`.
+    pub fn scaled(&self, by_default: Duration) -> Duration {
+        by_default.mul_f64(self.election_timeout.div_duration_f64(ELECTION_MOST))
+    }
+
     /// Refuses values that cannot work.
     pub(crate) fn check(&self) -> Result<(), OpenError> {
         let refuse = |what: String| Err(OpenError::Config { what });
@@ -140,6 +150,11 @@ impl LogConfig {
         }
         if self.max_in_flight == 0 || self.max_in_flight_bytes == 0 {
             return refuse("max_in_flight and max_in_flight_bytes must be at least 1".to_owned());
+        }
+        if self.election_timeout < ELECTION_LEAST {
+            return refuse(format!(
+                "election_timeout must be at least {ELECTION_LEAST:?}"
+            ));
         }
         if self.snapshot_every.entries == 0 || self.snapshot_every.bytes == 0 {
             return refuse("snapshot_every must be at least 1 entry and 1 byte".to_owned());

@@ -166,6 +166,7 @@ impl<S: StateMachine> Log<S> {
         let (leadership_tx, leadership) = watch::channel(Leadership::Follower { leader: None });
         let watcher = tokio::spawn(watch_leadership(
             raft.clone(),
+            member.clone(),
             leadership_tx,
             around.clone(),
         ));

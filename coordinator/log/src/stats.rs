@@ -3,6 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
+use crate::clock::Stopwatch;
+
 /// The log's current position, and its activity since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -20,6 +24,8 @@ pub struct LogStats {
     pub flush_time: Duration,
     /// The longest single write, including its fsync.
     pub flush_time_max: Duration,
+    /// How long the write in progress has taken so far; zero if there is none.
+    pub flush_time_pending: Duration,
     /// Snapshots written.
     pub snapshots: u64,
     /// Index covered by the newest snapshot; 0 if there is none.
@@ -46,6 +52,7 @@ pub(crate) struct Counters {
     pub(crate) bytes: AtomicU64,
     pub(crate) flush_nanos: AtomicU64,
     pub(crate) flush_nanos_max: AtomicU64,
+    pub(crate) flushing: Mutex<Option<Stopwatch>>,
     pub(crate) snapshots: AtomicU64,
     pub(crate) snapshot_index: AtomicU64,
     pub(crate) snapshot_bytes: AtomicU64,
@@ -59,6 +66,7 @@ impl Counters {
     /// One write with its force is done.
     pub(crate) fn flushed(&self, bytes: usize, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        *self.flushing.lock() = None;
         self.forced_writes.fetch_add(1, Relaxed);
         self.bytes.fetch_add(bytes as u64, Relaxed);
         self.flush_nanos.fetch_add(nanos, Relaxed);
@@ -74,6 +82,10 @@ impl Counters {
             bytes: self.bytes.load(Relaxed),
             flush_time: Duration::from_nanos(self.flush_nanos.load(Relaxed)),
             flush_time_max: Duration::from_nanos(self.flush_nanos_max.load(Relaxed)),
+            flush_time_pending: self
+                .flushing
+                .lock()
+                .map_or(Duration::ZERO, Stopwatch::elapsed),
             snapshots: self.snapshots.load(Relaxed),
             snapshot_index: self.snapshot_index.load(Relaxed),
             snapshot_bytes: self.snapshot_bytes.load(Relaxed),

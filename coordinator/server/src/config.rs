@@ -278,7 +278,8 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
         ));
     }
     let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
-    decode(&bytes).ok_or_else(|| "it is not UTF-8 text; save it as UTF-8".to_owned())
+    accede_proto::text_file::decode(&bytes)
+        .ok_or_else(|| "it is not UTF-8 text; save it as UTF-8".to_owned())
 }
 
 fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
@@ -299,21 +300,6 @@ fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
     // The table has no order of its own; the first error reported must not depend on chance.
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(values)
-}
-
-/// Text as editors save it: UTF-8, with a byte-order mark or without, or UTF-16 with one.
-fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = units.iter().map(|unit| read(*unit)).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    match bytes {
-        [0xef, 0xbb, 0xbf, text @ ..] => String::from_utf8(text.to_vec()).ok(),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        text => String::from_utf8(text.to_vec()).ok(),
-    }
 }
 
 impl Settings {
@@ -376,6 +362,9 @@ impl Settings {
                 server.members = names.map(str::to_owned).collect();
             }
             "advertise" => server.advertise = given.map(Into::into),
+            "election_timeout" => {
+                server.election_timeout = accede_explain::text::parse_duration(value)?;
+            }
             "tls_certificate" => server.tls_certificate = given.map(Into::into),
             "tls_key" => server.tls_key = given.map(Into::into),
             "tls_ca" => server.tls_ca = given.map(Into::into),
@@ -482,6 +471,7 @@ fn default_of(key: &str, server: &ServerConfig) -> String {
         "segment_bytes" => server.segment_bytes.to_string(),
         "snapshot_entries" => server.snapshot_entries.to_string(),
         "snapshot_bytes" => server.snapshot_bytes.to_string(),
+        "election_timeout" => table::show_duration(server.election_timeout),
         "retention" => table::show_duration(server.retention),
         "retention_transactions" => server.retention_transactions.to_string(),
         "archive_bytes" => server.archive_bytes.to_string(),

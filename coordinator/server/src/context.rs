@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 use accede_core::{Blocked, Command, Epoch, Reply, State, Whereabouts};
@@ -73,6 +73,8 @@ pub(crate) struct ServerContext {
     pub(crate) started: Instant,
     /// Ends all sessions.
     pub(crate) end_sessions: CancellationToken,
+    /// It led when the shutdown began. New calls wait for its successor.
+    pub(crate) resigns: AtomicBool,
     office: watch::Sender<Option<LeaderEpoch>>,
     session_numbers: AtomicU64,
     /// Held from the look at what a name stands for until the agent that shows it is attached: no
@@ -117,6 +119,7 @@ impl ServerContext {
             traces,
             started: clock::now(),
             end_sessions: CancellationToken::new(),
+            resigns: AtomicBool::new(false),
             office: watch::Sender::new(None),
             session_numbers: AtomicU64::new(0),
             names: tokio::sync::Mutex::new(()),
@@ -255,6 +258,7 @@ impl ServerContext {
             messages,
             orders: self.orders.counts(),
             log: self.log.stats(),
+            access: self.access.health(),
             queued: self.intake.len(),
             voters: self.member.as_ref().map_or((1, 1), cluster::voters),
             leader: self.office().is_some(),

@@ -40,6 +40,7 @@ mod wire;
 pub use cluster::name::{DEFAULT_PEER_PORT, MemberName};
 pub use config::settings::{DEFAULT_PORT, ServerConfig};
 pub use error::Error;
+pub use net::descriptors::raise_file_limit;
 pub use net::guard::guarded;
 pub use server::{Left, Server};
 pub use telemetry::metrics::{

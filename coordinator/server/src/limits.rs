@@ -168,8 +168,23 @@ pub const WORKER_THREADS: usize = 1;
 /// Maximum value of the `worker_threads` setting.
 pub const MOST_WORKER_THREADS: u64 = 64;
 
-/// Maximum number of open connections.
+/// Maximum number of client connections, on all listeners together. It is lower if the process may
+/// open fewer than 17,000 files.
 pub const CONNECTIONS: usize = 8192;
+/// Maximum number of connections from other members.
+pub const PEER_CONNECTIONS: usize = 256;
+/// File descriptors that clients cannot use up. They are for the log and the other members.
+pub const RESERVED_FILES: usize = 512;
+/// How long a request may take to send its body, unless it is a session.
+pub const WHOLE_BODY: Duration = Duration::from_secs(15);
+/// How long a client may leave a response unread or unacknowledged before its connection is closed.
+pub const UNREAD_RESPONSE: Duration = Duration::from_secs(60);
+/// A decoded request may take this many bytes of memory, plus eight times its own size.
+pub const DECODED_BYTES: usize = 4 * 1024 * 1024;
+/// A warning that clients can cause is logged at most this often.
+pub const WARNING_PAUSE: Duration = Duration::from_secs(10);
+/// How long before a certificate expires the status and the alerts report it.
+pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Maximum number of open streams on one connection. hyper's default of 200 is too low for clients
 /// that make unary calls.
 pub const STREAMS: u32 = 16_384;
@@ -196,6 +211,9 @@ pub const STOOD_STILL: Duration = Duration::from_millis(1500);
 pub const AWAIT_LEADER: Duration = Duration::from_secs(4);
 /// How often a member that holds a request checks for a new leader.
 pub const LEADER_LOOK: Duration = Duration::from_millis(20);
+/// How long a leader that shuts down waits for its requests in progress before it transfers
+/// leadership.
+pub const BEFORE_HANDOVER: Duration = Duration::from_millis(200);
 /// A follower that lags its leader by more than this is not ready.
 pub const READY_BEHIND: Duration = Duration::from_secs(5);
 /// How often certificates, keys and the clients file are checked for changes.

@@ -2,14 +2,18 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
 };
 
 use accede_core::{Counts, State};
 use accede_log::{Log, OpenError};
 use axum::Router;
 use parking_lot::RwLock;
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use tonic_health::server::HealthReporter;
 
@@ -20,7 +24,7 @@ use crate::{
     cluster,
     compat::port::Port,
     context::ServerContext,
-    limits::{DRAIN, TAKE_OFFICE},
+    limits::{BEFORE_HANDOVER, DRAIN, LEADER_LOOK, TAKE_OFFICE},
     net::listen::{self, Ending},
     pipeline::{driver::Driver, machine::Machine, queue::Gate},
     telemetry::metrics::History,
@@ -107,7 +111,8 @@ impl Server {
         let access = Access::watch(&config)?;
         let (listener, addr) = listen::bind(config.listen).await?;
         let ports = Port::bind_all(&config).await?;
-        let member = cluster::start(&config, &access, addr).await?;
+        let calls = cluster::Calls::default();
+        let member = cluster::start(&config, &access, addr, &calls).await?;
         let state = Arc::new(RwLock::new(State::new()));
         let broken = Arc::new(OnceLock::new());
         let mut machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
@@ -142,6 +147,7 @@ impl Server {
             port.open(Arc::clone(&hub), Arc::clone(&worker), ending.clone());
         }
         let (routes, health) = http::routes(&hub, worker, console).await?;
+        calls.get_or_init(|| (routes.clone(), ending.clone()));
         History::keep(&hub);
         let stop_driver = CancellationToken::new();
         let driver_ended = CancellationToken::new();
@@ -216,18 +222,21 @@ impl Server {
     }
 
     /// Spares the clients the wait for an election.
-    async fn hand_over(&self) {
-        let leader = self
-            .hub
-            .member
-            .as_ref()
-            .filter(|_| self.hub.office().is_some());
-        if let Some(member) = leader.filter(|_| self.hub.log.failure().is_none()) {
-            match member.hand_over(None).await {
-                Ok(leader) => tracing::info!(leader, "transferred leadership to another member"),
-                Err(reason) => {
-                    tracing::warn!(reason, "could not transfer leadership to another member")
-                }
+    async fn hand_over(&mut self) {
+        let leads = self.hub.office().is_some() && self.hub.log.failure().is_none();
+        let Some(member) = self.hub.member.as_ref().filter(|_| leads) else {
+            return;
+        };
+        // A call that is in the log when the leader changes has an unknown outcome. So new calls
+        // wait, and those that were already routed here finish first.
+        self.hub.resigns.store(true, Relaxed);
+        sleep(LEADER_LOOK).await;
+        let _ = timeout(BEFORE_HANDOVER, self.idle.wait_for(|idle| *idle)).await;
+        match member.hand_over(None).await {
+            Ok(leader) => tracing::info!(leader, "transferred leadership to another member"),
+            Err(reason) => {
+                self.hub.resigns.store(false, Relaxed);
+                tracing::warn!(reason, "could not transfer leadership to another member");
             }
         }
     }

@@ -3879,6 +3879,9 @@ pub struct CoordinatorStatus {
     /// The total payload size of unfinished branches.
     #[prost(uint64, tag = "18")]
     pub payload_bytes: u64,
+    /// Problems that need an operator, such as a certificate that expires soon.
+    #[prost(string, repeated, tag = "19")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AttachedAgent {
@@ -5853,6 +5856,9 @@ pub struct ClusterMembers {
     /// The entries, heartbeats and votes that this member has sent since it started.
     #[prost(uint64, tag = "3")]
     pub requests_sent: u64,
+    /// So many voters have lost their data that only `accede cluster recover` helps.
+    #[prost(bool, tag = "4")]
+    pub needs_recovery: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterMember {

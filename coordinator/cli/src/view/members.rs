@@ -1,6 +1,6 @@
 //! Formats the output of `accede cluster status`.
 
-use accede_explain::members::Majority;
+use accede_explain::{escape, members::Majority};
 use accede_proto::v1::{ClusterMember, ClusterMembers};
 use serde::Serialize;
 
@@ -53,6 +53,10 @@ impl From<ClusterMember> for MemberView {
 }
 
 impl MembersView {
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        !self.members.is_empty() && !self.majority.has_quorum()
+    }
+
     pub(crate) fn to_text(&self, output: Output) -> String {
         if self.members.is_empty() {
             return "This coordinator is a single node: the members setting is empty.".to_owned();
@@ -75,7 +79,12 @@ impl MembersView {
                 ]),
                 false => table.add_row([name, "missing"]),
             };
-            problems.extend(member.problem.iter().map(|why| format!("\n{name}: {why}")));
+            problems.extend(
+                member
+                    .problem
+                    .iter()
+                    .map(|why| format!("\n{}", escape::line(&format!("{name}: {why}")))),
+            );
         }
         format!(
             "{}\n\n{}{problems}",

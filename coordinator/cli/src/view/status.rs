@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use accede_explain::escape;
 use accede_proto::v1::{AttachedAgent, CoordinatorStatus, ResourceStatus};
 use serde::Serialize;
 
@@ -29,6 +30,7 @@ pub(crate) struct StatusView {
     workers: u64,
     agents: Vec<AgentView>,
     resources: Vec<ResourceView>,
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -70,6 +72,7 @@ impl From<CoordinatorStatus> for StatusView {
             waiting_requests: status.waiting_requests,
             payload_bytes: status.payload_bytes,
             workers: status.workers,
+            warnings: status.warnings,
             agents: status.agents.into_iter().map(AgentView::from).collect(),
             resources: status
                 .resources
@@ -116,6 +119,11 @@ impl StatusView {
         if !self.resources.is_empty() {
             parts.push(self.resources_table(output));
         }
+        parts.extend(
+            self.warnings
+                .iter()
+                .map(|text| format!("Warning: {}", escape::line(text))),
+        );
         parts.join("\n\n")
     }
 

@@ -79,12 +79,12 @@ const LISTED: &[(&str, &str, &str)] = &[
     (
         "Server and cluster",
         SERVER,
-        "CONNECTIONS MESSAGE_BYTES LIST_MOST SEATA_LOCK_WAIT SEATA_END_WAIT DTM_BYTES DTM_END_WAIT",
+        "CONNECTIONS FIRST_BYTES WHOLE_BODY MESSAGE_BYTES LIST_MOST SEATA_LOCK_WAIT SEATA_END_WAIT DTM_BYTES DTM_END_WAIT",
     ),
     (
         "Server and cluster",
         "coordinator/log/src/cluster/limits.rs",
-        "HEARTBEAT ELECTION_LEAST ELECTION_MOST",
+        "HEARTBEAT ELECTION_MOST BEFORE_ELECTION SLOW_QUORUM DISK_HANGS",
     ),
 ];
 

@@ -95,7 +95,7 @@ impl Member {
     /// `admitted` holds the snapshot that the request installs, if it does.
     async fn handle(
         &self,
-        request: Request,
+        mut request: Request,
         admitted: Result<Vec<u8>, &'static str>,
     ) -> io::Result<Answer> {
         if let Some(Ask::Hello(_)) = request.ask {
@@ -107,6 +107,10 @@ impl Member {
         let snapshot = admitted.map_err(io::Error::other)?;
         if self.abstains_from(&request) {
             return Err(io::Error::other(ABSTAINS));
+        }
+        if let Some(Ask::Elect(elect)) = &mut request.ask {
+            // The core would wait for the last leader's lease, which is long because of slow disks.
+            elect.is_handed_over |= self.outlook().is_leaderless;
         }
         let decided = match &request.ask {
             Some(Ask::Piece(_)) => return Ok(Answer::default()),

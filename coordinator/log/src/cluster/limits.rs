@@ -4,12 +4,20 @@ use std::time::Duration;
 
 /// Interval between the leader's heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Minimum election timeout: how long a member waits before starting an election, once it is
-/// allowed to.
+/// Smallest value of `election_timeout`.
 pub const ELECTION_LEAST: Duration = Duration::from_millis(600);
-/// Maximum election timeout. A member votes for no other leader for this long after the last
-/// heartbeat, and a leader stops serving after this long without a response from a quorum.
+/// Default for `election_timeout`: the longest that a leader goes on serving without any response from
+/// a quorum. The other timeouts between members grow in proportion to that setting.
 pub const ELECTION_MOST: Duration = Duration::from_millis(1400);
+/// How long a quorum must have been without a leader before the first election. A member that is
+/// restarted or a leadership transfer needs none.
+pub const BEFORE_ELECTION: Duration = Duration::from_millis(700);
+/// The wait after an election starts at twice the election timeout, and doubles up to this many times.
+pub const ELECTION_DOUBLINGS: u32 = 3;
+/// How long a leader goes on while a quorum responds to probes but confirms nothing, as with slow disks.
+pub const SLOW_QUORUM: Duration = Duration::from_secs(7);
+/// A member whose log write has taken this long is not ready, and gives up the leadership.
+pub const DISK_HANGS: Duration = Duration::from_secs(5);
 /// How often a member checks for a change of leader or membership.
 pub const LOOK: Duration = Duration::from_millis(50);
 /// How often each member probes the others for their identity and progress.
@@ -42,7 +50,7 @@ pub const CAUGHT_UP: Duration = Duration::from_secs(1);
 /// How long a voter must be unreachable before a new node with the same name replaces it.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(3);
 /// How long a leader waits for its successor during a leadership transfer.
-pub const HAND_OVER: Duration = Duration::from_secs(2);
+pub const HAND_OVER: Duration = Duration::from_secs(5);
 /// How long a replacement member may take to catch up.
 pub const CATCH_UP: Duration = Duration::from_secs(600);
 /// How often a member logs that it is still waiting for other members.

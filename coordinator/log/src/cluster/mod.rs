@@ -7,6 +7,7 @@
 
 mod answer;
 mod cut;
+mod election;
 mod founding;
 pub mod limits;
 mod membership;
@@ -27,6 +28,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::election::Outlook;
+use self::limits::SLOW_QUORUM;
 use self::probe::Roll;
 use self::status::Freshness;
 use self::view::{Replica, View};
@@ -34,7 +37,7 @@ use crate::identity::{self, Identity};
 use crate::wal::Failure;
 use crate::{LogConfig, OpenError};
 
-pub use self::status::{MemberStatus, Role};
+pub use self::status::{Leader, MemberStatus, Role};
 
 /// A byte stream to another member.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -82,6 +85,10 @@ struct Shared {
     replica: Mutex<Option<Arc<dyn Replica>>>,
     roll: watch::Sender<Roll>,
     freshness: Mutex<Freshness>,
+    outlook: Mutex<Outlook>,
+    /// The last term in which this member began to transfer its leadership.
+    resigned: AtomicU64,
+    notice: Mutex<Option<String>>,
     /// The voter that an operator replaces, and the name of its successor.
     replacing: Mutex<Option<(u64, String)>>,
     /// Held from the look at the members until their change is decided.
@@ -115,6 +122,9 @@ impl Member {
             requests: AtomicU64::new(0),
             roll: watch::Sender::default(),
             freshness: Mutex::default(),
+            outlook: Mutex::default(),
+            resigned: AtomicU64::new(0),
+            notice: Mutex::default(),
             replacing: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             stop: CancellationToken::new(),
@@ -127,6 +137,12 @@ impl Member {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.config.name
+    }
+
+    /// Returns the address that this member's clients connect to.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.0.config.address
     }
 
     /// Returns the number of requests that the log has sent to other members.
@@ -150,6 +166,9 @@ impl Member {
         *self.0.identity.lock() = Some(identity);
         *self.0.replica.lock() = Some(replica);
         self.spawn(self.clone().keep_members());
+        self.spawn(self.clone().keep_a_leader());
+        self.spawn(self.clone().send_heartbeats());
+        self.spawn(self.clone().watch_disk());
         self.spawn(self.clone().catch_up_after_cut());
         self.spawn(self.clone().watch_membership(failure));
     }
@@ -163,9 +182,17 @@ impl Member {
         replica.ok_or_else(|| io::Error::other("its log is not open"))
     }
 
-    fn view(&self) -> View {
-        self.replica()
-            .map(|replica| replica.view())
-            .unwrap_or_default()
+    pub(crate) fn view(&self) -> View {
+        let view = self.replica().map(|replica| replica.view());
+        let (mut view, log) = (view.unwrap_or_default(), &self.0.log);
+        // A quorum that still responds to probes is only slow, and elects nobody else meanwhile.
+        let patience = match self.outlook().is_supported {
+            true => log.scaled(SLOW_QUORUM),
+            false => log.election_timeout,
+        };
+        if view.is_elected && view.unconfirmed.is_some_and(|time| time < patience) {
+            view.leader = Some(view.node);
+        }
+        view
     }
 }

@@ -1,6 +1,8 @@
 //! Operator commands that run on the leader: transfer leadership, remove a member, replace a
 //! member.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use tokio::time::{sleep, timeout};
 
 use super::Member;
@@ -28,7 +30,8 @@ impl Member {
                     .is_some_and(|voter| voter.level >= hello.level)
             };
             let is_meant = wanted.map_or(hello.node != view.node, |id| id == hello.node);
-            is_meant && view.votes(hello.node) && hello.has_caught_up() && view.is_majority(elects)
+            let is_fit = view.votes(hello.node) && hello.has_caught_up() && !hello.disk_hangs;
+            is_meant && is_fit && view.is_majority(elects)
         };
         let Some(next) = present
             .values()
@@ -41,9 +44,10 @@ impl Member {
                 to.unwrap_or("another member")
             ));
         };
-        let handed = timeout(HAND_OVER, async {
+        self.0.resigned.store(view.term, Relaxed);
+        let handed = timeout(self.0.log.scaled(HAND_OVER), async {
             self.replica()?.transfer(next.node).await?;
-            while self.view().leader != Some(next.node) {
+            while self.leader().is_none_or(|leader| leader.name != next.name) {
                 sleep(LOOK / 10).await;
             }
             std::io::Result::Ok(next.name.clone())

@@ -9,7 +9,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Member;
 use super::limits::{ANSWER, DECISION_WAIT, HEARTBEAT, INSTALL, MESSAGE_BYTES, REQUESTS_AT_ONCE};
-use super::probe::greet;
 use super::wire::{self, Answer, Ask, Request};
 
 type Call = (Request, oneshot::Sender<Answer>);
@@ -87,7 +86,7 @@ impl Member {
         mut queue: mpsc::Receiver<Call>,
     ) -> io::Result<()> {
         let (mut frames, own) = (self.connect(name).await?, self.hello());
-        let hello = greet(&mut frames, &own, name).await?;
+        let hello = self.greet(&mut frames, &own, name).await?;
         if hello.node != node || !hello.is_with(&own) {
             return Err(io::Error::other("a different node now has its name"));
         }
@@ -98,7 +97,11 @@ impl Member {
             let (mut next, mut follows_entries) = (queue.recv().await, false);
             while let Some((request, caller)) = next {
                 let installs = matches!(request.ask, Some(Ask::Install(())));
-                let limit = if installs { INSTALL } else { ANSWER };
+                let limit = if installs {
+                    INSTALL
+                } else {
+                    self.0.log.scaled(ANSWER)
+                };
                 sent.send((caller, limit)).await.map_err(io::Error::other)?;
                 self.0.requests.fetch_add(1, Relaxed);
                 requests.feed(wire::frame(&request)).await?;

@@ -50,7 +50,7 @@ impl Member {
         let (config, identity) = (&self.0.config, *self.0.identity.lock());
         let seat = identity.map(|identity| identity.seat(&self.0.log));
         let replica = self.replica().ok();
-        let view = self.view();
+        let (view, outlook) = (self.view(), self.outlook());
         let nodes = view.nodes.keys().chain(&view.decided).copied();
         Hello {
             name: config.name.clone(),
@@ -73,6 +73,11 @@ impl Member {
             settings: config.settings,
             last: replica.as_ref().and_then(|replica| replica.last()),
             is_cut: replica.is_some_and(|replica| replica.is_cut()),
+            is_leaderless: outlook.is_leaderless,
+            needs_recovery: outlook.needs_recovery,
+            disk_hangs: self.disk_hangs(),
+            takes_calls: true,
+            notice: self.0.notice.lock().clone(),
         }
     }
 
@@ -124,7 +129,7 @@ impl Member {
         let mut frames = self.connect(name).await?;
         loop {
             let own = self.hello();
-            let hello = greet(&mut frames, &own, name).await?;
+            let hello = self.greet(&mut frames, &own, name).await?;
             // Only decided members get entries, and a leader of this term or a later one has all
             // that is decided. So it knows this node, unless the node was removed.
             let knows = own.has_log && hello.is_with(&own) && hello.term >= own.term;
@@ -145,7 +150,7 @@ impl Member {
     }
 
     pub(super) async fn connect(&self, name: &str) -> io::Result<Frames> {
-        wire::within(CONNECT, self.0.network.connect(name))
+        wire::within(self.0.log.scaled(CONNECT), self.0.network.connect(name))
             .await
             .map(wire::frames)
     }
@@ -165,30 +170,36 @@ impl Member {
             roll.insert(member.to_owned(), now);
         });
     }
-}
 
-/// Says hello, and checks that the one who answers has the name that was called.
-pub(super) async fn greet(frames: &mut Frames, own: &Hello, name: &str) -> io::Result<Hello> {
-    let request = Request {
-        ask: Some(Ask::Hello(Box::new(own.clone()))),
-        ..Request::default()
-    };
-    wire::within(GREETING, frames.send(wire::frame(&request))).await?;
-    let hello = match wire::read::<Answer>(frames, GREETING).await {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            return Err(io::Error::other(format!(
-                "its response cannot be read ({error}); check that the name includes its \
+    /// Says hello, and checks that the one who answers has the name that was called.
+    pub(super) async fn greet(
+        &self,
+        frames: &mut Frames,
+        own: &Hello,
+        name: &str,
+    ) -> io::Result<Hello> {
+        let limit = self.0.log.scaled(GREETING);
+        let request = Request {
+            ask: Some(Ask::Hello(Box::new(own.clone()))),
+            ..Request::default()
+        };
+        wire::within(limit, frames.send(wire::frame(&request))).await?;
+        let hello = match wire::read::<Answer>(frames, limit).await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                return Err(io::Error::other(format!(
+                    "its response cannot be read ({error}); check that the name includes its \
                  peer_listen port, and that either both members use TLS with the same CA or \
                  neither uses TLS"
+                )));
+            }
+            answer => answer?.accepted()?.hello.unwrap_or_default(),
+        };
+        if hello.name != name {
+            return Err(io::Error::other(format!(
+                "{:?} responds at that address; check its name setting and what the name resolves to",
+                hello.name
             )));
         }
-        answer => answer?.accepted()?.hello.unwrap_or_default(),
-    };
-    if hello.name != name {
-        return Err(io::Error::other(format!(
-            "{:?} responds at that address; check its name setting and what the name resolves to",
-            hello.name
-        )));
+        Ok(hello)
     }
-    Ok(hello)
 }

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use super::Member;
 use super::cut::ABSTAINS;
+use super::election::leader_in;
 use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
+
+const HANGS: &str = "a write to its log does not finish; check its disk";
 
 /// A member's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +44,18 @@ pub struct MemberStatus {
     pub behind: Option<Duration>,
     /// A problem that needs an operator's attention.
     pub problem: Option<String>,
+}
+
+/// Another member, which leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leader {
+    /// Its name, under which members reach it.
+    pub name: String,
+    /// The address that clients connect to.
+    pub address: String,
+    /// Whether its peer port takes forwarded calls. That of an older version does not.
+    pub takes_calls: bool,
 }
 
 /// When this member last had everything that was decided.
@@ -89,18 +104,77 @@ impl Member {
         self.view().is_majority(|id| present.contains_key(&id))
     }
 
+    /// Returns the leader, if it is another member and is reachable.
+    #[must_use]
+    pub fn leader(&self) -> Option<Leader> {
+        let (view, mut present) = (self.view(), self.present());
+        // A member whose disk hangs cannot record the new term.
+        let newer = leader_in(&view, &present).filter(|hello| hello.term > view.term);
+        let leader = newer.map(|hello| hello.node).or(view.leader);
+        let hello = present.remove(&leader.filter(|id| *id != view.node)?)?;
+        Some(Leader {
+            name: hello.name,
+            address: hello.address,
+            takes_calls: hello.takes_calls,
+        })
+    }
+
     /// Returns the leader's client address, if the leader is another member and is reachable.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
-        let view = self.view();
-        let leader = view.leader.filter(|id| *id != view.node)?;
-        Some(self.present().remove(&leader)?.address)
+        self.leader().map(|leader| leader.address)
+    }
+
+    /// Returns why the cluster cannot count on this member's vote, if it cannot. Another member must
+    /// not be stopped meanwhile.
+    #[must_use]
+    pub fn lacks_vote(&self) -> Option<&'static str> {
+        let (view, own) = (self.view(), self.hello());
+        let mut sets = view.voters.iter().chain(&view.decided_voters);
+        if view.decided_voters.is_empty() || !sets.all(|set| set.contains(&view.node)) {
+            Some("it is not a voter yet")
+        } else if own.disk_hangs {
+            Some(HANGS)
+        } else {
+            own.is_cut.then_some(ABSTAINS)
+        }
+    }
+
+    /// Returns whether so many voters have lost their data that no leader can ever be elected.
+    #[must_use]
+    pub fn needs_recovery(&self) -> bool {
+        let own = self.hello();
+        let says_so = |hello: &Hello| hello.needs_recovery && (!own.has_log || hello.is_with(&own));
+        own.needs_recovery || self.heard().iter().any(says_so)
+    }
+
+    pub(super) fn has_lost_quorum(&self, view: &View) -> bool {
+        let (own, heard) = (self.hello(), self.heard());
+        let is_lost = |id| {
+            let name = view.nodes.get(&id).map(|node| &node.name);
+            let mut all = heard.iter().chain([&own]);
+            all.any(|hello| {
+                let is_new = hello.cluster.is_empty() || hello.is_with(&own) && hello.node != id;
+                Some(&hello.name) == name && is_new
+            })
+        };
+        !view.voters.is_empty() && !view.is_majority(|id| !is_lost(id))
+    }
+
+    /// Sets what the status of every member shows about this one, besides the log's own problems.
+    pub fn set_notice(&self, notice: Option<String>) {
+        *self.0.notice.lock() = notice;
     }
 
     /// Returns all members, sorted by name. A name appears twice while its node is being replaced.
     #[must_use]
     pub fn status(&self) -> Vec<MemberStatus> {
         let (view, own, roll) = (self.view(), self.hello(), self.0.roll.borrow().clone());
+        let (present, can_replace) = (self.present(), !self.needs_recovery());
+        let leader = leader_in(&view, &present).map(|hello| hello.node);
+        // The probes may not have shown a new leader yet. One that has given up says so itself.
+        let is_unprobed = |id: &u64| present.get(id).is_none_or(|hello| hello.term < view.term);
+        let leader = leader.or(view.leader.filter(is_unprobed));
         let mut all = Vec::new();
         for name in self.names() {
             let heard = match roll.get(&name) {
@@ -114,12 +188,12 @@ impl Member {
                 nodes.push(None);
             }
             for node in nodes {
-                let found = heard.and_then(|hello| is_there(hello, node, &own));
+                let found = heard.and_then(|hello| is_there(hello, node, &own, can_replace));
                 let hello = found.cloned().unwrap_or_default();
                 let problem = found.map_or_else(Some, |hello| difference(hello, &own));
                 all.push(MemberStatus {
                     name: name.clone(),
-                    role: role(&view, node),
+                    role: role(&view, node, leader),
                     is_present: found.is_ok(),
                     address: hello.address,
                     version: hello.version,
@@ -133,10 +207,10 @@ impl Member {
     }
 }
 
-fn role(view: &View, node: Option<u64>) -> Role {
+fn role(view: &View, node: Option<u64>, leader: Option<u64>) -> Role {
     match node {
         None => Role::Outside,
-        Some(_) if node == view.leader => Role::Leader,
+        Some(_) if node == leader => Role::Leader,
         Some(id) if view.votes(id) => Role::Follower,
         Some(_) => Role::Learner,
     }
@@ -146,20 +220,30 @@ fn is_there<'a>(
     hello: &'a Hello,
     node: Option<u64>,
     own: &Hello,
+    can_replace: bool,
 ) -> Result<&'a Hello, &'static str> {
     if !hello.is_running {
         Err("it is starting")
     } else if !hello.is_with(own) {
         Err("its data directory belongs to another cluster; start it with an empty one")
     } else if node.is_some_and(|id| id != hello.node) {
-        Err("it has lost its data; the leader will replace it with the new node of the same name")
+        Err(match can_replace {
+            true => {
+                "it has lost its data; the leader will replace it with the new node of the same name"
+            }
+            false => "it has lost its data",
+        })
     } else {
         Ok(hello)
     }
 }
 
-fn difference(hello: &Hello, own: &Hello) -> Option<&'static str> {
-    if hello.is_cut {
+fn difference<'a>(hello: &'a Hello, own: &Hello) -> Option<&'a str> {
+    if hello.disk_hangs {
+        Some(HANGS)
+    } else if hello.notice.is_some() {
+        hello.notice.as_deref()
+    } else if hello.is_cut {
         Some(ABSTAINS)
     } else if hello.level != own.level {
         Some("its version uses different data formats; upgrade all members")

@@ -17,6 +17,11 @@ pub(crate) trait Replica: Send + Sync {
     fn is_cut(&self) -> bool;
     /// Ends that, durably.
     fn caught_up(&self) -> BoxFuture<'_, io::Result<()>>;
+    /// How long the log write in progress has taken so far.
+    fn flush_time_pending(&self) -> Duration;
+    fn send_heartbeat(&self) -> BoxFuture<'_, io::Result<()>>;
+    /// Raises the term immediately, without asking whether the election can be won.
+    fn start_election(&self) -> BoxFuture<'_, io::Result<()>>;
     /// `snapshot` holds the pieces that came before a request to install them.
     fn answer(&self, request: Request, snapshot: Vec<u8>) -> BoxFuture<'_, io::Result<Answer>>;
     /// Returns when the change is decided.
@@ -47,6 +52,12 @@ pub(crate) struct View {
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// The nodes of the newest membership that is known to be decided.
     pub(crate) decided: BTreeSet<u64>,
+    /// The voters of that membership.
+    pub(crate) decided_voters: Vec<BTreeSet<u64>>,
+    /// This node has won its term, whether or not a majority still answers it.
+    pub(crate) is_elected: bool,
+    /// How long ago it sent the last request that a majority has confirmed.
+    pub(crate) unconfirmed: Option<Duration>,
     pub(crate) has_log: bool,
     pub(crate) applied: u64,
 }

@@ -63,6 +63,20 @@ pub(crate) struct Hello {
     /// Its log may lack entries that it has acknowledged.
     #[prost(bool, tag = "18")]
     pub(crate) is_cut: bool,
+    /// It reaches no leader, and would vote for one immediately.
+    #[prost(bool, tag = "19")]
+    pub(crate) is_leaderless: bool,
+    /// Too many voters have lost their data for any election.
+    #[prost(bool, tag = "20")]
+    pub(crate) needs_recovery: bool,
+    #[prost(bool, tag = "21")]
+    pub(crate) disk_hangs: bool,
+    /// Its peer port takes the calls of clients that other members forward.
+    #[prost(bool, tag = "22")]
+    pub(crate) takes_calls: bool,
+    /// What its daemon wants operators to know.
+    #[prost(string, optional, tag = "23")]
+    pub(crate) notice: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

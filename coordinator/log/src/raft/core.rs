@@ -16,7 +16,7 @@ use super::replica::{Running, view};
 use super::store::LogStore;
 use super::types::Types;
 use crate::cluster::Member;
-use crate::cluster::limits::{ELECTION_LEAST, ELECTION_MOST, HEARTBEAT, LOOK, WAITING_TO_APPLY};
+use crate::cluster::limits::{LOOK, SLOW_QUORUM, WAITING_TO_APPLY};
 use crate::config::{ClusterId, LogConfig};
 use crate::error::{LogFailure, OpenError};
 use crate::identity;
@@ -48,7 +48,7 @@ pub(crate) async fn start<S: StateMachine>(
         fresh,
     } = recovered;
     let node = identity.seat(config).node;
-    let settings = settings(identity.cluster)
+    let settings = settings(config, identity.cluster)
         .validate()
         .map_err(|e| failed(&e))?;
     let links = Links(member.cloned());
@@ -111,12 +111,16 @@ fn announce_founding(config: &LogConfig, cluster: ClusterId) {
     }
 }
 
-fn settings(cluster: ClusterId) -> openraft::Config {
+fn settings(config: &LogConfig, cluster: ClusterId) -> openraft::Config {
+    // The core also uses these three as the timeouts of a heartbeat, a vote and the leader's lease,
+    // each of which waits for fsyncs. So they are long, and its timers are only a fallback:
+    // `cluster::election` sends the heartbeats and starts the elections.
+    let slow_ms = config.scaled(SLOW_QUORUM).as_millis() as u64;
     openraft::Config {
         cluster_name: cluster.to_string(),
-        heartbeat_interval: HEARTBEAT.as_millis() as u64,
-        election_timeout_min: ELECTION_LEAST.as_millis() as u64,
-        election_timeout_max: ELECTION_MOST.as_millis() as u64,
+        heartbeat_interval: slow_ms / 2,
+        election_timeout_min: slow_ms * 4 / 5,
+        election_timeout_max: slow_ms,
         // Snapshots and purges are asked for by `keep_snapshots`: two snapshots are kept, and the
         // log back to the older one.
         snapshot_policy: SnapshotPolicy::Never,
@@ -135,6 +139,7 @@ fn settings(cluster: ClusterId) -> openraft::Config {
 /// Tells the receivers who leads, and notices the end of the core.
 pub(crate) async fn watch_leadership<S: StateMachine>(
     raft: Core<S>,
+    member: Option<Member>,
     leadership: watch::Sender<Leadership>,
     around: Around,
 ) {
@@ -147,10 +152,12 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
             .count()
             > 1;
         // The core publishes what the view is made of after it has told of the change.
-        if raft.is_initialized().await.is_err() {
-            break;
+        tokio::select! {
+            alive = raft.is_initialized() => if alive.is_err() { break },
+            // A core that waits for a hung disk does not respond, and must not stay the leader.
+            () = tokio::time::sleep(LOOK), if has_peers => {}
         }
-        let view = view(&raft);
+        let view = member.as_ref().map_or_else(|| view(&raft), Member::view);
         let now = match view.leads() {
             true => Leadership::Leader { term: view.term },
             false => Leadership::Follower {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::alias::SnapshotOf;
@@ -18,7 +19,6 @@ use super::core::Core;
 use super::machine::{Content, aside, meta};
 use super::types::{self, Entry, LogId, RaftVote, Types};
 use crate::StateMachine;
-use crate::cluster::limits::ELECTION_MOST;
 use crate::cluster::view::{Change, Node, Replica, View};
 use crate::cluster::wire::{self, Answer, Ask, Request};
 use crate::config::ClusterId;
@@ -59,14 +59,15 @@ pub(crate) fn view<S: StateMachine>(raft: &Core<S>) -> View {
             .nodes()
             .map(|(id, _)| *id)
             .collect(),
+        decided_voters: (metrics.committed_membership_config.membership())
+            .get_joint_config()
+            .clone(),
+        is_elected: metrics.state == ServerState::Leader,
+        unconfirmed: metrics.last_quorum_acked.map(|at| at.elapsed()),
         has_log: metrics.last_log_index.is_some(),
         applied: metrics.last_applied.map_or(0, |id| id.index),
     };
-    // After this time, the others are free to elect another leader.
-    let has_majority = metrics
-        .last_quorum_acked
-        .is_some_and(|at| at.elapsed() < ELECTION_MOST);
-    if metrics.state == ServerState::Leader && (has_majority || view.is_alone()) {
+    if view.is_elected && view.is_alone() {
         view.leader = Some(view.node);
     }
     view
@@ -84,6 +85,30 @@ impl<S: StateMachine> Replica for Running<S> {
 
     fn is_cut(&self) -> bool {
         self.wal.shared.is_cut.load(Relaxed)
+    }
+
+    fn flush_time_pending(&self) -> Duration {
+        self.wal.shared.counters.read().flush_time_pending
+    }
+
+    fn send_heartbeat(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            self.raft
+                .trigger()
+                .heartbeat()
+                .await
+                .map_err(io::Error::other)
+        })
+    }
+
+    fn start_election(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            self.raft
+                .trigger()
+                .elect(false)
+                .await
+                .map_err(io::Error::other)
+        })
     }
 
     fn caught_up(&self) -> BoxFuture<'_, io::Result<()>> {

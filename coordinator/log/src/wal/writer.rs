@@ -326,6 +326,7 @@ impl Writer {
     /// One write, one fsync.
     fn flush(&mut self) -> io::Result<()> {
         let (watch, bytes) = (Stopwatch::start(), self.buffer.len());
+        *self.shared.counters.flushing.lock() = Some(watch);
         // Only a seal can leave no room for it.
         if self.fits(END_MARK.len()) {
             self.buffer.extend_from_slice(&END_MARK);

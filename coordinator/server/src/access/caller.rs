@@ -1,6 +1,6 @@
 //! Authenticates and authorizes each request against the clients file.
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use accede_core::{BranchId, Xid};
 use accede_log::cluster::Member;
@@ -18,6 +18,7 @@ use super::{
     clients::{Client, Clients, Right},
 };
 use crate::{
+    api::json,
     context::ServerContext,
     net::{guard::is_grpc, method},
     pipeline::machine::SharedState,
@@ -101,13 +102,17 @@ pub(crate) async fn check(
         }
         Err(refused) => refused,
     };
-    tracing::debug!(
-        path = request.uri().path(),
-        reason = refused.message(),
-        "refused a request"
-    );
+    // The console calls from inside the process, and without a token until somebody logs in.
+    match request.extensions().get::<SocketAddr>() {
+        Some(peer) => hub.access.refuse_login(peer, refused.message()),
+        None if request.headers().contains_key(AUTHORIZATION) => {
+            hub.access.refuse_login(&"the console", refused.message());
+        }
+        None => {}
+    }
     let status = match refused.code() {
         _ if is_grpc(request.headers()) => return refused.into_http(),
+        _ if json::is_json(request.headers()) => return json::failure(&refused),
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         _ => StatusCode::FORBIDDEN,
     };

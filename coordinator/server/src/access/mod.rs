@@ -3,8 +3,9 @@
 mod caller;
 mod clients;
 mod tls;
+mod validity;
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use accede_log::cluster::Connection;
 use parking_lot::RwLock;
@@ -22,14 +23,39 @@ pub(crate) use self::{
 use self::{clients::Clients, tls::Tls};
 use crate::{
     Error, MemberName, ServerConfig,
-    limits::{FIRST_BYTES, RELOAD},
+    limits::{CERTIFICATE_NOTICE, FIRST_BYTES, RELOAD},
+    net::{preface::Prefaced, throttle::Throttle},
 };
+
+impl ServerConfig {
+    /// Checks that the certificate has not expired, and that other members would accept it. The daemon
+    /// starts all the same, because it takes up a renewed one without a restart.
+    ///
+    /// # Errors
+    /// Names the file and what is wrong with it.
+    pub fn check_certificate(&self) -> Result<(), Error> {
+        Tls::read_valid(self).map(drop)
+    }
+}
+
+/// The state of the files and of logins, for metrics and alerts.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Health {
+    /// Since 1970; zero without TLS.
+    pub(crate) certificate_expiry: Duration,
+    pub(crate) certificate_expires_soon: bool,
+    pub(crate) reload_failed: bool,
+    pub(crate) refused_logins: u64,
+}
 
 /// What the files said when they could last be read.
 pub(crate) struct Access {
     tls: RwLock<Option<Tls>>,
     /// `None`: anybody may do anything.
     clients: RwLock<Option<Clients>>,
+    /// Why the files on disk are not the ones in effect.
+    reload_failure: RwLock<Option<String>>,
+    refusals: Throttle,
 }
 
 impl Access {
@@ -37,6 +63,8 @@ impl Access {
         Ok(Self {
             tls: RwLock::new(Tls::read(config)?),
             clients: RwLock::new(Clients::read(config)?),
+            reload_failure: RwLock::default(),
+            refusals: Throttle::default(),
         })
     }
 
@@ -46,14 +74,20 @@ impl Access {
         let access = Arc::new(Self::read(config)?);
         let (weak, config) = (Arc::downgrade(&access), config.clone());
         tokio::spawn(async move {
+            let mut logged = None;
             while !seen.is_empty() {
                 sleep(RELOAD).await;
                 let Some(access) = weak.upgrade() else { return };
                 let now = contents(&config);
-                if now != seen {
-                    seen = now;
+                // A certificate that was not valid yet becomes so without a change.
+                if std::mem::replace(&mut seen, now) != seen || access.health().reload_failed {
                     access.reload(&config);
                 }
+                let warning = access.warning();
+                if let Some(warning) = warning.as_ref().filter(|_| warning != logged) {
+                    tracing::error!("{warning}");
+                }
+                logged = warning;
             }
         });
         Ok(access)
@@ -61,17 +95,50 @@ impl Access {
 
     /// A broken certificate does not keep a client from being shut out, nor the other way round.
     fn reload(&self, config: &ServerConfig) {
-        let tls = Tls::read(config).map(|tls| *self.tls.write() = tls);
+        let tls = Tls::read_valid(config).map(|tls| *self.tls.write() = tls);
         let clients = Clients::read(config).map(|new| {
             if let (Some(clients), Some(new)) = (self.clients.write().as_mut(), new) {
                 clients.replace_by(new);
             }
         });
-        match tls.and(clients) {
-            Ok(()) => tracing::info!("reloaded the certificates and the clients file"),
-            Err(error) => {
-                tracing::error!(%error, "cannot reload a changed file; its previous content stays in effect")
-            }
+        let failure = clients.and(tls).err().map(|error| error.to_string());
+        if failure.is_none() {
+            tracing::info!("reloaded the certificates and the clients file");
+        }
+        *self.reload_failure.write() = failure;
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        let expiry = self.tls.read().as_ref().and_then(|tls| tls.expiry);
+        Health {
+            certificate_expiry: expiry.unwrap_or_default(),
+            certificate_expires_soon: expiry
+                .is_some_and(|at| at < validity::now() + CERTIFICATE_NOTICE),
+            reload_failed: self.reload_failure.read().is_some(),
+            refused_logins: self.refusals.total(),
+        }
+    }
+
+    /// What an operator must do about the files, if anything.
+    pub(crate) fn warning(&self) -> Option<String> {
+        if let Some(failure) = &*self.reload_failure.read() {
+            return Some(format!(
+                "cannot reload a changed file; its previous content stays in effect: {failure}"
+            ));
+        }
+        if let Some(flaw) = self.tls.read().as_ref()?.flaw.as_ref() {
+            return Some(format!("tls_certificate is not valid: {flaw}"));
+        }
+        let health = self.health();
+        health.certificate_expires_soon.then(|| {
+            let date = validity::date(health.certificate_expiry);
+            format!("tls_certificate or its authority is valid only until {date}; renew it")
+        })
+    }
+
+    fn refuse_login(&self, who: &dyn std::fmt::Display, reason: &str) {
+        if let Some(total) = self.refusals.count() {
+            tracing::warn!(peer = %who, reason, total, "refused a login");
         }
     }
 
@@ -84,20 +151,23 @@ impl Access {
         &self,
         stream: TcpStream,
         peer: SocketAddr,
-    ) -> Option<(Box<dyn Connection>, Shown)> {
+    ) -> Option<(Prefaced, Shown)> {
         let tls = self.tls.read().clone();
         // Whoever connects and says nothing takes no room for long.
         let accepted = timeout(FIRST_BYTES, async {
             // Small answers must not wait for the acknowledgement of earlier ones.
             stream.set_nodelay(true)?;
-            stream.readable().await?;
             match tls {
                 Some(tls) => tls.accept(stream).await,
                 None => Ok((Box::new(stream) as _, Shown::default())),
             }
         });
-        let refused = |error: &io::Error| tracing::debug!(%peer, %error, "refused a connection");
-        accepted.await.ok()?.inspect_err(refused).ok()
+        let refused = |error: &io::Error| match tls::handshake_failure(error) {
+            Some(reason) => self.refuse_login(&peer, &reason),
+            None => tracing::debug!(%peer, %error, "refused a connection"),
+        };
+        let (stream, shown) = accepted.await.ok()?.inspect_err(refused).ok()?;
+        Some((Prefaced::read(stream).await?, shown))
     }
 
     /// Connects to another member. Its name is looked up each time.

@@ -1,6 +1,6 @@
 //! Loads the daemon's TLS certificate and verifies those of its peers.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use accede_log::cluster::Connection;
 use rustls::{
@@ -8,12 +8,13 @@ use rustls::{
     client::verify_server_name,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-    server::{NoClientAuth, ParsedCertificate, WebPkiClientVerifier},
+    server::{NoClientAuth, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tower::BoxError;
 
+use super::validity;
 use crate::{
     Error, MemberName, ServerConfig,
     config::{read_text, settings::setting},
@@ -23,6 +24,10 @@ use crate::{
 pub(super) struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
+    /// When the certificate, its chain or the last authority expires, since 1970.
+    pub(super) expiry: Option<Duration>,
+    /// Why peers would refuse the certificate, when it was read.
+    pub(super) flaw: Option<String>,
 }
 
 /// The certificate of the other side, if it has shown one. Our authority has signed it.
@@ -67,33 +72,62 @@ impl Tls {
         let no_key = |_| bad_key("it contains no unencrypted private key in PEM format".to_owned());
         let text = read_text(key).map_err(bad_key)?;
         let secret = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(no_key)?;
-        let mut roots = RootCertStore::empty();
+        let (mut roots, mut expiries) = (
+            RootCertStore::empty(),
+            Vec::from_iter(chain.iter().map(validity::expiry)),
+        );
         if let Some(file) = &config.tls_ca {
-            add_authorities(&mut roots, file)
-                .map_err(|why| setting("tls_ca", &file.display(), why))?;
+            let bad_ca = |why| setting("tls_ca", &file.display(), why);
+            add_authorities(&mut roots, file).map_err(bad_ca)?;
+            // During a rotation, the old authority may expire.
+            expiries.push(
+                certificates(file)
+                    .map_err(bad_ca)?
+                    .iter()
+                    .filter_map(validity::expiry)
+                    .max(),
+            );
         }
+        let expiry = expiries.into_iter().flatten().min();
         let misfit = |error| bad_key(format!("it does not match tls_certificate: {error}"));
-        Self::new(chain, secret, Arc::new(roots))
-            .map(Some)
-            .map_err(misfit)
+        let roots = Arc::new(roots);
+        let verifier = client_verifier(&roots).map_err(misfit)?;
+        let flaw = match expiry.filter(|expiry| *expiry < validity::now()) {
+            Some(expiry) => Some(format!(
+                "it or its authority expired at {}; renew it",
+                validity::date(expiry)
+            )),
+            None if config.members.is_empty() => None,
+            None => validity::check_member(&chain, &roots, &*verifier).err(),
+        };
+        let (acceptor, connector) = Self::sides(chain, secret, roots, verifier).map_err(misfit)?;
+        Ok(Some(Self {
+            acceptor,
+            connector,
+            expiry,
+            flaw,
+        }))
     }
 
-    fn new(
+    /// Like [`Self::read`], but a flaw is an error.
+    pub(super) fn read_valid(config: &ServerConfig) -> Result<Option<Self>, Error> {
+        let tls = Self::read(config)?;
+        match (
+            tls.as_ref().and_then(|tls| tls.flaw.clone()),
+            &config.tls_certificate,
+        ) {
+            (Some(flaw), Some(file)) => Err(setting("tls_certificate", &file.display(), flaw)),
+            _ => Ok(tls),
+        }
+    }
+
+    fn sides(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         roots: Arc<RootCertStore>,
-    ) -> Result<Self, BoxError> {
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<(TlsAcceptor, TlsConnector), BoxError> {
         let provider = Arc::new(ring::default_provider());
-        // Clients with a token and probes have no certificate. Who needs one is refused later, in words.
-        let verifier = match roots.is_empty() {
-            true => Arc::new(NoClientAuth),
-            false => WebPkiClientVerifier::builder_with_provider(
-                Arc::clone(&roots),
-                Arc::clone(&provider),
-            )
-            .allow_unauthenticated()
-            .build()?,
-        };
         let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
@@ -103,10 +137,7 @@ impl Tls {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)?;
-        Ok(Self {
-            acceptor: Arc::new(server).into(),
-            connector: Arc::new(client).into(),
-        })
+        Ok((Arc::new(server).into(), Arc::new(client).into()))
     }
 
     pub(super) async fn accept(
@@ -130,13 +161,29 @@ impl Tls {
     ) -> io::Result<Box<dyn Connection>> {
         let connected = self.connector.connect(to.certified.clone(), stream).await;
         let failed = |error| {
-            io::Error::other(format!(
-                "TLS handshake failed ({error}); check that member's tls_certificate against \
-                 the local tls_ca"
-            ))
+            io::Error::other(handshake_failure(&error).unwrap_or_else(|| error.to_string()))
         };
         Ok(Box::new(connected.map_err(failed)?))
     }
+}
+
+/// `None` if the connection has failed, and not TLS.
+pub(super) fn handshake_failure(error: &io::Error) -> Option<String> {
+    let error = error.get_ref()?.downcast_ref()?;
+    Some(format!(
+        "TLS handshake failed: {}",
+        validity::explain(error)
+    ))
+}
+
+/// Clients with a token and probes have no certificate. Whoever needs one is refused later, with a reason.
+fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, BoxError> {
+    if roots.is_empty() {
+        return Ok(Arc::new(NoClientAuth));
+    }
+    let provider = Arc::new(ring::default_provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider);
+    Ok(builder.allow_unauthenticated().build()?)
 }
 
 /// At least one.

@@ -80,6 +80,7 @@ impl Cluster for ClusterDoor {
         let members = self.0.member.iter().flat_map(Member::status);
         Ok(Response::new(ClusterMembers {
             requests_sent: self.0.member.as_ref().map_or(0, Member::requests_sent),
+            needs_recovery: self.0.member.as_ref().is_some_and(Member::needs_recovery),
             seen_by: self
                 .0
                 .member

@@ -32,6 +32,7 @@ use crate::{
     context::ServerContext,
     limits::{MESSAGE_BYTES, READY_BEHIND},
     net::guard,
+    pipeline::queue::Gate,
     wire::refusal,
 };
 
@@ -133,33 +134,39 @@ pub(crate) async fn set_serving(health: &HealthReporter, serving: bool) {
     }
 }
 
-/// A follower is ready, too: it passes calls on, and a roll-out must get past it.
-async fn ready(State(hub): State<Arc<ServerContext>>) -> (StatusCode, &'static str) {
-    let follows = hub.member.as_ref().is_some_and(|member| {
-        member.leader_address().is_some()
-            && member.behind().is_some_and(|behind| behind < READY_BEHIND)
-    });
-    probe(&hub, follows)
+/// Ready means that the next member may be stopped. So a follower is ready too, once it is a voter
+/// and has caught up.
+async fn ready(State(hub): State<Arc<ServerContext>>) -> (StatusCode, String) {
+    let Some(member) = &hub.member else {
+        return leads(State(hub)).await;
+    };
+    let is_current = member.behind().is_some_and(|behind| behind < READY_BEHIND);
+    let obstacle = match hub.office() {
+        Some(_) => None,
+        None if member.leader().is_none() => Some("it has no leader"),
+        None => (!is_current).then_some("it is catching up"),
+    };
+    probe(&hub, member.lacks_vote().or(obstacle))
 }
 
-async fn leads(State(hub): State<Arc<ServerContext>>) -> (StatusCode, &'static str) {
-    probe(&hub, false)
+async fn leads(State(hub): State<Arc<ServerContext>>) -> (StatusCode, String) {
+    let follows = hub.office().is_none();
+    probe(
+        &hub,
+        follows.then_some("this coordinator is not the leader"),
+    )
 }
 
-fn probe(hub: &ServerContext, may_follow: bool) -> (StatusCode, &'static str) {
-    if hub.log.failure().is_some() {
-        return (StatusCode::SERVICE_UNAVAILABLE, "the log has failed\n");
+fn probe(hub: &ServerContext, obstacle: Option<&str>) -> (StatusCode, String) {
+    let is_stopping = hub.end_sessions.is_cancelled() || hub.intake.gate() != Gate::Open;
+    let failed = hub.log.failure().map(|_| "the log has failed");
+    match failed
+        .or(is_stopping.then_some("shutting down"))
+        .or(obstacle)
+    {
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        None => (StatusCode::OK, "ok\n".to_owned()),
     }
-    if hub.end_sessions.is_cancelled() || hub.intake.gate() != crate::pipeline::queue::Gate::Open {
-        return (StatusCode::SERVICE_UNAVAILABLE, "shutting down\n");
-    }
-    if hub.office().is_none() && !may_follow {
-        return (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "this coordinator is not the leader\n",
-        );
-    }
-    (StatusCode::OK, "ok\n")
 }
 
 async fn metrics(

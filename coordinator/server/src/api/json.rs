@@ -3,9 +3,6 @@
 //!
 //! As with gRPC, a cross-origin web page cannot send this content type without CORS permission.
 
-use std::sync::LazyLock;
-
-use accede_proto::v1::FILE_DESCRIPTORS;
 use axum::{
     Json,
     body::{Body, to_bytes},
@@ -14,46 +11,53 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use http::{
-    HeaderValue, Method, StatusCode,
+    HeaderMap, HeaderValue, Method, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
 use http_body_util::BodyExt as _;
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
-use serde_json::{Value, json, value::Serializer};
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use serde_json::{json, value::Serializer};
+use serde_path_to_error::Track;
 use tonic::{Code, Status};
 
-use crate::{limits::MESSAGE_BYTES, wire::refusal::REFUSAL_KEY};
-
-/// Before each message of gRPC: that it is not compressed, and its length.
-const HEAD_BYTES: usize = 5;
-
-static DESCRIPTORS: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTORS).expect("the build has made them"));
+use crate::{
+    limits::MESSAGE_BYTES,
+    net::{body::HEAD_BYTES, lists},
+    wire::refusal::REFUSAL_KEY,
+};
 
 /// Goes before gRPC's routes.
 pub(crate) async fn as_grpc(request: Request, next: Next) -> Response {
-    let kind = request
-        .headers()
-        .get(CONTENT_TYPE)
-        .and_then(|kind| kind.to_str().ok()?.split(';').next());
-    if !kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json")) {
+    if !is_json(request.headers()) {
         return next.run(request).await;
     }
-    call(request, next).await.unwrap_or_else(|status| {
-        let refusal = status
-            .metadata()
-            .get(REFUSAL_KEY)
-            .and_then(|code| code.to_str().ok());
-        let body = json!({"refusal": refusal, "message": status.message()});
-        (http_status(status.code()), Json(body)).into_response()
-    })
+    call(request, next)
+        .await
+        .unwrap_or_else(|status| failure(&status))
+}
+
+pub(crate) fn is_json(headers: &HeaderMap) -> bool {
+    let kind = headers
+        .get(CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok()?.split(';').next());
+    kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
+}
+
+pub(crate) fn failure(status: &Status) -> Response {
+    let refusal = status
+        .metadata()
+        .get(REFUSAL_KEY)
+        .and_then(|code| code.to_str().ok());
+    let body = json!({"refusal": refusal, "message": status.message()});
+    (http_status(status.code()), Json(body)).into_response()
 }
 
 async fn call(request: Request, next: Next) -> Result<Response, Status> {
     let (mut head, body) = request.into_parts();
     let path = head.uri.path();
-    let method = unary(path)
+    let method = lists::method(path)
+        .filter(|method| !method.is_client_streaming() && !method.is_server_streaming())
         .filter(|_| head.method == Method::POST)
         .ok_or_else(|| {
             Status::unimplemented(format!(
@@ -70,9 +74,8 @@ async fn call(request: Request, next: Next) -> Result<Response, Status> {
     let text = to_bytes(body, MESSAGE_BYTES)
         .await
         .map_err(|error| invalid(&error))?;
-    let value: Value = serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
-    let message =
-        DynamicMessage::deserialize(method.input(), value).map_err(|error| invalid(&error))?;
+    lists::check_json(&text)?;
+    let message = decode(method.input(), &text).map_err(|error| invalid(&error))?;
     let length = (message.encoded_len() as u32).to_be_bytes();
     let framed = [&[0][..], &length, &message.encode_to_vec()].concat();
     head.headers.remove(CONTENT_LENGTH);
@@ -108,13 +111,20 @@ async fn call(request: Request, next: Next) -> Result<Response, Status> {
     Ok((head.headers, Json(answer)).into_response())
 }
 
-fn unary(path: &str) -> Option<MethodDescriptor> {
-    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-    let method = DESCRIPTORS
-        .get_service_by_name(service)?
-        .methods()
-        .find(|method| method.name() == name)?;
-    (!method.is_client_streaming() && !method.is_server_streaming()).then_some(method)
+/// An error names the field.
+fn decode(descriptor: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, String> {
+    let (mut json, mut track) = (serde_json::Deserializer::from_slice(text), Track::new());
+    let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
+    let message = DynamicMessage::deserialize(descriptor, tracked);
+    message
+        .and_then(|message| json.end().map(|()| message))
+        .map_err(|error| match track.path().to_string() {
+            field if field.ends_with("xid") => {
+                format!("{field}: {error}; an XID is a decimal string here, not 16 hex digits")
+            }
+            field if field == "." => error.to_string(),
+            field => format!("{field}: {error}"),
+        })
 }
 
 fn http_status(code: Code) -> StatusCode {

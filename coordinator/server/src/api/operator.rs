@@ -81,6 +81,7 @@ impl OperatorDoor {
                 .collect(),
             log_bytes: log.segments * hub.config.segment_bytes + log.snapshot_bytes,
             payload_bytes: counts.payload_bytes,
+            warnings: crate::cluster::warnings(hub),
         }
     }
 

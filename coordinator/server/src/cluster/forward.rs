@@ -1,8 +1,13 @@
-//! Forwards unary calls to the leader, so that clients in any language can call any member.
+//! Forwards calls to the leader, so that clients in any language can call any member.
+//!
+//! They go to the leader's peer port. Its client address may be one that only clients can reach.
 
 use std::{error::Error, io, sync::Arc};
 
-use accede_log::cluster::limits::{CONNECT, ELECTION_MOST};
+use accede_log::{
+    LogConfig,
+    cluster::{Leader, limits::CONNECT},
+};
 use axum::{body::Body, extract::Request, response::Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -17,19 +22,34 @@ use crate::{
 
 pub(super) struct Forwarder {
     access: Arc<Access>,
-    /// The address of the last leader, and the connection to it.
-    last: Mutex<Option<(String, Channel)>>,
+    timeouts: LogConfig,
+    /// The last leader, and the connection to it.
+    last: Mutex<Option<(Leader, Channel)>>,
 }
 
 impl Forwarder {
-    pub(super) fn new(access: Arc<Access>) -> Self {
+    pub(super) fn new(access: Arc<Access>, timeouts: LogConfig) -> Self {
         Self {
             access,
+            timeouts,
             last: Mutex::default(),
         }
     }
 
-    pub(super) async fn forward(&self, mut request: Request, leader: &str) -> Response {
+    pub(super) async fn forward(&self, request: Request, leader: &Leader) -> Response {
+        Self::send(request, leader, self.shared_channel(leader)).await
+    }
+
+    /// On a connection of its own, so that a client that stops reading delays nobody else.
+    pub(super) async fn forward_session(&self, request: Request, leader: &Leader) -> Response {
+        Self::send(request, leader, self.channel(leader)).await
+    }
+
+    async fn send(
+        mut request: Request,
+        leader: &Leader,
+        channel: Result<Channel, BoxError>,
+    ) -> Response {
         let answered = async {
             let caller = request
                 .extensions()
@@ -38,39 +58,48 @@ impl Forwarder {
             let caller = caller.try_into()?;
             request.headers_mut().insert(FORWARDED_FOR, caller);
             request.headers_mut().remove(http::header::HOST);
-            let response = self
-                .channel(leader)?
-                .oneshot(request.map(tonic::body::Body::new));
+            let response = channel?.oneshot(request.map(tonic::body::Body::new));
             Ok(response.await?.map(Body::new))
         };
         answered.await.unwrap_or_else(|error: BoxError| {
             let reason =
                 std::iter::successors(Some(&*error as &dyn Error), |&error| error.source()).last();
             let reason = reason.map(ToString::to_string).unwrap_or_default();
-            let trouble =
-                SubmitError::Unknown(format!("the leader at {leader} did not respond: {reason}"));
+            let trouble = SubmitError::Unknown(format!(
+                "the leader {} did not respond: {reason}",
+                leader.name
+            ));
             refusal::status(&refusal::of_trouble(&trouble)).into_http()
         })
     }
 
-    fn channel(&self, leader: &str) -> Result<Channel, BoxError> {
+    fn shared_channel(&self, leader: &Leader) -> Result<Channel, BoxError> {
         let mut last = self.last.lock();
-        if let Some((_, channel)) = last.as_ref().filter(|(address, _)| address == leader) {
+        if let Some((_, channel)) = last.as_ref().filter(|(known, _)| known == leader) {
             return Ok(channel.clone());
         }
-        let (_, place) = leader.split_once("://").unwrap_or_default();
+        Ok(last
+            .insert((leader.clone(), self.channel(leader)?))
+            .1
+            .clone())
+    }
+
+    fn channel(&self, leader: &Leader) -> Result<Channel, BoxError> {
+        let place = match leader.takes_calls {
+            true => &leader.name,
+            false => leader.address.split_once("://").unwrap_or_default().1,
+        };
         let (name, access): (MemberName, _) = (place.parse()?, Arc::clone(&self.access));
         // It adds TLS itself, with the certificates of the moment.
         let connector = service_fn(move |_| {
             let (name, access) = (name.clone(), Arc::clone(&access));
             async move { io::Result::Ok(TokioIo::new(access.connect(&name).await?)) }
         });
-        let channel = Endpoint::from_shared(format!("http://{place}"))?
-            .connect_timeout(CONNECT)
-            .http2_keep_alive_interval(ELECTION_MOST)
-            .keep_alive_timeout(ELECTION_MOST)
-            .connect_with_connector_lazy(connector);
-        *last = Some((leader.to_owned(), channel.clone()));
-        Ok(channel)
+        // A leader whose clients are on loopback accepts no other host.
+        Ok(Endpoint::from_static("http://localhost")
+            .connect_timeout(self.timeouts.scaled(CONNECT))
+            .http2_keep_alive_interval(self.timeouts.election_timeout)
+            .keep_alive_timeout(self.timeouts.election_timeout)
+            .connect_with_connector_lazy(connector))
     }
 }

@@ -5,20 +5,38 @@ pub(crate) mod name;
 pub(crate) mod route;
 mod settings;
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
 
 use accede_log::cluster::{Connection, Member, MemberStatus, Network, Role};
+use axum::Router;
 use futures_util::future::BoxFuture;
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::sleep};
 
 use self::name::MemberName;
-use crate::{Error, ServerConfig, access::Access, net::listen};
+use crate::{
+    Error, ServerConfig,
+    access::Access,
+    context::ServerContext,
+    limits::RELOAD,
+    net::{
+        descriptors::{CLIENTS, PEERS},
+        listen::{self, Ending},
+    },
+};
+
+/// The routes for the calls that other members forward, once the daemon serves.
+pub(crate) type Calls = Arc<OnceLock<(Router, Ending)>>;
 
 /// Opens the port for other members, and begins to look for them. `None`: there are none.
 pub(crate) async fn start(
     config: &ServerConfig,
     access: &Arc<Access>,
     clients: SocketAddr,
+    calls: &Calls,
 ) -> Result<Option<Member>, Error> {
     let Some(name) = config.member_name()? else {
         return Ok(None);
@@ -26,20 +44,66 @@ pub(crate) async fn start(
     let (listener, _) = listen::bind(config.peer_address(&name)).await?;
     let network = Dialer(Arc::clone(access));
     let member = Member::start(config.member(&name, clients.port())?, config.log(), network)?;
-    let (own, access) = (member.clone(), Arc::clone(access));
+    let port = PeerPort {
+        member: member.clone(),
+        access: Arc::clone(access),
+        calls: Arc::clone(calls),
+    };
     tokio::spawn(async move {
-        let answer = |stream, peer| answer(own.clone(), Arc::clone(&access), stream, peer);
-        listen::each_connection(listener, own.stopped(), answer).await;
+        let answer = |stream, peer| port.clone().answer(stream, peer);
+        tokio::select! {
+            () = listen::each_connection(listener, &PEERS, port.member.stopped(), answer) => {}
+            () = port.share_warnings() => {}
+        }
     });
     Ok(Some(member))
 }
 
-async fn answer(member: Member, access: Arc<Access>, stream: TcpStream, peer: SocketAddr) {
-    if let Some((connection, shown)) = access.accept(stream, peer).await {
-        member
-            .answer(connection, |name| !access.has_tls() || shown.is_of(name))
-            .await;
+#[derive(Clone)]
+struct PeerPort {
+    member: Member,
+    access: Arc<Access>,
+    calls: Calls,
+}
+
+impl PeerPort {
+    async fn answer(self, stream: TcpStream, peer: SocketAddr) {
+        let Some((connection, shown)) = self.access.accept(stream, peer).await else {
+            return;
+        };
+        let is_called = |name: &str| !self.access.has_tls() || shown.is_of(name);
+        if !connection.is_http2 {
+            return self.member.answer(Box::new(connection), is_called).await;
+        }
+        let is_member = self.member.names().iter().any(|name| is_called(name));
+        // Forwarded sessions count as clients, so that they cannot crowd out the log's connections.
+        if let Some((routes, ending)) = self.calls.get().filter(|_| is_member).cloned()
+            && let Some(permit) = CLIENTS.admit(peer)
+        {
+            ending.connections.clone().spawn(async move {
+                listen::serve_routes(routes, (connection, shown), peer, &ending).await;
+                drop(permit);
+            });
+        }
     }
+
+    async fn share_warnings(&self) {
+        loop {
+            self.member.set_notice(self.access.warning());
+            sleep(RELOAD).await;
+        }
+    }
+}
+
+/// What an operator should know about this daemon, or about any member that is running.
+pub(crate) fn warnings(hub: &ServerContext) -> Vec<String> {
+    let Some(member) = &hub.member else {
+        return hub.access.warning().into_iter().collect();
+    };
+    let running = member.status().into_iter().filter(|one| one.is_present);
+    running
+        .filter_map(|one| Some(format!("{}: {}", one.name, one.problem?)))
+        .collect()
 }
 
 struct Dialer(Arc<Access>);

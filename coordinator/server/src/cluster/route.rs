@@ -1,8 +1,11 @@
 //! Decides whether this member or the leader handles a request.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use accede_log::cluster::Member;
+use accede_log::cluster::{self, Member};
 use accede_proto::{header, v1::refusal::Code};
 use axum::{
     extract::{Request, State},
@@ -32,14 +35,14 @@ impl Router {
     pub(crate) fn new(hub: &Arc<ServerContext>) -> Self {
         Self {
             hub: Arc::clone(hub),
-            forwarder: Arc::new(Forwarder::new(Arc::clone(&hub.access))),
+            forwarder: Arc::new(Forwarder::new(Arc::clone(&hub.access), hub.config.log())),
         }
     }
 }
 
 pub(crate) enum Leader {
     Here,
-    At(String),
+    At(cluster::Leader),
     Nobody,
 }
 
@@ -80,17 +83,29 @@ pub(crate) async fn route(
         return next.run(request).await;
     };
     let leader = await_leader(&hub, member).await;
+    // Once, because two members may take each other for the leader. One that shuts down cannot lead
+    // again, so it passes on what it was sent.
+    let can_forward = !request.headers().contains_key(FORWARDED_FOR) || hub.resigns.load(Relaxed);
     match (kind, leader) {
-        // Without leadership, the handler refuses the opening frame.
-        (Kind::Session, Leader::At(address)) => {
-            with(next.run(request).await, header::LEADER, Some(address))
+        // Behind one load balancer, a redirect could lead here again.
+        (Kind::Session, Leader::At(leader))
+            if can_forward && leader.takes_calls && leader.address == member.address() =>
+        {
+            forwarder.forward_session(request, &leader).await
         }
+        // Without leadership, the handler refuses the opening frame.
+        (Kind::Session, Leader::At(leader)) => with(
+            next.run(request).await,
+            header::LEADER,
+            Some(leader.address),
+        ),
         (Kind::Session, Leader::Here) => {
             let present = member
                 .status()
                 .into_iter()
                 .filter(|one| one.is_present && votes(one));
-            let addresses: Vec<_> = present.map(|one| one.address).collect();
+            let mut addresses: Vec<_> = present.map(|one| one.address).collect();
+            addresses.dedup();
             with(
                 next.run(request).await,
                 header::MEMBERS,
@@ -102,11 +117,10 @@ pub(crate) async fn route(
             Err(_) => no_leader(member),
         },
         (_, Leader::Here) => next.run(request).await,
-        // Once: two members may take each other for the leader.
-        (_, Leader::At(address)) if !request.headers().contains_key(FORWARDED_FOR) => with(
-            forwarder.forward(request, &address).await,
+        (_, Leader::At(leader)) if can_forward => with(
+            forwarder.forward(request, &leader).await,
             header::LEADER,
-            Some(address),
+            Some(leader.address),
         ),
         _ => no_leader(member),
     }
@@ -116,11 +130,11 @@ pub(crate) async fn route(
 pub(crate) async fn await_leader(hub: &ServerContext, member: &Member) -> Leader {
     let until = clock::now() + AWAIT_LEADER;
     loop {
-        if hub.office().is_some() {
+        if hub.office().is_some() && !hub.resigns.load(Relaxed) {
             return Leader::Here;
         }
-        if let Some(address) = member.leader_address() {
-            return Leader::At(address);
+        if let Some(leader) = member.leader() {
+            return Leader::At(leader);
         }
         if clock::now() >= until || !member.sees_majority() || hub.end_sessions.is_cancelled() {
             return Leader::Nobody;

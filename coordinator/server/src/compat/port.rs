@@ -12,18 +12,21 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tower::BoxError;
-use url::Url;
 
 use super::{dtm::Requests, seata};
 use crate::api::own_worker::OwnWorker;
 use crate::{
-    Error, ServerConfig,
+    Error, MemberName, ServerConfig,
     cluster::route::{Leader, await_leader},
     compat::side_thread,
     config::settings::setting,
     context::ServerContext,
     limits::{FIRST_BYTES, PASSED_ON_LOOK},
-    net::listen::{self, Ending},
+    net::{
+        descriptors::CLIENTS,
+        listen::{self, Ending},
+        preface::Prefaced,
+    },
 };
 
 #[derive(Clone, Copy)]
@@ -93,6 +96,7 @@ impl Port {
         };
         listen::each_connection(
             Arc::new(self.listener),
+            &CLIENTS,
             ending.graceful.cancelled(),
             tracked,
         )
@@ -117,7 +121,12 @@ async fn serve(
             let service = service_fn(move |request| {
                 Arc::clone(&dtm).answer(request).map(Ok::<_, Infallible>)
             });
-            listen::converse(service, Box::new(stream), peer, &ending, hub.office_ended()).await;
+            let stream = ending
+                .graceful
+                .run_until_cancelled(Prefaced::read(Box::new(stream)));
+            if let Some(stream) = stream.await.flatten() {
+                listen::converse(service, stream, peer, &ending, hub.office_ended()).await;
+            }
         }
         (Some(Err(reason)), _) => {
             tracing::warn!(%peer, %reason, "cannot serve a Seata or DTM client")
@@ -139,28 +148,31 @@ async fn stays_here(hub: &ServerContext, stream: &mut TcpStream) -> Result<bool,
     match await_leader(hub, member).await {
         Leader::Here => Ok(true),
         Leader::Nobody => Err("the cluster has no leader; see `accede cluster status`".into()),
-        Leader::At(leader) => pass_on(member, &leader, stream).await.map(|()| false).map_err(|error| {
-            format!("the leader {leader} must run on its own host and listen on the same port there: \
-             {error}").into()
-        }),
+        Leader::At(leader) => pass_on(member, &leader.name, stream)
+            .await
+            .map(|()| false)
+            .map_err(|error| {
+                format!(
+                    "the leader {} must run on its own host and listen on the same port there: \
+             {error}",
+                    leader.name
+                )
+                .into()
+            }),
     }
 }
 
 /// Until either side closes, or another member leads.
 async fn pass_on(member: &Member, leader: &str, client: &mut TcpStream) -> Result<(), BoxError> {
     let own = client.local_addr()?;
-    let place = format!(
-        "{}:{}",
-        Url::parse(leader)?.host_str().unwrap_or_default(),
-        own.port()
-    );
+    let place = leader.parse::<MemberName>()?.with_port(own.port());
     let mut upstream = timeout(CONNECT, TcpStream::connect(&place)).await??;
     if upstream.peer_addr()?.ip().to_canonical() == own.ip().to_canonical() {
         return Err(format!("{place} is this member").into());
     }
     upstream.set_nodelay(true)?;
     let deposed = async {
-        while member.leader_address().as_deref() == Some(leader) {
+        while member.leader().is_some_and(|now| now.name == leader) {
             sleep(PASSED_ON_LOOK).await;
         }
     };

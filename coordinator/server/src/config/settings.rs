@@ -48,6 +48,8 @@ pub struct ServerConfig {
     pub peer_listen: Option<SocketAddr>,
     /// The address to which clients are redirected when this member is the leader.
     pub advertise: Option<String>,
+    /// How long the leader may be silent before the members elect another.
+    pub election_timeout: Duration,
     /// The TLS certificate that the coordinator presents to clients and other members.
     pub tls_certificate: Option<PathBuf>,
     /// The private key for `tls_certificate`.
@@ -115,6 +117,7 @@ impl ServerConfig {
             members: Vec::new(),
             peer_listen: None,
             advertise: None,
+            election_timeout: log.election_timeout,
             tls_certificate: None,
             tls_key: None,
             tls_ca: None,
@@ -319,6 +322,7 @@ impl ServerConfig {
         let mut log = LogConfig::new(&self.data_dir);
         log.cluster_id = self.cluster_id;
         log.segment_bytes = self.segment_bytes;
+        log.election_timeout = self.election_timeout;
         log.fs = Arc::clone(&self.fs);
         log.snapshot_every = SnapshotEvery {
             entries: self.snapshot_entries,

@@ -129,7 +129,7 @@ fn bare(text: &str) -> &str {
 }
 
 /// All settings.
-pub static SETTINGS: [Setting; 31] = [
+pub static SETTINGS: [Setting; 32] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -178,8 +178,20 @@ pub static SETTINGS: [Setting; 31] = [
         key: "advertise",
         flag: "advertise",
         allowed: "a host with an optional port; empty: the host from name with the port from listen",
-        about: "The address to which clients are redirected when this member is the leader.",
+        about: "The address under which clients reach this member. It may be one load balancer for \
+         all members, which do not use it themselves.",
         kind: Kind::Text,
+    },
+    Setting {
+        key: "election_timeout",
+        flag: "election-timeout",
+        allowed: "600ms to 1min, as a number with ms, s or min",
+        about: "How long the leader may be silent before the members elect another. The other \
+         timeouts between members grow in proportion.",
+        kind: Kind::Duration {
+            min: accede_log::cluster::limits::ELECTION_LEAST,
+            max: Duration::from_secs(60),
+        },
     },
     Setting {
         key: "tls_certificate",

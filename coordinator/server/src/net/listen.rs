@@ -3,9 +3,8 @@
 
 use std::{convert::Infallible, future::pending, net::SocketAddr, sync::Arc};
 
-use accede_log::cluster::Connection;
 use axum::{Extension, Router, extract::Request, response::Response};
-use hyper::{body::Incoming, service::Service};
+use hyper::service::{Service, service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
@@ -13,18 +12,23 @@ use hyper_util::{
 };
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::sleep,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Layer as _;
 
+use super::{
+    body::bounded,
+    descriptors::{CLIENTS, Room},
+    preface::Prefaced,
+    throttle::Throttle,
+};
 use crate::{
     Error,
-    access::Access,
+    access::{Access, Shown},
     limits::{
-        ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, CONNECTIONS, FIRST_BYTES, KEEP_ALIVE_INTERVAL,
-        KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS,
+        ACCEPT_PAUSE, CONNECTION_WINDOW_BYTES, FIRST_BYTES, KEEP_ALIVE_INTERVAL,
+        KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS, UNREAD_RESPONSE,
     },
 };
 
@@ -41,6 +45,7 @@ pub(crate) struct Ending {
 
 pub(crate) async fn bind(address: SocketAddr) -> Result<(Arc<TcpListener>, SocketAddr), Error> {
     let failed = |source| Error::Bind { address, source };
+    std::sync::LazyLock::force(&CLIENTS);
     let listener = TcpListener::bind(address).await.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     Ok((Arc::new(listener), bound))
@@ -63,19 +68,20 @@ pub(crate) async fn accept(
         );
         ending.connections.track_future(served)
     };
-    each_connection(listener, ending.graceful.cancelled(), serve).await;
+    each_connection(listener, &CLIENTS, ending.graceful.cancelled(), serve).await;
     ending.connections.close();
 }
 
 /// Starts a task for each connection, until `end`.
 pub(crate) async fn each_connection<F>(
     listener: Arc<TcpListener>,
+    room: &'static Room,
     end: impl Future<Output = ()>,
     serve: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    let failures = Throttle::default();
     tokio::pin!(end);
     loop {
         let accepted = tokio::select! {
@@ -85,15 +91,19 @@ pub(crate) async fn each_connection<F>(
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                if let Some(total) = failures.count() {
+                    tracing::warn!(%error, total, "cannot accept a connection");
+                }
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
-        let Ok(permit) = Arc::clone(&room).try_acquire_owned() else {
-            tracing::warn!(%peer, "refused a connection: {CONNECTIONS} are already open");
+        let Some(permit) = room.admit(peer) else {
             continue;
         };
+        // Without it, the connection only lacks this deadline.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_RESPONSE));
         let served = serve(stream, peer);
         tokio::spawn(async move {
             served.await;
@@ -131,24 +141,35 @@ async fn serve(
     let accepted = ending
         .graceful
         .run_until_cancelled(access.accept(stream, peer));
-    let Some((stream, shown)) = accepted.await.flatten() else {
-        return;
-    };
-    let service = TowerToHyperService::new(Extension(shown).layer(routes));
-    converse(service, stream, peer, &ending, pending()).await;
+    if let Some(accepted) = accepted.await.flatten() {
+        serve_routes(routes, accepted, peer, &ending).await;
+    }
+}
+
+pub(crate) async fn serve_routes(
+    routes: Router,
+    (stream, shown): (Prefaced, Shown),
+    peer: SocketAddr,
+    ending: &Ending,
+) {
+    let service = TowerToHyperService::new(Extension(shown).layer(Extension(peer).layer(routes)));
+    converse(service, stream, peer, ending, pending()).await;
 }
 
 /// Answers the requests of one connection. After `leave`, it takes no new ones.
 pub(crate) async fn converse<S>(
     service: S,
-    stream: Box<dyn Connection>,
+    stream: Prefaced,
     peer: SocketAddr,
     ending: &Ending,
     leave: impl Future<Output = ()>,
 ) where
-    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+    S: Service<Request, Response = Response, Error = Infallible, Future: Send + 'static>,
 {
-    let builder = builder();
+    let (builder, service) = (
+        builder(),
+        service_fn(move |request| service.call(bounded(request))),
+    );
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let ended = tokio::select! {

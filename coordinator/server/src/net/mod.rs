@@ -1,5 +1,10 @@
 //! Listeners, and which requests they accept.
 
+pub(crate) mod body;
+pub(crate) mod descriptors;
 pub(crate) mod guard;
 pub(crate) mod listen;
+pub(crate) mod lists;
 pub(crate) mod method;
+pub(crate) mod preface;
+pub(crate) mod throttle;

@@ -24,11 +24,12 @@ pub(crate) use histograms::{Histograms, Timed};
 pub(crate) use history::History;
 pub(crate) use messages::MessageReading;
 use table::{
-    AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, COMMANDS, DECIDED, ENTRIES, FLUSH,
-    FLUSH_MAX, FLUSH_SUM, FORCED, LEADER, LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT,
-    OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES, PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE,
-    PROMISES_OLDEST, QUEUE, REFUSALS, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX,
-    SPANS, STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
+    AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, CERTIFICATE_EXPIRY, COMMANDS,
+    DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM, FORCED, LEADER, LOG_BYTES,
+    LOG_INDEX, MEMBERS, MEMBERS_PRESENT, OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES, PROMISES,
+    PROMISES_ALONE, PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS, REFUSED_LOGINS,
+    RELOAD_FAILED, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER,
+    STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
@@ -70,6 +71,7 @@ pub(crate) struct Reading {
     pub(crate) messages: MessageReading,
     pub(crate) orders: OrderCounts,
     pub(crate) log: LogStats,
+    pub(crate) access: crate::access::Health,
     pub(crate) queued: usize,
     pub(crate) leader: bool,
     /// How many there are, and how many of them answer.
@@ -202,6 +204,7 @@ impl Metrics {
             (&FORCED, log.forced_writes),
             (&LOG_BYTES, log.bytes),
             (&PREPARE_FAILURES, log.prepare_failures),
+            (&REFUSED_LOGINS, reading.access.refused_logins),
         ] {
             let counter = self.recorder.register_counter(&key(metric, ""), &METADATA);
             counter.absolute(value);
@@ -209,6 +212,12 @@ impl Metrics {
         for (metric, value) in [
             (&FLUSH_SUM, log.flush_time.as_secs_f64()),
             (&FLUSH_MAX, log.flush_time_max.as_secs_f64()),
+            (&FLUSH_PENDING, log.flush_time_pending.as_secs_f64()),
+            (
+                &CERTIFICATE_EXPIRY,
+                reading.access.certificate_expiry.as_secs_f64(),
+            ),
+            (&RELOAD_FAILED, f64::from(reading.access.reload_failed)),
             (&LOG_INDEX, log.applied_index as f64),
             (&SNAPSHOT_INDEX, log.snapshot_index as f64),
             (&SEGMENTS, log.segments as f64),
@@ -289,6 +298,7 @@ mod tests {
             messages: MessageReading::default(),
             orders: OrderCounts::default(),
             log,
+            access: crate::access::Health::default(),
             queued: 7,
             leader: true,
             voters: (3, 2),

@@ -144,6 +144,12 @@ async fn changed_files_count_without_a_restart() -> Result<()> {
         )?;
     }
     world
+        .until_logged(follower, "no authority in tls_ca has signed")
+        .await?;
+    let both = fs::read_to_string(world.path("tls/ca.pem"))?
+        + &fs::read_to_string(world.path("next/ca.pem"))?;
+    fs::write(world.path("tls/ca.pem"), both)?;
+    world
         .until_says(
             &format!("CA=next/ca.pem cluster status --coordinator {url}"),
             "voters",

@@ -9,4 +9,6 @@ mod leaders;
 mod lists;
 mod locks;
 mod members;
+mod routine;
+mod slow;
 mod world;

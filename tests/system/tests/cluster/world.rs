@@ -177,6 +177,61 @@ impl World {
         leader.await
     }
 
+    /// Fetches a page as `admin`. Returns the status and the body.
+    pub(crate) async fn get(&self, member: u8, page: &str) -> Result<String> {
+        let mut curl = tokio::process::Command::new("curl");
+        curl.current_dir(&self.folder).args([
+            "--silent",
+            "--noproxy",
+            "*",
+            "--write-out",
+            "%{http_code}",
+        ]);
+        if self.has_tls {
+            curl.args([
+                "--cacert",
+                "tls/ca.pem",
+                "--cert",
+                "tls/admin.pem",
+                "--key",
+                "tls/admin.key",
+            ]);
+        }
+        let printed = curl
+            .arg(format!("{}/{page}", self.url(member)))
+            .output()
+            .await?
+            .stdout;
+        let (body, status) = std::str::from_utf8(&printed)?.split_at(printed.len() - 3);
+        Ok(format!("{status} {body}"))
+    }
+
+    pub(crate) async fn metric(&self, member: u8, name: &str) -> Result<f64> {
+        let all = self.get(member, "metrics").await?;
+        let value = all.lines().find_map(|line| line.strip_prefix(name));
+        Ok(value
+            .with_context(|| format!("no {name} in {all}"))?
+            .trim()
+            .parse()?)
+    }
+
+    pub(crate) async fn until_ready(&self, member: u8) -> Result<()> {
+        eventually("the member is ready", SOON, async || {
+            let answer = self.get(member, "readyz").await.ok()?;
+            answer.starts_with("200").then_some(())
+        })
+        .await
+    }
+
+    pub(crate) async fn leader(&self) -> Result<u8> {
+        for &member in self.daemons.keys() {
+            if self.get(member, "leaderz").await?.starts_with("200") {
+                return Ok(member);
+            }
+        }
+        anyhow::bail!("there is no leader")
+    }
+
     pub(crate) fn kill(&mut self, member: u8) {
         self.daemons.remove(&member);
     }

@@ -20,6 +20,7 @@ mod one_phase;
 mod one_writer;
 mod other_roles;
 mod power_loss;
+mod pressure;
 mod released;
 mod resets;
 mod retention;

@@ -7,11 +7,17 @@ use accede_dtm::{
 use tonic::{Request, Response, Status};
 
 use super::{Door, Result, new_gid};
+use crate::net::lists;
 
 type Answer<T> = std::result::Result<Response<T>, Status>;
 
 fn answer<T>(result: Result<T>) -> Answer<T> {
     Ok(Response::new(result?))
+}
+
+fn global(request: Request<wire::Global>) -> std::result::Result<Global, Status> {
+    lists::check_json(request.get_ref().steps.as_bytes())?;
+    Ok(Global::from_grpc(request.into_inner())?)
 }
 
 #[tonic::async_trait]
@@ -21,22 +27,19 @@ impl Dtm for Door {
     }
 
     async fn prepare(&self, request: Request<wire::Global>) -> Answer<()> {
-        answer(self.prepare(Global::from_grpc(request.into_inner())?).await)
+        answer(self.prepare(global(request)?).await)
     }
 
     async fn prepare_workflow(&self, request: Request<wire::Global>) -> Answer<wire::Workflow> {
-        answer(
-            self.prepare_workflow(Global::from_grpc(request.into_inner())?)
-                .await,
-        )
+        answer(self.prepare_workflow(global(request)?).await)
     }
 
     async fn submit(&self, request: Request<wire::Global>) -> Answer<()> {
-        answer(self.submit(Global::from_grpc(request.into_inner())?).await)
+        answer(self.submit(global(request)?).await)
     }
 
     async fn abort(&self, request: Request<wire::Global>) -> Answer<()> {
-        answer(self.abort(Global::from_grpc(request.into_inner())?).await)
+        answer(self.abort(global(request)?).await)
     }
 
     async fn register_branch(&self, request: Request<wire::Registration>) -> Answer<()> {

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Door, new_gid, query::Filter};
-use crate::limits::DTM_BYTES;
+use crate::{limits::DTM_BYTES, net::lists};
 
 /// The requests that each transaction makes. They go around the router, to save its boxes and copies.
 pub(super) enum Verb {
@@ -122,6 +122,7 @@ impl Body {
                     "the body cannot be read ({error}); the limit is {DTM_BYTES} bytes"
                 ))
             })?;
+        lists::check_json(&bytes).map_err(|status| Error::Invalid(status.message().to_owned()))?;
         Ok(Self(bytes))
     }
 

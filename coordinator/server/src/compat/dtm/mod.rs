@@ -29,7 +29,6 @@ use axum::{
     middleware::from_fn,
     response::{IntoResponse as _, Response},
 };
-use hyper::body::Incoming;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
@@ -75,8 +74,7 @@ impl Requests {
         })
     }
 
-    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response {
-        let request = request.map(Body::new);
+    pub(crate) async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
         if let Some(refusal) = guard::refusal(self.listen, &request) {
             return refusal;
         }

@@ -17,6 +17,7 @@ use super::{
     alerts::{ALERTS, Value},
 };
 use crate::{
+    access::Health,
     clock::{self, millis},
     cluster,
     context::ServerContext,
@@ -40,6 +41,7 @@ pub(super) struct Sample {
     pub(super) oldest_in_outbox_ms: u64,
     pub(super) orders: OrderCounts,
     pub(super) log: LogStats,
+    pub(super) access: Health,
 }
 
 impl Sample {
@@ -64,6 +66,7 @@ impl Sample {
             oldest_in_outbox_ms: in_outbox.max().unwrap_or_default(),
             orders,
             log: hub.log.stats(),
+            access: hub.access.health(),
         }
     }
 

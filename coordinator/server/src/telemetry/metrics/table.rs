@@ -146,6 +146,12 @@ pub(super) const FLUSH_MAX: Metric = gauge(
     "seconds",
     "Duration of the slowest log write since startup, including its fsync.",
 );
+pub(super) const FLUSH_PENDING: Metric = gauge(
+    "accede_log_flush_pending_seconds",
+    "",
+    "seconds",
+    "How long the log write in progress has taken so far; 0 if there is none.",
+);
 pub(super) const PREPARE_FAILURES: Metric = counter(
     "accede_log_prepare_failures_total",
     "",
@@ -317,6 +323,24 @@ pub(super) const MEMBERS_PRESENT: Metric = gauge(
     "members",
     "Voting members that respond to this member, including itself.",
 );
+pub(super) const CERTIFICATE_EXPIRY: Metric = gauge(
+    "accede_certificate_expiry_timestamp_seconds",
+    "",
+    "seconds",
+    "When the TLS certificate or its authority expires, as Unix time; 0 without TLS.",
+);
+pub(super) const RELOAD_FAILED: Metric = gauge(
+    "accede_reload_failed",
+    "",
+    "0 or 1",
+    "1 if a changed certificate or clients file cannot be used, otherwise 0.",
+);
+pub(super) const REFUSED_LOGINS: Metric = counter(
+    "accede_refused_logins_total",
+    "",
+    "times",
+    "Failed TLS handshakes, and requests with a wrong token or without the role that they need.",
+);
 pub(super) const UPTIME: Metric = gauge(
     "accede_uptime_seconds",
     "",
@@ -349,6 +373,7 @@ pub const TABLE: &[Metric] = &[
     FLUSH,
     FLUSH_SUM,
     FLUSH_MAX,
+    FLUSH_PENDING,
     PREPARE_FAILURES,
     LOG_INDEX,
     SNAPSHOT_INDEX,
@@ -380,5 +405,8 @@ pub const TABLE: &[Metric] = &[
     LEADER,
     MEMBERS,
     MEMBERS_PRESENT,
+    CERTIFICATE_EXPIRY,
+    RELOAD_FAILED,
+    REFUSED_LOGINS,
     UPTIME,
 ];

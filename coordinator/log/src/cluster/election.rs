@@ -1,0 +1,182 @@
+//! Detects a lost leader, and starts elections.
+//!
+//! Raft's own timers cannot tell a dead leader from slow disks, because heartbeats and votes wait for
+//! fsyncs. Probes do not. So a member starts an election once the probes show that a quorum has no
+//! leader and would vote for it, which also takes the place of Raft's pre-vote. None of this affects
+//! safety: every vote is still checked by the replication core.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Member;
+use super::limits::{BEFORE_ELECTION, DISK_HANGS, ELECTION_DOUBLINGS, HEARTBEAT, LOOK, ROLL_CALL};
+use super::probe::Present;
+use super::view::View;
+use super::wire::Hello;
+use crate::clock::Stopwatch;
+
+/// What the latest probes mean for this member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outlook {
+    /// A quorum responds, and nobody is in a later term.
+    pub(super) is_supported: bool,
+    pub(super) is_leaderless: bool,
+    pub(super) needs_recovery: bool,
+}
+
+/// A time during which a quorum has no leader.
+struct Vacancy {
+    /// The highest term of any member, and when it was first seen.
+    term: u64,
+    since: Stopwatch,
+    elections: u32,
+}
+
+/// The member that says it leads, unless its term is over.
+pub(super) fn leader_in<'a>(view: &View, present: &'a Present) -> Option<&'a Hello> {
+    let leaders = present.values().filter(|hello| !hello.leads.is_empty());
+    leaders
+        .max_by_key(|hello| hello.term)
+        .filter(|hello| hello.term >= view.term)
+}
+
+/// Whether a quorum would vote for this member now.
+fn can_win(candidate: &Hello, view: &View, present: &Present) -> bool {
+    // The condition under which a member that has truncated its log votes.
+    let has_everything = view.voters.iter().flatten().all(|id| {
+        present
+            .get(id)
+            .is_some_and(|voter| voter.last <= candidate.last)
+    });
+    let is_free = |voter: &Hello| voter.is_leaderless && (has_everything || !voter.is_cut);
+    let accepts = |voter: &Hello| {
+        is_free(voter) && voter.last <= candidate.last && voter.level >= candidate.level
+    };
+    view.votes(candidate.node)
+        && is_free(candidate)
+        && view.is_majority(|id| present.get(&id).is_some_and(accepts))
+}
+
+impl Vacancy {
+    fn count_election(&mut self, term: u64, member: &Member) {
+        (self.term, self.since) = (self.term.max(term), Stopwatch::start());
+        self.elections += 1;
+        if self.elections > 1 {
+            tracing::warn!(
+                term,
+                failed = self.elections - 1,
+                wait = ?member.backoff(self.elections),
+                "an election has failed, and the next one gets more time; check the members' \
+                 disks and network, or raise election_timeout"
+            );
+        }
+    }
+
+    /// This member's place among those that can win. They take turns, so that votes are not split.
+    fn turn(&self, view: &View, present: &Present) -> Option<u32> {
+        let candidates = present.values().filter(|one| can_win(one, view, present));
+        let mut candidates: Vec<&Hello> = candidates.collect();
+        candidates.sort_by_key(|one| one.disk_hangs);
+        let place = candidates.iter().position(|one| one.node == view.node)? as u64;
+        // One that keeps failing must not always come first.
+        let shift = if self.elections < 2 { 0 } else { self.term };
+        u32::try_from((place + shift) % candidates.len() as u64).ok()
+    }
+}
+
+impl Member {
+    pub(super) fn outlook(&self) -> Outlook {
+        *self.0.outlook.lock()
+    }
+
+    pub(super) async fn keep_a_leader(self) {
+        let mut vacancy: Option<Vacancy> = None;
+        loop {
+            sleep(LOOK).await;
+            let (view, present) = (self.view(), self.present());
+            let term = present.values().map(|hello| hello.term).max().unwrap_or(0);
+            let outlook = Outlook {
+                is_supported: term <= view.term
+                    && self.0.resigned.load(Relaxed) < view.term
+                    && view.is_majority(|id| present.contains_key(&id)),
+                is_leaderless: leader_in(&view, &present).is_none(),
+                needs_recovery: self.has_lost_quorum(&view),
+            };
+            *self.0.outlook.lock() = outlook;
+            let has_none = |id| present.get(&id).is_some_and(|hello| hello.is_leaderless);
+            if !(outlook.is_leaderless && view.is_majority(has_none)) {
+                vacancy = None;
+                continue;
+            }
+            let vacancy = vacancy.get_or_insert_with(|| Vacancy {
+                term,
+                since: Stopwatch::start(),
+                elections: 0,
+            });
+            if term > vacancy.term {
+                vacancy.count_election(term, &self);
+            }
+            let turn = vacancy.turn(&view, &present).filter(|_| !view.is_elected);
+            let wait = |turn| self.backoff(vacancy.elections) + self.0.log.election_timeout * turn;
+            if turn.is_some_and(|turn| vacancy.since.elapsed() >= wait(turn))
+                && let Ok(replica) = self.replica()
+            {
+                tracing::info!(
+                    term = view.term + 1,
+                    "there is no leader; starting an election"
+                );
+                // Its new term shows only after an fsync, and it must not start again before that.
+                vacancy.count_election(view.term + 1, &self);
+                // If the core has stopped, the log says why.
+                let _ = timeout(LOOK, replica.start_election()).await;
+            }
+        }
+    }
+
+    /// How long to wait for a leader after so many elections.
+    fn backoff(&self, elections: u32) -> Duration {
+        match elections.checked_sub(1) {
+            None => self.0.log.scaled(BEFORE_ELECTION),
+            Some(failed) => self.0.log.election_timeout * (2 << failed.min(ELECTION_DOUBLINGS)),
+        }
+    }
+
+    pub(super) async fn send_heartbeats(self) {
+        while let Ok(replica) = self.replica() {
+            if self.view().is_elected && replica.send_heartbeat().await.is_err() {
+                return;
+            }
+            drop(replica);
+            sleep(HEARTBEAT).await;
+        }
+    }
+
+    pub(super) fn disk_hangs(&self) -> bool {
+        let pending = self.replica().map(|replica| replica.flush_time_pending());
+        pending.is_ok_and(|time| time >= self.0.log.scaled(DISK_HANGS))
+    }
+
+    /// A leader can commit with its followers' disks alone, but then survives no further failure.
+    pub(super) async fn watch_disk(self) {
+        let mut hung = false;
+        loop {
+            sleep(ROLL_CALL).await;
+            let hangs = self.disk_hangs();
+            match (std::mem::replace(&mut hung, hangs), hangs) {
+                (false, true) => {
+                    tracing::error!("a write to the log does not finish; check the disk")
+                }
+                (true, false) => tracing::info!("the disk responds again"),
+                _ => {}
+            }
+            if hangs
+                && self.leader().is_none()
+                && let Ok(leader) = self.hand_over(None).await
+            {
+                tracing::warn!(leader, "transferred leadership, because the disk hangs");
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Finds out when certificates expire, and whether the other members would accept one.
+
+use std::time::Duration;
+
+use accede_explain::text::wall_time;
+use rustls::{
+    CertificateError, RootCertStore,
+    client::verify_server_cert_signed_by_trust_anchor,
+    crypto::ring,
+    pki_types::{CertificateDer, UnixTime},
+    server::{ParsedCertificate, danger::ClientCertVerifier},
+};
+
+use crate::clock;
+
+pub(super) fn now() -> Duration {
+    Duration::from_millis(clock::wall().0)
+}
+
+pub(super) fn date(since_1970: Duration) -> String {
+    wall_time(clock::millis(since_1970))
+}
+
+fn verify(
+    chain: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    at: Duration,
+) -> Result<(), rustls::Error> {
+    let (parsed, at) = (
+        ParsedCertificate::try_from(&chain[0])?,
+        UnixTime::since_unix_epoch(at),
+    );
+    let algorithms = ring::default_provider()
+        .signature_verification_algorithms
+        .all;
+    verify_server_cert_signed_by_trust_anchor(&parsed, roots, &chain[1..], at, algorithms)
+}
+
+/// rustls reveals the date only in the error for a later one.
+pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<Duration> {
+    let alone = std::slice::from_ref(certificate);
+    match verify(alone, &RootCertStore::empty(), Duration::MAX) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+            not_after,
+            ..
+        })) => Some(Duration::from_secs(not_after.as_secs())),
+        _ => None,
+    }
+}
+
+/// A member is both a server and a client of the others.
+pub(super) fn check_member(
+    chain: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    as_client: &dyn ClientCertVerifier,
+) -> Result<(), String> {
+    let at = now();
+    verify(chain, roots, at)
+        .and_then(|()| {
+            as_client.verify_client_cert(&chain[0], &chain[1..], UnixTime::since_unix_epoch(at))
+        })
+        .map(drop)
+        .map_err(|error| format!("the other members would refuse it: {}", explain(&error)))
+}
+
+/// Unlike the error's own text, this does not change with the time.
+pub(super) fn explain(error: &rustls::Error) -> String {
+    let date = |time: &UnixTime| date(Duration::from_secs(time.as_secs()));
+    let rustls::Error::InvalidCertificate(error) = error else {
+        return error.to_string();
+    };
+    match error {
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("the certificate expired at {}; renew it", date(not_after))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!(
+                "the certificate is not valid before {}; check the clocks",
+                date(not_before)
+            )
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "no authority in tls_ca has signed the certificate".to_owned()
+        }
+        error => error.to_string(),
+    }
+}

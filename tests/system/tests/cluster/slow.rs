@@ -1,0 +1,167 @@
+//! Slow disks and networks make a slow cluster, not a dead one.
+
+use std::{fs, net::SocketAddr, process::Command, time::Duration};
+
+use accede_tests::daemon::binary;
+use anyhow::{Result, ensure};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream, tcp},
+    sync::mpsc,
+    task::JoinSet,
+    time::sleep,
+};
+
+use crate::world::World;
+
+/// Starts a cluster whose disks obey [`set_fsync`]. Returns the leader.
+async fn on_slow_disks(world: &mut World) -> Result<u8> {
+    let library = world.path("slow_disk.so");
+    let mut compile = Command::new("cc");
+    compile
+        .args(["-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", "-o"])
+        .arg(&library);
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/slow_disk.c");
+    ensure!(compile.arg(source).status()?.success());
+    for member in 0..3 {
+        let mut command = Command::new(binary());
+        command
+            .env("LD_PRELOAD", &library)
+            .env("SLOW_DISK", world.path(format!("fsync-{member}")));
+        world.start_as(member, command)?;
+    }
+    world.until_whole().await
+}
+
+fn set_fsync(world: &World, member: u8, milliseconds: u32) -> Result<()> {
+    Ok(fs::write(
+        world.path(format!("fsync-{member}")),
+        milliseconds.to_string(),
+    )?)
+}
+
+/// Writes and reads at this member, without a single failure once it has a leader.
+async fn serves(world: &World, member: u8) -> Result<()> {
+    let at = format!("--coordinator {}", world.url(member));
+    world
+        .until_says(&format!("tx begin --json {at}"), "\"xid\"")
+        .await?;
+    let (begin, list) = (format!("tx begin {at}"), format!("tx list {at}"));
+    for _ in 0..2 {
+        tokio::try_join!(
+            world.accede(&begin),
+            world.accede(&begin),
+            world.accede(&list)
+        )?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fsyncs_of_800_ms_still_elect_a_leader() -> Result<()> {
+    let mut world = World::new()?;
+    let leader = on_slow_disks(&mut world).await?;
+    for member in 0..3 {
+        set_fsync(&world, member, 800)?;
+    }
+    let survivor = (leader + 1) % 3;
+    serves(&world, survivor).await?;
+    ensure!(!world.log(survivor).contains("starting an election"));
+    world.kill(leader);
+    serves(&world, survivor).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_elections_are_logged_and_get_more_time() -> Result<()> {
+    let mut world = World::new()?;
+    world.more_settings = "election_timeout = '1s'\n".to_owned();
+    let leader = on_slow_disks(&mut world).await?;
+    let survivors = [(leader + 1) % 3, (leader + 2) % 3];
+    for member in survivors {
+        set_fsync(&world, member, u32::MAX)?;
+    }
+    world.kill(leader);
+    world.until_logged(survivors[0], "failed=2 wait=8s").await?;
+    for member in survivors {
+        set_fsync(&world, member, 0)?;
+    }
+    world.until_ready(survivors[0]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_disk_hangs_hands_over() -> Result<()> {
+    let mut world = World::new()?;
+    let leader = on_slow_disks(&mut world).await?;
+    set_fsync(&world, leader, u32::MAX)?;
+    world.accede("tx begin").await?;
+    world
+        .until_logged(leader, "transferred leadership, because the disk hangs")
+        .await?;
+    serves(&world, (leader + 1) % 3).await?;
+    ensure!(
+        world
+            .metric(leader, "accede_log_flush_pending_seconds")
+            .await?
+            >= 5.0
+    );
+    ensure!(
+        world
+            .get(leader, "readyz")
+            .await?
+            .starts_with("503 a write to its log")
+    );
+    world.until_says("status", "check its disk").await?;
+    set_fsync(&world, leader, 0)?;
+    world.until_ready(leader).await
+}
+
+/// Delays each chunk, without limiting how many are on their way.
+async fn delay(mut from: tcp::OwnedReadHalf, mut to: tcp::OwnedWriteHalf) {
+    let (sender, mut chunks) = mpsc::unbounded_channel();
+    let read = async move {
+        let mut chunk = Vec::with_capacity(1 << 16);
+        while from.read_buf(&mut chunk).await.is_ok_and(|bytes| bytes > 0) {
+            let _ = sender.send((sleep(Duration::from_millis(100)), chunk.split_off(0)));
+        }
+    };
+    let write = async move {
+        while let Some((arrival, chunk)) = chunks.recv().await {
+            arrival.await;
+            let _ = to.write_all(&chunk).await;
+        }
+    };
+    tokio::join!(read, write);
+}
+
+async fn relay(listener: TcpListener, to: SocketAddr) -> Result<()> {
+    let mut connections = JoinSet::new();
+    loop {
+        let (near, _) = listener.accept().await?;
+        if let Ok(far) = TcpStream::connect(to).await {
+            near.set_nodelay(true)?;
+            far.set_nodelay(true)?;
+            let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
+            connections.spawn(delay(near_in, far_out));
+            connections.spawn(delay(far_in, near_out));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn round_trips_of_200_ms_found_a_cluster_and_fail_over() -> Result<()> {
+    let (mut world, mut relays) = (World::new()?, JoinSet::new());
+    world.more_settings = "peer_listen = 'IP:17702'\n".to_owned();
+    for member in 0..3 {
+        let listener = TcpListener::bind(world.name(member)).await?;
+        relays.spawn(relay(listener, (world.ip(member), 17_702).into()));
+        world.start(member)?;
+    }
+    for member in 0..3 {
+        world.until_ready(member).await?;
+    }
+    let leader = world.leader().await?;
+    let survivor = (leader + 1) % 3;
+    serves(&world, survivor).await?;
+    world.kill(leader);
+    serves(&world, survivor).await
+}
