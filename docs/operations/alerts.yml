@@ -97,7 +97,7 @@ groups:
           action: "check the disk of the data directory"
           console: /console/cluster
       - alert: AccedeCertificateExpires
-        expr: time() + 14 * 86400 - (accede_certificate_expiry_timestamp_seconds > 0) > 0
+        expr: sgn(accede_certificate_expiry_timestamp_seconds) * (time() + 14 * 86400 - accede_certificate_expiry_timestamp_seconds) > 0
         for: 0m
         labels: { severity: warning }
         annotations:

@@ -12,7 +12,7 @@ spec:
     matchLabels: {{- include "accede.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Followers forward calls to the leader's client ports.
+    # Followers relay Seata's and DTM's clients to the leader's client ports.
     - from:
         - podSelector:
             matchLabels: {{- include "accede.selector" . | nindent 14 }}

@@ -177,7 +177,7 @@ pub const ALERTS: &[Alert] = &[
     },
     Alert {
         name: "AccedeCertificateExpires",
-        query: "time() + 14 * 86400 - (accede_certificate_expiry_timestamp_seconds > 0)",
+        query: "sgn(accede_certificate_expiry_timestamp_seconds) * (time() + 14 * 86400 - accede_certificate_expiry_timestamp_seconds)",
         above: 0.0,
         minutes: 0,
         critical: false,
