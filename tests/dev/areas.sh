@@ -150,7 +150,7 @@ area_matrix() {
     suite tests/fuzz:corpus
     suite tests/fuzz:lib
     suite tests/bench:accede-bench
-    for mode in xa tcc saga 3pc message; do demo_run --mode "$mode" "${scenarios[@]}"; done
+    for mode in xa tcc saga 3pc message; do demo_run --mode "$mode"; done
     demo_run --gateway
     # MySQL runs the first two in CI.
     for mode in at xa; do slow demo_run --database mariadb --mode "$mode" "${scenarios[@]}"; done
