@@ -35,6 +35,9 @@ const STATEMENTS: [&str; 4] = [
     "UPDATE orders SET id = 2",
 ];
 
+/// All databases share this catalog, and concurrent grants fail in it.
+const LOCK_GRANTS: &str = "LOCK pg_parameter_acl IN EXCLUSIVE MODE";
+
 async fn undo_each(f: &Fixture) {
     let before = f.dumps(TABLES).await;
     for (number, sql) in (1..).zip(STATEMENTS) {
@@ -76,7 +79,7 @@ async fn without_the_grant_the_branch_is_refused_and_the_error_names_it() {
         "{error}"
     );
     assert!(f.registrar.events().is_empty());
-    admin.execute(&grant).await;
+    admin.execute(&format!("{LOCK_GRANTS}; {grant}")).await;
     undo_each(&fresh().await).await;
 }
 
@@ -102,11 +105,12 @@ async fn what_the_undo_could_not_check_is_refused() {
     ] {
         let (f, admin, role) = unprivileged(SHOP, |builder| builder).await;
         let grant = format!("GRANT SET ON PARAMETER session_replication_role TO {role}");
+        let change = change.replace("ROLE", &role);
         admin
-            .execute(&format!("{grant}; {}", change.replace("ROLE", &role)))
+            .execute(&format!("{LOCK_GRANTS}; {grant}; {change}"))
             .await;
         let error = f.branch(xid(1), &[STATEMENTS[0]]).await;
-        let error = error.expect_err(change).to_string();
+        let error = error.expect_err(&change).to_string();
         assert!(error.contains(words), "{error}");
     }
 }
