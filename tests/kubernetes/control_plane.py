@@ -1,4 +1,4 @@
-"""A real API server and its controllers on loopback, and a loop that stands in for the kubelet."""
+"""A real API server and its controllers on loopback, and a loop that replaces the kubelet."""
 
 import json
 import secrets

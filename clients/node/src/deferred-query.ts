@@ -19,7 +19,7 @@ interface DeferredQuery {
   fail: Callback;
 }
 
-/** Stands in for a call of pg's `query` that is made later, in each of its three forms. */
+/** Represents a call of pg's `query` that is made later, in each of its three forms. */
 export function deferQuery(
   client: object,
   args: unknown[],
@@ -56,7 +56,7 @@ function promised(send: () => unknown): DeferredQuery & { result: Promise<unknow
   };
 }
 
-/** A cursor ignores `close` before it is sent, and would then occupy the connection for good. */
+/** A cursor ignores `close` before it is sent, and would then occupy the connection permanently. */
 function closeAfter(sent: Promise<unknown>, cursor: Query): void {
   if (typeof cursor.close !== "function") return;
   wrap(cursor, "close", (_, args, close) => {

@@ -56,7 +56,7 @@ export class Settings {
     }
   }
 
-  /** Reads the files anew, so that they can be rotated without a restart. */
+  /** Reads the files each time, so that they can be rotated without a restart. */
   async credentials(): Promise<Credentials> {
     const options = this.#options;
     const token = ((await read("token", options.tokenFile)) ?? options.token)?.trim();

@@ -93,7 +93,7 @@ test("a transaction that the coordinator does not know has an unknown outcome", 
   await assert.rejects(outcome("7fffffffffffffff"), OutcomeUnknownError);
 });
 
-test("TLS works with a token, and a token file is read anew", async () => {
+test("TLS works with a token, and a token file is read again", async () => {
   await commit({ ...secure, token });
   const coordinator = new Coordinator({ ...secure, tokenFile });
   writeFileSync(tokenFile, "revoked");

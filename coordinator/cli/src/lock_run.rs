@@ -93,7 +93,7 @@ async fn hold(client: &TransactionClient, what: &Run) -> Result<u64, Failure> {
     }
 }
 
-/// Scripts take [`NOT_GOT`] for "try again later", so it is not for what needs a person.
+/// Scripts take [`NOT_GOT`] for "try again later", so it is only for errors that a retry can fix.
 fn not_got(error: Error) -> Failure {
     let code = match &error {
         Error::InvalidOption { .. } => return Failure::usage(error),

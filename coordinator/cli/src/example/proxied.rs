@@ -94,7 +94,7 @@ pub(super) fn java(source: &Source<'_>) -> Result<Starter, Failure> {
     Ok(Starter {
         files: embedded!("java": "pom.xml", "src/main/java/Wallet.java", "src/main/java/Booking.java",
             "src/main/java/Database.java"),
-        // It stands in a command in an XML comment, which must not contain two hyphens in a row.
+        // It is in a command in an XML comment, which must not contain two hyphens in a row.
         package: path.replace("--", "-''-").replace("--", "-''-"),
         ignored: format!("/{OWN_CLONE}\n/target\n"),
         install,
