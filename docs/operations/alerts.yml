@@ -73,6 +73,22 @@ groups:
           summary: "A message has been unsent or parked in a database for more than five minutes."
           action: "accede message list URL, then accede message why URL ID"
           console: /console/messages
+      - alert: AccedeNoRelay
+        expr: accede_outbox_relay_silent_seconds > 60
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A database that sends messages has no agent or relay that can reach it, so its messages are not sent."
+          action: "start its service or accede relay; for a retired database, accede resource forget NAME"
+          console: /console/messages
+      - alert: AccedeBacklogFilling
+        expr: accede_messages_backlog_ratio * (accede_messages_oldest_seconds > bool 30) > 0.25
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "A subscription's backlog is filling up. Once it is full, all subscriptions of its topic stop receiving."
+          action: "accede subscription list; fix the subscriber, or remove its subscription"
+          console: /console/messages
       - alert: AccedeDiskNearlyFull
         expr: increase(accede_log_prepare_failures_total[10m]) > 0
         for: 0m
@@ -109,7 +125,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A changed certificate or clients file cannot be used, and the next start may fail."
+          summary: "A changed certificate, clients file or callback_credentials file cannot be used, and the next start may fail."
           action: "accede status names the file and the reason"
           console: /console/cluster
       - alert: AccedeOverloaded

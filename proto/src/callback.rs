@@ -65,6 +65,16 @@ pub fn idempotency_key(xid: impl fmt::Display, branch: u32, direction: Direction
     format!("{xid}-{branch}-{direction}")
 }
 
+/// Returns a callback URL without its query, which may hold a secret. Other resource names are
+/// returned unchanged.
+#[must_use]
+pub fn shown(name: &str) -> &str {
+    match name.split_once('?') {
+        Some((url, _)) if url.contains("://") => url,
+        _ => name,
+    }
+}
+
 /// Parses a step's input or result, which is JSON or empty.
 #[must_use]
 pub fn json(bytes: &[u8]) -> Value {

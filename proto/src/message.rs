@@ -1,6 +1,6 @@
 //! Message helpers shared by agents and the coordinator.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use uuid::Uuid;
 
@@ -9,6 +9,10 @@ use crate::v1::{ListMessagesRequest, MessageDelivery, OutgoingMessage};
 /// The topic prefix for half-message check-backs. A service that handles them for a name subscribes
 /// to this prefix followed by that name.
 pub const QUESTIONS: &str = "accede.half.";
+
+/// How long the work of a half message can be reported as still running before the message is
+/// stuck.
+pub const HALF_MESSAGE_PATIENCE: Duration = Duration::from_secs(3600);
 
 impl MessageDelivery {
     /// Returns the id as a string, or an empty string if it is not a UUID.
@@ -32,7 +36,9 @@ impl MessageDelivery {
         }
     }
 
-    pub(crate) fn header_map(&self) -> BTreeMap<String, String> {
+    /// Returns the sender's headers.
+    #[must_use]
+    pub fn header_map(&self) -> BTreeMap<String, String> {
         serde_json::from_str(&self.headers).unwrap_or_default()
     }
 

@@ -3,7 +3,6 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use accede_proxy_wire::{ErrorResponse, codes};
-use accede_rm_agent::ResourceState;
 use axum::{Router, extract::State, http::StatusCode, routing::get};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
@@ -100,17 +99,8 @@ async fn obstacle(shared: &Shared) -> Option<String> {
     if shared.stopping.is_cancelled() {
         return Some("the proxy is stopping".to_owned());
     }
-    let status = shared.agent.status();
-    if !status.is_ready() {
-        return Some(
-            match status.resources.first().map(|resource| &resource.state) {
-                Some(ResourceState::Wrong { problem } | ResourceState::Refused { problem }) => {
-                    problem.clone()
-                }
-                Some(ResourceState::Unavailable { .. }) => "the database is unreachable".to_owned(),
-                _ => "the coordinator is unreachable".to_owned(),
-            },
-        );
+    if let Some(obstacle) = shared.agent.status().obstacle() {
+        return Some(obstacle);
     }
     match timeout(CHECK_TIMEOUT, shared.branches.check()).await {
         Ok(checked) => checked.err().map(|error| error.to_string()),

@@ -17,7 +17,7 @@ const IN_THE_PROXY: [(&str, &str); 4] = [
         "allow_trigger",
         "start it with --allow-trigger TABLE:TRIGGER",
     ),
-    ("undo_url", "use such a role in its URL"),
+    ("undo_url", "use such a role in its URL or in --undo-url"),
     (
         "`publish`",
         "insert the message after the global transaction has committed",

@@ -167,6 +167,10 @@ pub const PHASE_TWO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// `statement_timeout` of phase two, for databases that hang.
 pub const PHASE_TWO_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long the agent waits for the response to a statement on its own tables before it closes the
+/// connection. The database ends the statement sooner, so this is for a connection that has gone silent.
+pub(crate) const DATABASE_SILENCE: Duration = Duration::from_secs(35);
+
 /// How long an XA branch is kept open to wait for an order before it is prepared. Most transactions
 /// take less time from their first branch to their end, and holding the connection for this long
 /// barely affects other work.
@@ -313,10 +317,6 @@ pub(crate) const INBOX_DELETE_BATCH: usize = 10_000;
 /// How much earlier than its key a stored response is deleted, so that a key that is free again has
 /// no stale response.
 pub(crate) const ANSWERS_GO_EARLIER: Duration = Duration::from_secs(3600);
-
-/// How long the work of a half message can be reported as still running before the message is
-/// stuck.
-pub(crate) const HALF_MESSAGE_PATIENCE: Duration = Duration::from_secs(3600);
 
 /// Longest name of a lease, a fence or a sequence in a database, in bytes: the width of its column.
 pub(crate) const MAX_LEASE_NAME_BYTES: usize = 255;

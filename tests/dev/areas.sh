@@ -65,7 +65,7 @@ area_agent() {
 }
 
 area_system() {
-    RUST_TEST_THREADS=3 suite tests/system:system
+    RUST_TEST_THREADS=3 suite tests/system:system --skip bouncer::
     suite tests/system:proxy --skip bouncer::
     suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python::
 }
@@ -116,6 +116,7 @@ area_databases() {
     ACCEDE_TEST_SERVER=mysql suite rm-agent:lib mariadb:: --skip galera::
     suite rm-agent:lib galera:: bouncer::
     suite tests/system:proxy bouncer::
+    suite tests/system:system bouncer::
     if $long; then
         on_oldest_mysql suite rm-agent:lib mariadb:: --skip galera::
         ACCEDE_TEST_SERVER=mysql suite tests/system:compat seata::on_java::on_mariadb

@@ -30,7 +30,10 @@ missing_packages() {
         venv) python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv ;;
         libpq) has pg_config && [ -e "$(pg_config --includedir 2>/dev/null)/libpq-fe.h" ] || echo libpq-dev ;;
         pip) python3 -m pip --version >/dev/null 2>&1 || echo python3-pip ;;
-        librdkafka) { has c++ && has make; } || echo g++ make ;;
+        librdkafka)
+            { has c++ && has make; } || echo g++ make
+            pkg-config --exists openssl 2>/dev/null || echo libssl-dev pkg-config
+            ;;
         curl | git | pgbouncer | shellcheck) has "$1" || echo "$1" ;;
     esac
 }

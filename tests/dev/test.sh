@@ -10,7 +10,7 @@
 features=(--workspace --locked --features
     'accede-link/reqwest,accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator')
 core=("${features[@]}" --exclude={accede-bench,accede-fuzz-replay,accede-models,accede-proxy-hooks,locks-example})
-everything=("${features[@]}" --features accede-brokers/all)
+everything=("${features[@]}" --features 'accede-brokers/all,accede-brokers/kafka-tls')
 
 # The build sees the agent without sqlx's macros, and the lints see it with them.
 linted=("${everything[@]}" --features accede-rm-agent/check-with-sqlx-macros)

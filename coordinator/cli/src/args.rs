@@ -6,6 +6,7 @@ mod example;
 mod lock;
 mod message;
 mod proxy;
+mod relay;
 mod repair;
 mod settings;
 mod subscription;
@@ -21,10 +22,11 @@ pub(crate) use self::{
     cluster::{Cluster, DataDir, Recover, Restore},
     example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
-    message::{AgentOf, Message, Relay, Which},
+    message::{Message, Repaired, Selected, Which},
     proxy::{Proxy, ProxyMode},
+    relay::{AgentOf, Relay},
     repair::{Repair, Scope},
-    subscription::{Remove, Subscription},
+    subscription::{Delivery, Remove, Subscription},
 };
 use crate::{client::Target, console, text, tx::Named, view};
 

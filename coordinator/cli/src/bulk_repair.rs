@@ -4,8 +4,8 @@ use std::io::{self, Write as _};
 
 use accede_explain::bulk::{self, Answer, Calls, Selection};
 use accede_proto::v1::{
-    GetTransactionRequest, Matches, RepairRequest, RepairVerb, Search, TransactionDetail,
-    insight_client::InsightClient,
+    DropMessageRequest, GetTransactionRequest, Matches, RepairRequest, RepairVerb, Search,
+    TransactionDetail, insight_client::InsightClient,
 };
 use serde_json::json;
 
@@ -32,6 +32,10 @@ impl Calls for Coordinator {
     async fn repair(&self, request: RepairRequest) -> Answer<()> {
         self.operator.clone().repair(request).await.map(drop)
     }
+
+    async fn drop_message(&self, request: DropMessageRequest) -> Answer<()> {
+        self.operator.clone().drop_message(request).await.map(drop)
+    }
 }
 
 /// Counts the stuck branches, asks, and repairs them.
@@ -50,10 +54,7 @@ pub(crate) async fn run(
     let selection = selection.map_err(|status| at.failure(&status))?;
     let description = selection.describe().join("\n");
     if !selection.branches.is_empty() {
-        write_line(&mut io::stderr(), &description)?;
-        if !what.yes {
-            confirm()?;
-        }
+        confirm(&description, what.yes)?;
     }
     let repaired = selection.repair(at, &by, &reason).await;
     let done = repaired.describe(verb);
@@ -79,7 +80,15 @@ pub(crate) async fn run(
     output.write(&result, &text)
 }
 
-fn confirm() -> Result<(), Failure> {
+/// Shows what is about to be done, and asks unless the operator has already said `yes`.
+///
+/// # Errors
+/// If the operator does not confirm.
+pub(crate) fn confirm(description: &str, yes: bool) -> Result<(), Failure> {
+    write_line(&mut io::stderr(), description)?;
+    if yes {
+        return Ok(());
+    }
     write!(io::stderr(), "Continue? [y/N] ").map_err(Failure::failed)?;
     let mut answer = String::new();
     // What cannot be read is no consent.

@@ -1,14 +1,16 @@
 //! Implements the `accede message` commands.
 
+use accede_explain::bulk::messages::{self as bulk, Selection, Verb};
 use accede_proto::v1::{
     DropMessageRequest, ListMessagesRequest, ListMessagesResponse, RepairRequest, RepairVerb,
     WaitingMessage, waiting_message::For,
 };
-use accede_rm_agent::message::{Repair, repair, waiting};
+use accede_rm_agent::message::{Repair, repair, repair_all, waiting};
 use serde_json::json;
 
 use crate::{
-    args::{Message, Which},
+    args::{Message, Repaired, Selected, Which},
+    bulk_repair::confirm,
     client::{Coordinator, Target},
     failure::Failure,
     output::Output,
@@ -56,25 +58,102 @@ pub(crate) async fn run(
             let view = WaitingMessagesView::from(find(&which, coordinator).await?);
             output.write(&view, &view.reasons())
         }
-        Message::Retry { which, by, reason } => {
-            retry(&which, coordinator, by, reason).await?;
-            output.write(
-                &json!({"done": "retry", "id": which.id}),
-                &format!("Message {} will be retried.", which.id),
-            )
-        }
+        Message::Retry { which, by, reason } => match which.selected()? {
+            Selected::One(which) => {
+                retry(&which, coordinator, by, reason).await?;
+                output.write(
+                    &json!({"done": "retry", "id": which.id}),
+                    &format!("Message {} will be retried.", which.id),
+                )
+            }
+            Selected::Matching(url) => {
+                Box::pin(repair_matching(
+                    which,
+                    url,
+                    Verb::Retry,
+                    (by, reason),
+                    coordinator,
+                    output,
+                ))
+                .await
+            }
+        },
         Message::Drop {
             which,
             compensate,
             by,
             reason,
-        } => {
-            give_up(&which, coordinator, compensate, by, reason).await?;
-            output.write(
-                &json!({"done": "drop", "id": which.id}),
-                &format!("Message {} was dropped.", which.id),
+        } => match which.selected()? {
+            Selected::One(which) => {
+                give_up(&which, coordinator, compensate, by, reason).await?;
+                output.write(
+                    &json!({"done": "drop", "id": which.id}),
+                    &format!("Message {} was dropped.", which.id),
+                )
+            }
+            Selected::Matching(_) if compensate => Err(Failure::usage(
+                "--compensate needs a message id, because each message is first checked for a copy that could still take effect",
+            )),
+            Selected::Matching(url) => {
+                Box::pin(repair_matching(
+                    which,
+                    url,
+                    Verb::Drop,
+                    (by, reason),
+                    coordinator,
+                    output,
+                ))
+                .await
+            }
+        },
+    }
+}
+
+/// Counts the stuck messages of a filter, asks, and repairs them.
+async fn repair_matching(
+    filter: Repaired,
+    url: Option<String>,
+    verb: Verb,
+    (by, reason): (String, String),
+    coordinator: &Target,
+    output: Output,
+) -> Result<(), Failure> {
+    let wanted = bulk::request(filter.topic, filter.key, filter.subscription);
+    let selection = Selection::new(verb, list(url.as_deref(), coordinator, wanted).await?);
+    let description = selection.describe().join("\n");
+    let result = |count: usize| json!({"done": verb, "messages": count, "more": selection.more});
+    if selection.messages.is_empty() {
+        return output.write(&result(0), &description);
+    }
+    confirm(&description, filter.yes)?;
+    let (count, stopped) = match url {
+        Some(url) => {
+            let how = match verb {
+                Verb::Retry => Repair::Retry,
+                Verb::Drop => Repair::Drop {
+                    by,
+                    reason,
+                    compensate: false,
+                },
+            };
+            let (count, ended) = Box::pin(repair_all(&url, &selection.messages, &how)).await;
+            (count, ended.err().map(|error| failure(&error)))
+        }
+        None => {
+            let at = Coordinator::connect(coordinator).await?;
+            let repaired = selection.repair(&at, &by, &reason).await;
+            (
+                repaired.branches.len(),
+                repaired.stopped.map(|status| at.failure(&status)),
             )
         }
+    };
+    let done = verb.done(count);
+    match stopped {
+        Some(failure) => Err(Failure::failed(format!(
+            "{failure}. {done} until then; run the command again for the rest"
+        ))),
+        None => output.write(&result(count), &format!("{done}.")),
     }
 }
 
@@ -115,7 +194,7 @@ async fn find(which: &Which, coordinator: &Target) -> Result<ListMessagesRespons
     Ok(found)
 }
 
-/// The one delivery of a message that is stuck, or that is `or_unsent`.
+/// The one delivery of a message that is stuck or failing in the coordinator, or that is `or_unsent`.
 async fn to_repair(
     which: &Which,
     coordinator: &Target,
@@ -123,7 +202,12 @@ async fn to_repair(
 ) -> Result<WaitingMessage, Failure> {
     let mut all = find(which, coordinator).await?.messages;
     all.retain(|found| {
-        found.waits_for() == For::Person || (or_unsent && found.subscription.is_empty())
+        let is_failing = which.url.is_none()
+            && matches!(found.waits_for(), For::Handler | For::Confirmation)
+            && !found.problem.is_empty();
+        found.waits_for() == For::Person
+            || is_failing
+            || (or_unsent && found.subscription.is_empty())
     });
     let id = &which.id;
     if all
@@ -131,7 +215,7 @@ async fn to_repair(
         .any(|pair| pair[0].subscription != pair[1].subscription)
     {
         return Err(Failure::usage(format!(
-            "message {id} is stuck for several subscriptions; choose one with --subscription"
+            "message {id} is stuck or failing for several subscriptions; choose one with --subscription"
         )));
     }
     let not_stuck = || {

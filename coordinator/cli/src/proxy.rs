@@ -1,13 +1,12 @@
 //! Implements `accede proxy`.
 
 use accede_proxy::{Config, Error, Mode, Proxy, with_proxy_advice};
-use accede_rm_agent::AtPool;
 
 use crate::{
     args::{self, ProxyMode},
     failure::Failure,
     output::Output,
-    relay::agent_of,
+    relay::{agent_of, postgres_pool},
     serve::Signals,
 };
 
@@ -63,14 +62,11 @@ pub(crate) async fn run(
 }
 
 fn pool(given: &args::Proxy) -> accede_rm_agent::AtPoolBuilder {
-    let mut pool = AtPool::builder(&given.url).lock_wait(given.lock_wait);
+    let mut pool = postgres_pool(&given.agent, &given.url).lock_wait(given.lock_wait);
     for (table, trigger) in &given.allow_trigger {
         pool = pool.allow_trigger(table, trigger);
     }
-    match given.behind_pooler {
-        true => pool.behind_pooler(),
-        false => pool,
-    }
+    pool
 }
 
 fn config(given: &args::Proxy) -> Config {

@@ -1,9 +1,12 @@
 //! Implements `accede relay`, a standalone agent that sends a database's messages.
 
+mod probes;
+
 use accede_proto::v1::ListMessagesRequest;
 use accede_rm_agent::{
-    RmAgent, RmAgentBuilder,
+    AtPool, AtPoolBuilder, RmAgent, RmAgentBuilder, mariadb,
     message::{Broker, waiting},
+    sqlite,
 };
 use accede_server::config::LogFormat;
 
@@ -25,17 +28,61 @@ pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Res
     // An agent would wait in silence for a table that is missing.
     let outbox = waiting(url, &ListMessagesRequest::default()).await;
     outbox.map_err(|error| failure(&error))?;
-    let agent = match url.split(':').next() {
-        Some("sqlite") => agent.sqlite(name, url),
-        Some("mysql" | "mariadb") => agent.mariadb(name, url),
-        _ => agent.postgres(name, url),
-    };
-    let agent = agent.start().await.map_err(|error| failure(&error))?;
+    let agent = with_database(agent.expect_messages(), name, given)?
+        .start()
+        .await;
+    let agent = agent.map_err(|error| failure(&error))?;
     let mut signals = Signals::new()?;
-    tracing::info!(database = name, "sending messages");
+    let http = match given.http_listen {
+        Some(address) => {
+            Some(probes::serve(address, &agent, name, given.agent.to.is_none()).await?)
+        }
+        None => None,
+    };
+    tracing::info!(
+        database = name,
+        http = http.map(tracing::field::display),
+        "sending messages"
+    );
     signals.next().await;
     agent.shutdown().await;
     output.write(&serde_json::json!({"stopped": name}), "Stopped cleanly.")
+}
+
+fn with_database(
+    agent: RmAgentBuilder,
+    name: &str,
+    given: &Relay,
+) -> Result<RmAgentBuilder, Failure> {
+    let (url, connections) = (&given.url, given.agent.phase_two_connections);
+    match url.split(':').next() {
+        // Its statements on the outbox cost the same either way, so it works behind a pooler unasked.
+        Some("postgres" | "postgresql") => {
+            Ok(agent.pool(name, postgres_pool(&given.agent, url).behind_pooler()))
+        }
+        _ if given.agent.behind_pooler || given.agent.undo_url.is_some() => Err(Failure::usage(
+            "--behind-pooler and --undo-url are only for PostgreSQL; omit them",
+        )),
+        Some("sqlite") => Ok(agent.sqlite_pool(
+            name,
+            sqlite::AtPool::builder(url).phase_two_connections(connections),
+        )),
+        _ => Ok(agent.mariadb_pool(
+            name,
+            mariadb::AtPool::builder(url).phase_two_connections(connections),
+        )),
+    }
+}
+
+pub(crate) fn postgres_pool(given: &AgentOf, url: &str) -> AtPoolBuilder {
+    let mut pool = AtPool::builder(url).phase_two_connections(given.phase_two_connections);
+    if let Some(url) = &given.undo_url {
+        pool = pool.undo_url(url);
+    }
+    match given.behind_pooler {
+        true => pool.behind_pooler(),
+        false => pool,
+    }
 }
 
 /// Starts the log, and returns an agent that has no database yet, with the name for the one at `url`.

@@ -1,17 +1,19 @@
 //! Implements the `accede subscription` commands.
 
+use accede_proto::callback;
 use accede_proto::v1::{
-    self, AddSubscriptionRequest, ListSubscriptionsRequest, RemoveSubscriptionRequest,
+    self, AddSubscriptionRequest, ConfigureSubscriptionRequest, ListSubscriptionsRequest,
+    RemoveSubscriptionRequest,
 };
 use serde::Serialize;
 
 use crate::{
-    args::{Remove, Subscription},
+    args::{Delivery, Remove, Subscription},
     client::Coordinator,
     failure::Failure,
     output::Output,
     text,
-    view::SubscriptionsView,
+    view::{DeliveryView, SubscriptionsView},
 };
 
 /// What `accede subscription remove --json` prints.
@@ -32,19 +34,59 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     match what {
         Subscription::List => list(from, output).await,
-        Subscription::Add { topic, name, url } => {
-            let text = format!("Subscription {name:?} receives topic {topic:?} at {url}.");
-            let added = serde_json::json!({"name": name, "topic": topic, "url": url});
-            let subscription = Some(v1::Subscription { topic, name });
+        Subscription::Add {
+            topic,
+            name,
+            url,
+            delivery,
+        } => {
+            let shown = callback::shown(&url);
+            let mut text = format!("Subscription {name:?} receives topic {topic:?} at {shown}.");
+            if topic.contains(['*', '#', '>']) {
+                text.push_str(" Topics have no wildcards, so this matches only that exact name.");
+            }
+            let added = serde_json::json!({"name": name, "topic": topic, "url": shown});
+            let subscription = Some(v1::Subscription {
+                topic,
+                name: name.clone(),
+            });
             let answer = from
                 .operator
                 .add_subscription(AddSubscriptionRequest { subscription, url })
                 .await;
             answer.map_err(|status| from.failure(&status))?;
+            if delivery.concurrency.is_some()
+                || delivery.timeout.is_some()
+                || delivery.attempts.is_some()
+            {
+                configure(name, &delivery, &mut from).await?;
+            }
             output.write(&added, &text)
+        }
+        Subscription::Set { name, delivery } => {
+            let settings = configure(name.clone(), &delivery, &mut from).await?;
+            output.write(&settings, &format!("Subscription {name:?} has {settings}."))
         }
         Subscription::Remove(what) => remove(what, from, output).await,
     }
+}
+
+async fn configure(
+    name: String,
+    given: &Delivery,
+    from: &mut Coordinator,
+) -> Result<DeliveryView, Failure> {
+    let request = ConfigureSubscriptionRequest {
+        name,
+        concurrency: given.concurrency,
+        timeout_ms: given.timeout.map(|timeout| timeout.as_millis() as u32),
+        attempts: given.attempts,
+    };
+    let answer = from.operator.configure_subscription(request).await;
+    Ok(answer
+        .map_err(|status| from.failure(&status))?
+        .into_inner()
+        .into())
 }
 
 async fn list(mut from: Coordinator, output: Output) -> Result<(), Failure> {

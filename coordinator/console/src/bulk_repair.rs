@@ -1,5 +1,7 @@
 //! The page that repairs many stuck branches: it counts them, and asks for confirmation.
 
+pub(crate) mod messages;
+
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use accede_explain::{
@@ -7,7 +9,8 @@ use accede_explain::{
     text, words,
 };
 use accede_proto::v1::{
-    GetTransactionRequest, Matches, RepairRequest, RepairVerb, Search, TransactionDetail, Viewer,
+    DropMessageRequest, GetTransactionRequest, Matches, RepairRequest, RepairVerb, Search,
+    TransactionDetail, Viewer,
 };
 use axum::response::Response;
 use http::StatusCode;
@@ -45,6 +48,13 @@ impl Calls for Visit {
     async fn repair(&self, request: RepairRequest) -> Answer<()> {
         self.operator().repair(self.call(request)).await.map(drop)
     }
+
+    async fn drop_message(&self, request: DropMessageRequest) -> Answer<()> {
+        self.operator()
+            .drop_message(self.call(request))
+            .await
+            .map(drop)
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -75,9 +85,9 @@ impl Sent {
     }
 }
 
-fn fingerprint(selection: &Selection) -> u64 {
+fn fingerprint(branches: &[(u64, u32)]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    selection.branches.hash(&mut hasher);
+    branches.hash(&mut hasher);
     hasher.finish()
 }
 
@@ -87,25 +97,33 @@ pub(crate) fn link(resource: &str) -> Markup {
     html! { a href={ (ADDRESS) "?" (query) } { (TITLE) } }
 }
 
+/// Which page, and with the form that confirms it, if any.
+enum Step<'a> {
+    Branches(Option<&'a str>),
+    Messages(Option<&'a str>),
+}
+
 pub(crate) async fn ask(visit: Visit) -> Response {
-    answer(&visit, None).await
+    answer(&visit, Step::Branches(None)).await
 }
 
 pub(crate) async fn repair(visit: Visit, body: String) -> Response {
-    answer(&visit, Some(&body)).await
+    answer(&visit, Step::Branches(Some(&body))).await
 }
 
-async fn answer(visit: &Visit, confirmed: Option<&str>) -> Response {
+async fn answer(visit: &Visit, step: Step<'_>) -> Response {
     let viewer = match visit.viewer().await {
         Ok(viewer) => viewer,
         Err(refusal) => return Page::refused(visit, &refusal).framed(visit, None),
     };
-    let page = match confirmed {
+    let page = match step {
         _ if !viewer.may_operate => Err(Status::permission_denied(
             "Repairs require the operate role.",
         )),
-        Some(body) => carry_out(visit, &viewer, body).await,
-        None => question(visit, &viewer).await,
+        Step::Branches(Some(body)) => carry_out(visit, &viewer, body).await,
+        Step::Branches(None) => question(visit, &viewer).await,
+        Step::Messages(Some(body)) => messages::carry_out(visit, &viewer, body).await,
+        Step::Messages(None) => messages::question(visit, &viewer).await,
     };
     let page = page.unwrap_or_else(|refusal| Page::refused(visit, &refusal));
     // A selection reads every stuck transaction, which is too much for live updates.
@@ -135,7 +153,7 @@ async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
                     input type="hidden" name="verb" value=(words::verb_word(verb));
                     input type="hidden" name="resource" value=(sent.resource);
                     input type="hidden" name="through" value=(through);
-                    input type="hidden" name="fingerprint" value=(fingerprint(&selection));
+                    input type="hidden" name="fingerprint" value=(fingerprint(&selection.branches));
                     (record_fields(Rights::of(viewer)))
                     button {
                         "Confirm: " (words::verb_word(verb)) " "
@@ -151,30 +169,41 @@ async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
 async fn carry_out(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
     let sent: Sent = visit::form(body)?;
     let selection = sent.select(visit, sent.through).await?;
-    if fingerprint(&selection) != sent.fingerprint {
-        return Err(Status::failed_precondition(
-            "The stuck branches are no longer those that you confirmed. Go back and count them again.",
-        ));
-    }
+    is_confirmed(&selection.branches, sent.fingerprint)?;
     let by = signer(viewer, &sent.by);
     let repaired = selection.repair(visit, &by, sent.reason.trim()).await;
+    Ok(result(
+        visit,
+        &repaired.describe(sent.verb()?),
+        repaired.stopped.as_ref(),
+    ))
+}
+
+fn is_confirmed(branches: &[(u64, u32)], confirmed: u64) -> Answer<()> {
+    match fingerprint(branches) == confirmed {
+        true => Ok(()),
+        false => Err(Status::failed_precondition(
+            "The stuck branches are no longer those that you confirmed. Go back and count them again.",
+        )),
+    }
+}
+
+fn result(visit: &Visit, done: &str, stopped: Option<&Status>) -> Page {
     visit.console.shown.forget();
-    let status = match &repaired.stopped {
-        Some(refusal) => Page::refused(visit, refusal).status,
-        None => StatusCode::OK,
-    };
     let body = html! {
         h1 #title { (TITLE) }
-        section #result.alarm[repaired.stopped.is_some()] {
-            p.why { (repaired.describe(sent.verb()?)) "." }
-            @if let Some(refusal) = &repaired.stopped {
+        section #result.alarm[stopped.is_some()] {
+            p.why { (done) "." }
+            @if let Some(refusal) = stopped {
                 p.why { "Then the repair stopped: " (user(refusal.message())) }
             }
             p { a href=(STUCK) { "What is still stuck" } }
         }
     };
-    Ok(Page {
-        status,
+    Page {
+        status: stopped.map_or(StatusCode::OK, |refusal| {
+            Page::refused(visit, refusal).status
+        }),
         ..Page::still(TITLE, body)
-    })
+    }
 }

@@ -86,6 +86,10 @@ where
             get(bulk_repair::ask).post(bulk_repair::repair),
         )
         .route(
+            bulk_repair::messages::ADDRESS,
+            get(bulk_repair::messages::ask).post(bulk_repair::messages::repair),
+        )
+        .route(
             "/console/login",
             post(login::log_in).get(Redirect::to("/console")),
         )

@@ -79,6 +79,8 @@ impl State {
             Command::TakeNumbers(c) => cx.take_numbers(c),
             Command::Trace(c) => cx.trace(&c),
             Command::DropMessage(c) => cx.drop_message(c),
+            Command::ConfigureSubscription(c) => cx.configure_subscription(&c),
+            Command::ExpectRelay(database) => cx.expect_relay(database),
         }
     }
 }

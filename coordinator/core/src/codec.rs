@@ -37,6 +37,7 @@ pub(crate) use self::{
         put_xid,
     },
     lock::{get_row_lock, put_row_lock},
+    message::{get_delivery_settings, put_delivery_settings},
     saga::{get_step, is_acyclic, put_step},
     wire::{Reader, Writer},
 };
@@ -47,7 +48,7 @@ pub const BATCH_VERSION: u8 = 1;
 /// The format level that cluster members compare. Raise it for every new batch or snapshot version,
 /// every new tag, and every change in what an entry does. Such a change takes effect only after
 /// [`Command::RaiseLevel`].
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
 
 /// The contents of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

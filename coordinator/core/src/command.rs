@@ -118,6 +118,10 @@ pub enum Command {
     RegisterOwned(Box<RegisterOwned>),
     /// Replaces the options of a keyed transaction.
     AmendKeyed(AmendKeyed),
+    /// Changes how a subscription's messages are delivered.
+    ConfigureSubscription(ConfigureSubscription),
+    /// Records that a database sends messages, so that every leader notices if it has no relay.
+    ExpectRelay(Resource),
 }
 
 impl Command {
@@ -163,6 +167,8 @@ impl Command {
             | Self::RemoveSubscription(_)
             | Self::SubscribeUrl(_)
             | Self::PrepareMessage(_)
+            | Self::ConfigureSubscription(_)
+            | Self::ExpectRelay(_)
             | Self::Expire => None,
         }
     }

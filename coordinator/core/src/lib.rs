@@ -72,7 +72,7 @@ pub use retention::Retention;
 pub use saga::{OnTrouble, Saga, Step, StepOrder, StepOver, StepPlan, StepResult};
 pub use state::{Counts, LockHolder, LockWaiter, RowLockStatus, State, WaitingRequest};
 pub use status::{BranchStatus, Status};
-pub use subscription::Subscription;
+pub use subscription::{DeliverySettings, Subscription};
 pub use timeline::{After, BranchTimes, FailedAttempts, Happening, TraceParent};
 pub use transaction::{Branch, RepairRecord, Transaction};
 pub use transactions::Walk;

@@ -66,6 +66,16 @@ pub const MAX_WAITING_MESSAGES_IN_ALL: u64 = 524_288;
 /// Maximum total size of the pending messages across all subscriptions, in bytes. This leaves half
 /// of [`MAX_PAYLOAD_BYTES_IN_ALL`] for other transactions.
 pub const MAX_WAITING_BYTES_IN_ALL: u64 = 536_870_912;
+/// A subscription that shares its topic can exceed its limits until its oldest message is this many
+/// milliseconds old, or three quarters of the room for all subscriptions are in use. The others
+/// keep receiving while an operator reacts to the alert.
+pub const OVERFILL_MS: u64 = 900_000;
+/// Maximum for a subscription's `--concurrency`.
+pub const MAX_DELIVERY_CONCURRENCY: u32 = 1_024;
+/// Maximum for a subscription's `--timeout`, in milliseconds.
+pub const MAX_DELIVERY_TIMEOUT_MS: u32 = 3_600_000;
+/// Maximum for a subscription's `--attempts`.
+pub const MAX_DELIVERY_ATTEMPTS: u32 = 1_000_000;
 /// Maximum number of dropped messages that stay listed after their subscription is removed. Without
 /// this limit, they would evict all other ended transactions from memory.
 pub const MAX_DROPPED_KNOWN: usize = 1_000;

@@ -36,8 +36,9 @@ use crate::{
 /// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
 /// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
 /// 7 timelines and traces, 8 the keys of transactions, 9 named locks, claimed keys and sequences,
-/// 10 the level and the applications of branches.
-const SNAPSHOT_VERSION: u8 = 10;
+/// 10 the level and the applications of branches, 11 the settings and outages of subscriptions,
+/// and the databases that need a relay.
+const SNAPSHOT_VERSION: u8 = 11;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -52,6 +53,8 @@ const WITH_KEYS: u8 = 8;
 const WITH_SERVICES: u8 = 9;
 const WITH_LEVEL: u8 = 10;
 const WITH_APPLICATIONS: u8 = 10;
+const WITH_DELIVERY_SETTINGS: u8 = 11;
+const WITH_RELAYS: u8 = 11;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -88,6 +91,7 @@ impl State {
         });
         w.list(&self.actions, |w, action| w.str(action));
         put_subscriptions(&mut w, &self.subscriptions);
+        w.list(&self.relayed, |w, database| w.str(database));
         services::put_counters(&mut w, self);
         w.varint(self.transactions.len() as u64);
         for xid in self.transactions.xids(&Status::ALL, Walk::Up(None)) {
@@ -154,6 +158,9 @@ impl State {
             let mut names = state.subscriptions.all().map(|(_, name, _)| name);
             let actions = names.all(|name| state.actions.contains(name));
             sound(actions, "name of a subscription")?;
+        }
+        if version >= WITH_RELAYS {
+            state.relayed = r.list(Reader::shared_str)?.into_iter().collect();
         }
         if version >= WITH_SERVICES {
             services::get_counters(&mut r, &mut state)?;

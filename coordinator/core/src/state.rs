@@ -41,6 +41,8 @@ pub struct State {
     /// Known worker ids that are not under lease. Ids are made without gaps.
     pub(crate) free_workers: BTreeSet<WorkerId>,
     pub(crate) databases: BTreeMap<Resource, DatabaseId>,
+    /// Those of the databases that send messages.
+    pub(crate) relayed: BTreeSet<Resource>,
     /// Never a database's name too.
     pub(crate) actions: BTreeSet<Resource>,
     /// Their names are actions.
@@ -464,6 +466,18 @@ impl State {
         self.subscriptions.all()
     }
 
+    /// Returns the subscription of this topic with this name.
+    #[must_use]
+    pub fn subscription(&self, topic: &str, name: &str) -> Option<&Subscription> {
+        self.subscriptions.topics.get(topic)?.get(name)
+    }
+
+    /// Returns the databases that are known to send messages, and so need a relay.
+    #[must_use]
+    pub fn relayed(&self) -> &BTreeSet<Resource> {
+        &self.relayed
+    }
+
     /// Returns a subscription's delivery URL, or `None` if agents serve it.
     #[must_use]
     pub fn url_of(&self, subscription: &str) -> Option<&Arc<str>> {
@@ -480,8 +494,8 @@ impl State {
                 .and(self.work_under(transaction.xid).next());
         }
         let key = transaction.message_key.as_ref()?;
-        let of_topic = self.subscriptions.topics.get(&transaction.name)?;
-        let first = of_topic.get(&branch.resource)?.first_of(key)?;
+        let subscription = self.subscription(&transaction.name, &branch.resource)?;
+        let first = subscription.first_of(key)?;
         let waits = branch.status == BranchStatus::Done && first != transaction.xid;
         waits.then_some(first)
     }

@@ -10,6 +10,7 @@ use crate::planted::{self, Bug};
 use crate::{
     hash::HashMap,
     id::{Resource, WorkerId, Xid},
+    limits::{MAX_WAITING_BYTES, MAX_WAITING_MESSAGES, RETRY_BUDGET},
 };
 
 /// All subscriptions, by their topics and names.
@@ -39,6 +40,28 @@ pub struct Subscription {
     pub(crate) waiting_bytes: u64,
     /// Of those with a key: the first is on order, the others wait for it.
     pub(crate) keys: HashMap<Arc<str>, VecDeque<Xid>>,
+    pub(crate) settings: DeliverySettings,
+    pub(crate) in_outage: bool,
+}
+
+/// What an operator has set for a subscription. Zero means the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeliverySettings {
+    /// How many messages are delivered at once. The leader enforces it.
+    pub concurrency: u32,
+    /// How long a URL may take to respond, in milliseconds. The leader enforces it.
+    pub timeout_ms: u32,
+    /// After how many failed attempts a message is stuck.
+    pub attempts: u32,
+}
+
+impl DeliverySettings {
+    pub(crate) fn retry_budget(self) -> u32 {
+        match self.attempts {
+            0 => RETRY_BUDGET,
+            attempts => attempts,
+        }
+    }
 }
 
 impl Subscriptions {
@@ -96,6 +119,23 @@ impl Subscription {
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped
+    }
+    /// Returns what an operator has set.
+    #[must_use]
+    pub fn settings(&self) -> DeliverySettings {
+        self.settings
+    }
+    /// Returns whether a message has begun to fail since the last successful delivery. Until one
+    /// gets through, the subscriber is the suspect, and failures do not use up attempts.
+    #[must_use]
+    pub fn in_outage(&self) -> bool {
+        self.in_outage
+    }
+    /// Returns the size of the backlog as a share of its limit, in messages or in bytes.
+    #[must_use]
+    pub fn backlog_ratio(&self) -> f64 {
+        let messages = self.waiting.len() as f64 / MAX_WAITING_MESSAGES as f64;
+        messages.max(self.waiting_bytes as f64 / MAX_WAITING_BYTES as f64)
     }
 
     /// A message begins to wait. Whether its turn has come.

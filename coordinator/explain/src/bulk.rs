@@ -2,9 +2,13 @@
 //!
 //! Only the branches that were selected, and so confirmed, are repaired. Each gets its own record.
 
+pub mod messages;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use accede_proto::v1::{Matches, RepairRequest, RepairVerb, Search, Status, TransactionDetail};
+use accede_proto::v1::{
+    DropMessageRequest, Matches, RepairRequest, RepairVerb, Search, Status, TransactionDetail,
+};
 use futures_util::future::join_all;
 use tonic::Code;
 
@@ -25,6 +29,8 @@ pub trait Calls: Sync {
     fn detail(&self, xid: u64) -> impl Future<Output = Answer<TransactionDetail>> + Send;
     /// `Operator.Repair`.
     fn repair(&self, request: RepairRequest) -> impl Future<Output = Answer<()>> + Send;
+    /// `Operator.DropMessage`.
+    fn drop_message(&self, request: DropMessageRequest) -> impl Future<Output = Answer<()>> + Send;
 }
 
 /// The coordinator's response to a call.
@@ -140,17 +146,7 @@ impl Selection {
             true => "No stuck branch matches.".to_owned(),
             false => format!("`{verb}` applies to {}:", counted(&self.branches)),
         }];
-        let mut resources: Vec<_> = self.by_resource.iter().collect();
-        resources.sort_by(|a, b| b.1.cmp(a.1));
-        let (named, others) = resources.split_at(resources.len().min(NAMED));
-        for (resource, count) in named {
-            lines.push(format!("  {count} on {}", escape::line(resource)));
-        }
-        if !others.is_empty() {
-            let count: u64 = others.iter().map(|(_, count)| **count).sum();
-            let others = text::count(others.len() as u64, "other resource");
-            lines.push(format!("  {count} on {others}"));
-        }
+        lines.extend(count_by_name(&self.by_resource, "on", "other resource"));
         lines.extend(self.effects.iter().cloned());
         if self.unsuited > 0 {
             let unsuited = text::count(self.unsuited, "stuck branch");
@@ -163,31 +159,56 @@ impl Selection {
 
     /// Repairs the branches, and stops at the first error.
     pub async fn repair(&self, calls: &impl Calls, by: &str, reason: &str) -> Repaired {
-        let mut repaired = Repaired::default();
-        for some in self.branches.chunks(AT_ONCE) {
-            let answers = join_all(some.iter().map(|&(xid, branch)| {
-                calls.repair(RepairRequest {
-                    xid,
-                    branch,
-                    verb: self.verb.into(),
-                    by: by.to_owned(),
-                    reason: reason.to_owned(),
-                })
-            }));
-            let answers = answers.await;
-            for (branch, answer) in some.iter().zip(answers) {
-                match answer {
-                    Ok(()) => repaired.branches.push(*branch),
-                    Err(refusal) if has_moved_on(&refusal) => repaired.no_longer_stuck += 1,
-                    Err(error) => repaired.stopped = Some(error),
-                }
-            }
-            if repaired.stopped.is_some() {
-                break;
+        let call = |(xid, branch)| {
+            calls.repair(RepairRequest {
+                xid,
+                branch,
+                verb: self.verb.into(),
+                by: by.to_owned(),
+                reason: reason.to_owned(),
+            })
+        };
+        repair_each(&self.branches, call).await
+    }
+}
+
+async fn repair_each<F: Future<Output = Answer<()>>>(
+    branches: &[(u64, u32)],
+    call: impl Fn((u64, u32)) -> F,
+) -> Repaired {
+    let mut repaired = Repaired::default();
+    for some in branches.chunks(AT_ONCE) {
+        let calls: Vec<F> = some.iter().copied().map(&call).collect();
+        for (branch, answer) in some.iter().zip(join_all(calls).await) {
+            match answer {
+                Ok(()) => repaired.branches.push(*branch),
+                Err(refusal) if has_moved_on(&refusal) => repaired.no_longer_stuck += 1,
+                Err(error) => repaired.stopped = Some(error),
             }
         }
-        repaired
+        if repaired.stopped.is_some() {
+            break;
+        }
     }
+    repaired
+}
+
+/// One line for each of the most frequent names, and one for the rest.
+fn count_by_name(counts: &BTreeMap<String, u64>, preposition: &str, others: &str) -> Vec<String> {
+    let mut counts: Vec<_> = counts.iter().collect();
+    counts.sort_by(|a, b| b.1.cmp(a.1));
+    let (named, rest) = counts.split_at(counts.len().min(NAMED));
+    let named = named
+        .iter()
+        .map(|(name, count)| format!("  {count} {preposition} {}", escape::line(name)));
+    let count: u64 = rest.iter().map(|(_, count)| **count).sum();
+    let rest = (count > 0).then(|| {
+        format!(
+            "  {count} {preposition} {}",
+            text::count(rest.len() as u64, others)
+        )
+    });
+    named.chain(rest).collect()
 }
 
 impl Repaired {

@@ -391,6 +391,7 @@ impl Settings {
             "saga_callbacks" => server.saga_callbacks = items(),
             "saga_callbacks_strict" => server.saga_callbacks_strict = items(),
             "saga_callback_ca" => server.saga_callback_ca = given.map(Into::into),
+            "callback_credentials" => server.callback_credentials = given.map(Into::into),
             "console" => {
                 server.console = match value {
                     "auto" => None,

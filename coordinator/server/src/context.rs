@@ -5,9 +5,9 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-use accede_core::{Blocked, Command, Epoch, Reply, State, Whereabouts};
+use accede_core::{Blocked, Command, DeliverySettings, Epoch, Order, Reply, State, Whereabouts};
 use accede_log::{Log, cluster::Member};
-use accede_proto::v1::{Refusal, StartSagaRequest};
+use accede_proto::v1::{MessagesSeen, OutgoingMessage, Refusal, StartSagaRequest};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{
@@ -91,7 +91,7 @@ impl ServerContext {
         access: Arc<Access>,
     ) -> Result<Self, Error> {
         let metrics = Arc::new(Metrics::new());
-        let callbacks = Callbacks::new(config.callbacks()?, config.trust()?);
+        let callbacks = Callbacks::new(config.callbacks()?, config.trust()?, Arc::clone(&access));
         let traces = config.collector()?.map(|(collector, trust)| {
             Exporter::start(collector, &trust, &config.name, Arc::clone(&metrics))
         });
@@ -188,6 +188,39 @@ impl ServerContext {
         }
     }
 
+    /// Publishes one message.
+    pub(crate) async fn publish(&self, message: OutgoingMessage) -> Checked<()> {
+        let take = |reply| match reply {
+            Reply::Published(mut outcomes) => match outcomes.pop() {
+                Some(Err(rejection)) => Err(Reply::Refused(rejection)),
+                _ => Ok(()),
+            },
+            other => Err(other),
+        };
+        let publish = convert::messages::publish_one(message)?;
+        self.ask_for(Command::Publish(publish), (None, None), take)
+            .await
+    }
+
+    /// The settings of the subscription that an order delivers a message to.
+    pub(crate) fn settings_of(&self, order: &Order) -> DeliverySettings {
+        let state = self.state.read();
+        let message = state.transaction(order.xid);
+        let subscription =
+            message.and_then(|message| state.subscription(message.name(), &order.resource));
+        subscription
+            .map(|known| known.settings())
+            .unwrap_or_default()
+    }
+
+    /// What the relays have reported. Only the leader hears from them.
+    pub(crate) fn outbox_reports(&self) -> Vec<MessagesSeen> {
+        let Some(since) = self.office.borrow().as_ref().map(|office| office.began) else {
+            return Vec::new();
+        };
+        self.outboxes.all(&self.state.read(), since)
+    }
+
     /// Whether news that a transaction stands still in a database must be logged. If nobody waits
     /// for it here the entry would change nothing. This state may lag behind by what is under way:
     /// a request that begins to wait after this look is met by the next news, which the agent
@@ -248,9 +281,10 @@ impl ServerContext {
     }
 
     pub(crate) fn render_metrics(&self) -> String {
+        let outboxes = self.outbox_reports();
         let (counts, messages) = {
             let state = self.state.read();
-            let messages = MessageReading::new(&state, &self.outboxes, self.clock.moment());
+            let messages = MessageReading::new(&state, &outboxes, self.clock.moment());
             (state.counts(), messages)
         };
         self.metrics.render(&Reading {

@@ -134,13 +134,22 @@ pub const HEADER_BYTES: usize = 16 * 1024;
 /// Maximum number of messages in flight per subscription and agent. Further messages wait in the
 /// coordinator.
 pub const DELIVERIES_AT_ONCE: usize = 1024;
-/// Maximum number of concurrent deliveries to a subscription's URL.
+/// Default number of concurrent deliveries to a subscription's URL.
 pub const URL_DELIVERIES_AT_ONCE: usize = 8;
-/// Timeout for delivering one message to a URL.
+/// A delivery that has had no response for this long no longer counts toward that default, so
+/// that it blocks only its own key.
+pub const URL_DELIVERY_OVERDUE: Duration = Duration::from_secs(5);
+/// Maximum number of such deliveries per subscription.
+pub const URL_DELIVERIES_OVERDUE: usize = 56;
+/// Default timeout for delivering one message to a URL.
 pub const URL_DELIVERY: Duration = Duration::from_secs(30);
-/// Minimum backoff after a subscription's URL was unavailable. Without it, a large backlog would
-/// fill the log with failures.
-pub const URL_DELIVERY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a failed delivery keeps its turn. Without it, a large backlog would flood a failing
+/// service, and fill the log with failures.
+pub const URL_DELIVERY_PAUSE: Duration = Duration::from_millis(100);
+/// Default delay before the check-back of a half message that was prepared without a session.
+pub const ASK_AFTER: Duration = Duration::from_secs(30);
+/// A database's relay counts as gone if it has not reported for this long. It reports every 5 s.
+pub const RELAY_SILENCE: Duration = Duration::from_secs(60);
 /// Maximum number of databases whose waiting messages are shown in the metrics.
 pub const OUTBOX_REPORTS: usize = 4096;
 /// How long the metrics show a database's waiting messages after a relay last reported them.

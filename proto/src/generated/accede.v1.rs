@@ -2107,6 +2107,48 @@ pub struct MessagePrepared {
     #[prost(fixed64, tag = "1")]
     pub xid: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NewHalfMessage {
+    #[prost(string, tag = "1")]
+    pub answerer: ::prost::alloc::string::String,
+    /// Defaults to 30 seconds if 0.
+    #[prost(uint32, tag = "2")]
+    pub ask_after_ms: u32,
+    #[prost(string, tag = "3")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "4")]
+    pub key: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(map = "string, string", tag = "5")]
+    pub headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(oneof = "new_half_message::Content", tags = "6, 7")]
+    pub content: ::core::option::Option<new_half_message::Content>,
+}
+/// Nested message and enum types in `NewHalfMessage`.
+pub mod new_half_message {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Content {
+        #[prost(bytes, tag = "6")]
+        Body(::prost::bytes::Bytes),
+        /// A body in UTF-8, which needs no Base64 in JSON.
+        #[prost(string, tag = "7")]
+        Text(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HalfMessage {
+    /// The message id. Store it with the work, so that the service can answer a check-back.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "2")]
+    pub xid: u64,
+    #[prost(string, tag = "3")]
+    pub answerer: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub message: ::core::option::Option<OutgoingMessage>,
+}
 /// The messages pending in a database, as of its relay's last check. Metrics show the report until
 /// it is stale. If the request has a tag, the response is `backlog`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2121,6 +2163,12 @@ pub struct MessagesSeen {
     /// The age of the oldest unsent or parked message.
     #[prost(uint64, tag = "4")]
     pub oldest_ms: u64,
+    /// The database sends messages, so the coordinator raises an alert if the reports stop.
+    #[prost(bool, tag = "5")]
+    pub needs_relay: bool,
+    /// Set by the coordinator: the time since the last report.
+    #[prost(uint64, tag = "6")]
+    pub silent_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Backlog {
@@ -2223,6 +2271,445 @@ pub mod waiting_message {
                 _ => None,
             }
         }
+    }
+}
+/// Generated client implementations.
+pub mod half_messages_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Half messages for services without an agent. A URL subscription to `accede.half.<answerer>`
+    /// receives their check-backs.
+    #[derive(Debug, Clone)]
+    pub struct HalfMessagesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl HalfMessagesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> HalfMessagesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> HalfMessagesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            HalfMessagesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Call this before the work. The message is durable when the response arrives.
+        pub async fn prepare(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NewHalfMessage>,
+        ) -> std::result::Result<tonic::Response<super::HalfMessage>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/accede.v1.HalfMessages/Prepare",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("accede.v1.HalfMessages", "Prepare"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sends the message. Takes the response of Prepare, and can be retried.
+        pub async fn confirm(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HalfMessage>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/accede.v1.HalfMessages/Confirm",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("accede.v1.HalfMessages", "Confirm"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes the message. Takes the response of Prepare, and can be retried.
+        pub async fn cancel(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HalfMessage>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/accede.v1.HalfMessages/Cancel",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("accede.v1.HalfMessages", "Cancel"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod half_messages_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with HalfMessagesServer.
+    #[async_trait]
+    pub trait HalfMessages: std::marker::Send + std::marker::Sync + 'static {
+        /// Call this before the work. The message is durable when the response arrives.
+        async fn prepare(
+            &self,
+            request: tonic::Request<super::NewHalfMessage>,
+        ) -> std::result::Result<tonic::Response<super::HalfMessage>, tonic::Status>;
+        /// Sends the message. Takes the response of Prepare, and can be retried.
+        async fn confirm(
+            &self,
+            request: tonic::Request<super::HalfMessage>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Deletes the message. Takes the response of Prepare, and can be retried.
+        async fn cancel(
+            &self,
+            request: tonic::Request<super::HalfMessage>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+    }
+    /// Half messages for services without an agent. A URL subscription to `accede.half.<answerer>`
+    /// receives their check-backs.
+    #[derive(Debug)]
+    pub struct HalfMessagesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> HalfMessagesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for HalfMessagesServer<T>
+    where
+        T: HalfMessages,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/accede.v1.HalfMessages/Prepare" => {
+                    #[allow(non_camel_case_types)]
+                    struct PrepareSvc<T: HalfMessages>(pub Arc<T>);
+                    impl<
+                        T: HalfMessages,
+                    > tonic::server::UnaryService<super::NewHalfMessage>
+                    for PrepareSvc<T> {
+                        type Response = super::HalfMessage;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::NewHalfMessage>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as HalfMessages>::prepare(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PrepareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/accede.v1.HalfMessages/Confirm" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmSvc<T: HalfMessages>(pub Arc<T>);
+                    impl<T: HalfMessages> tonic::server::UnaryService<super::HalfMessage>
+                    for ConfirmSvc<T> {
+                        type Response = super::Empty;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HalfMessage>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as HalfMessages>::confirm(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/accede.v1.HalfMessages/Cancel" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelSvc<T: HalfMessages>(pub Arc<T>);
+                    impl<T: HalfMessages> tonic::server::UnaryService<super::HalfMessage>
+                    for CancelSvc<T> {
+                        type Response = super::Empty;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HalfMessage>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as HalfMessages>::cancel(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for HalfMessagesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "accede.v1.HalfMessages";
+    impl<T> tonic::server::NamedService for HalfMessagesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }
 /// Generated client implementations.
@@ -4242,9 +4729,39 @@ pub struct SubscriptionUse {
     pub delivered: u64,
     #[prost(uint64, tag = "9")]
     pub dropped: u64,
-    /// Empty if agents serve the subscription.
+    /// Without its query, which may hold a secret. Empty if agents serve the subscription.
     #[prost(string, tag = "10")]
     pub url: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "11")]
+    pub settings: ::core::option::Option<DeliverySettings>,
+    /// Messages are failing and none gets through, so failures do not use up attempts.
+    #[prost(bool, tag = "12")]
+    pub in_outage: bool,
+}
+/// 0 means the default.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeliverySettings {
+    /// How many messages are delivered at once, to the URL or to each agent.
+    #[prost(uint32, tag = "1")]
+    pub concurrency: u32,
+    /// How long the URL may take to respond.
+    #[prost(uint32, tag = "2")]
+    pub timeout_ms: u32,
+    /// After how many failed attempts a message is stuck.
+    #[prost(uint32, tag = "3")]
+    pub attempts: u32,
+}
+/// The fields are those of DeliverySettings. An absent one is left unchanged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureSubscriptionRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, optional, tag = "2")]
+    pub concurrency: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "3")]
+    pub timeout_ms: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "4")]
+    pub attempts: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveSubscriptionRequest {
@@ -4677,6 +5194,31 @@ pub mod operator_client {
                 .insert(GrpcMethod::new("accede.v1.Operator", "AddSubscription"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes how a subscription's messages are delivered. Returns the settings in effect.
+        pub async fn configure_subscription(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfigureSubscriptionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeliverySettings>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/accede.v1.Operator/ConfigureSubscription",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("accede.v1.Operator", "ConfigureSubscription"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn list_messages(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMessagesRequest>,
@@ -4701,7 +5243,7 @@ pub mod operator_client {
                 .insert(GrpcMethod::new("accede.v1.Operator", "ListMessages"));
             self.inner.unary(req, path, codec).await
         }
-        /// Drops a stuck delivery.
+        /// Drops a delivery that is stuck, or whose last attempt has failed.
         pub async fn drop_message(
             &mut self,
             request: impl tonic::IntoRequest<super::DropMessageRequest>,
@@ -4805,6 +5347,14 @@ pub mod operator_server {
             &self,
             request: tonic::Request<super::AddSubscriptionRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Changes how a subscription's messages are delivered. Returns the settings in effect.
+        async fn configure_subscription(
+            &self,
+            request: tonic::Request<super::ConfigureSubscriptionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeliverySettings>,
+            tonic::Status,
+        >;
         async fn list_messages(
             &self,
             request: tonic::Request<super::ListMessagesRequest>,
@@ -4812,7 +5362,7 @@ pub mod operator_server {
             tonic::Response<super::ListMessagesResponse>,
             tonic::Status,
         >;
-        /// Drops a stuck delivery.
+        /// Drops a delivery that is stuck, or whose last attempt has failed.
         async fn drop_message(
             &self,
             request: tonic::Request<super::DropMessageRequest>,
@@ -5327,6 +5877,52 @@ pub mod operator_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddSubscriptionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/accede.v1.Operator/ConfigureSubscription" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfigureSubscriptionSvc<T: Operator>(pub Arc<T>);
+                    impl<
+                        T: Operator,
+                    > tonic::server::UnaryService<super::ConfigureSubscriptionRequest>
+                    for ConfigureSubscriptionSvc<T> {
+                        type Response = super::DeliverySettings;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfigureSubscriptionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operator>::configure_subscription(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfigureSubscriptionSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6747,7 +7343,7 @@ pub struct ContendedRow {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Outboxes {
-    /// The databases that have pending messages.
+    /// The databases that have pending messages, or whose relay has stopped reporting.
     #[prost(message, repeated, tag = "1")]
     pub outboxes: ::prost::alloc::vec::Vec<MessagesSeen>,
 }

@@ -25,7 +25,7 @@ use tokio::task::spawn_blocking;
 use url::Url;
 
 use self::group::Group;
-use crate::{Error, Kind, Receiver, Refused, Sender, host_and_port, limits, unavailable};
+use crate::{Address, Error, Kind, Receiver, Refused, Sender, host_and_port, limits, unavailable};
 
 type Admin = Arc<Client<AdminClient<DefaultClientContext>>>;
 
@@ -33,7 +33,7 @@ pub(crate) struct Kafka;
 
 #[async_trait]
 impl Kind for Kafka {
-    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
+    async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error> {
         // The partitioner is Java's, so that a key has one partition whoever writes.
         let settings = [
             ("enable.idempotence", "true"),
@@ -42,20 +42,26 @@ impl Kind for Kafka {
             ("linger.ms", "1"),
         ];
         Ok(Box::new(Producer {
-            producer: client(url, &settings)?,
-            admin: Arc::new(client(url, &[])?),
+            producer: client(&address.url, &settings)?,
+            admin: Arc::new(client(&address.url, &[])?),
+            is_durable: address.is_durable,
             fit: HashSet::new(),
         }))
     }
 
     async fn receiver(
         &self,
-        url: &Url,
+        address: &Address,
         topic: &str,
         name: &str,
     ) -> Result<Box<dyn Receiver>, Error> {
-        check(&Arc::new(client(url, &[])?), topic).await?;
-        Ok(Box::new(Group::new(url, topic, name)?))
+        check(
+            &Arc::new(client(&address.url, &[])?),
+            topic,
+            address.is_durable,
+        )
+        .await?;
+        Ok(Box::new(Group::new(&address.url, topic, name)?))
     }
 }
 
@@ -98,12 +104,16 @@ fn client<T: FromClientConfig + Send>(
                 KafkaError::ClientConfig(_, why, ..) => why,
                 other => other.to_string(),
             };
-            Error::Unfit(format!("invalid settings in the Kafka URL: {why}"))
+            let hint = match why.contains("OpenSSL") || why.contains("No provider for SASL") {
+                true => "; TLS and SCRAM need a build with the feature kafka-tls",
+                false => "",
+            };
+            Error::Unfit(format!("invalid settings in the Kafka URL: {why}{hint}"))
         })
 }
 
 /// Refuses a topic that is missing, or that would lose what it has confirmed.
-async fn check(admin: &Admin, topic: &str) -> Result<(), Error> {
+async fn check(admin: &Admin, topic: &str, is_durable: bool) -> Result<(), Error> {
     let unfit = |why: &str| Err(Error::Unfit(format!("Kafka topic {topic:?} {why}")));
     if !topic
         .chars()
@@ -138,8 +148,10 @@ async fn check(admin: &Admin, topic: &str) -> Result<(), Error> {
         .collect();
     let setting = |name: &str| settings.get(name).map_or("", String::as_str);
     let copies = replicas.min(setting("min.insync.replicas").parse().unwrap_or(1));
-    if settings.is_empty() {
-        unfit("has settings that this user cannot read; grant the user DescribeConfigs")
+    if settings.is_empty() && !is_durable {
+        unfit(
+            "has settings that this user cannot read; grant the user DescribeConfigs, or add durable=true to the URL",
+        )
     } else if setting("cleanup.policy").contains("compact") {
         unfit(
             "would lose messages: it keeps only the last message for each key; set \
@@ -150,10 +162,11 @@ async fn check(admin: &Admin, topic: &str) -> Result<(), Error> {
             "would lose messages: an out-of-sync replica can become its leader; set \
              unclean.leader.election.enable=false",
         )
-    } else if copies < 2 && setting("flush.messages") != "1" {
+    } else if copies < 2 && setting("flush.messages") != "1" && !is_durable {
         unfit(
             "would lose messages: it acknowledges writes that are only in one machine's \
-             memory; add replicas and set min.insync.replicas=2, or set flush.messages=1",
+             memory; add replicas and set min.insync.replicas=2, or set flush.messages=1, or add \
+             durable=true to the URL if the service replicates in another way",
         )
     } else {
         Ok(())
@@ -163,6 +176,7 @@ async fn check(admin: &Admin, topic: &str) -> Result<(), Error> {
 struct Producer {
     producer: Client<FutureProducer>,
     admin: Admin,
+    is_durable: bool,
     /// Topics that were checked.
     fit: HashSet<String>,
 }
@@ -205,7 +219,7 @@ impl Sender for Producer {
             if self.fit.contains(topic) || unfit.contains_key(topic) {
                 continue;
             }
-            match check(&self.admin, topic).await {
+            match check(&self.admin, topic, self.is_durable).await {
                 Ok(()) => drop(self.fit.insert(topic.clone())),
                 Err(Error::Unfit(why)) => drop(unfit.insert(topic, Refused::ForNow(why))),
                 Err(error) => return Err(error),

@@ -12,6 +12,8 @@ mod nats;
 mod rabbitmq;
 #[cfg(feature = "redis")]
 mod redis;
+#[cfg(any(feature = "nats", feature = "rabbitmq", feature = "redis"))]
+mod tls;
 
 use std::{fmt, time::Duration};
 
@@ -107,13 +109,50 @@ pub trait Receiver: Send {
 /// One kind of broker.
 #[async_trait]
 trait Kind: Sync {
-    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error>;
+    async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error>;
     async fn receiver(
         &self,
-        url: &Url,
+        address: &Address,
         topic: &str,
         name: &str,
     ) -> Result<Box<dyn Receiver>, Error>;
+}
+
+/// A broker's URL, and the option in it that is not meant for the broker's client.
+#[derive(Clone)]
+struct Address {
+    url: Url,
+    /// The operator vouches that what the broker has acknowledged survives its crash, so its settings
+    /// for that are not checked. Hosted brokers hide or ignore them.
+    #[cfg_attr(
+        not(any(feature = "kafka", feature = "nats", feature = "redis")),
+        expect(dead_code)
+    )]
+    is_durable: bool,
+}
+
+impl Address {
+    fn new(mut url: Url) -> Result<Self, Error> {
+        let (own, others): (Vec<_>, Vec<_>) = url
+            .query_pairs()
+            .into_owned()
+            .partition(|(name, _)| name == "durable");
+        if own.iter().any(|(_, value)| value != "true") {
+            let text =
+                "the option durable in the broker's URL can only be true; otherwise, omit it";
+            return Err(Error::Unfit(text.to_owned()));
+        }
+        if !own.is_empty() {
+            url.set_query(None);
+            if !others.is_empty() {
+                url.query_pairs_mut().extend_pairs(others);
+            }
+        }
+        Ok(Self {
+            url,
+            is_durable: !own.is_empty(),
+        })
+    }
 }
 
 /// The schemes of URLs, and the brokers of this build.
@@ -131,13 +170,15 @@ const KINDS: &[(&[&str], &dyn Kind)] = &[
 /// A broker's address. Its `Debug` output omits the password.
 #[derive(Clone)]
 pub struct Broker {
-    url: Url,
+    address: Address,
     kind: &'static dyn Kind,
 }
 
 impl Broker {
     /// Parses `nats://host:4222/STREAM`, `amqp://user:password@host:5672`, `kafka://host:9092` or
     /// `redis://host:6379`. Does not connect.
+    ///
+    /// With the option `durable=true`, the settings that make the broker survive a crash are not checked.
     ///
     /// # Errors
     /// [`Error::Unfit`] if the URL has none of these forms, or the broker's feature is not enabled.
@@ -154,7 +195,10 @@ impl Broker {
             .iter()
             .find(|(schemes, _)| schemes.contains(&url.scheme()));
         match known {
-            Some((_, kind)) if url.has_host() => Ok(Self { url, kind: *kind }),
+            Some((_, kind)) if url.has_host() => Ok(Self {
+                address: Address::new(url)?,
+                kind: *kind,
+            }),
             Some(_) => Err(wrong("the broker address has no host".to_owned())),
             None => Err(wrong(format!(
                 "this build has no broker for the scheme {:?}",
@@ -163,12 +207,19 @@ impl Broker {
         }
     }
 
+    /// The URL schemes of the brokers in this build.
+    pub fn schemes() -> impl Iterator<Item = &'static str> {
+        KINDS
+            .iter()
+            .flat_map(|(schemes, _)| schemes.iter().copied())
+    }
+
     /// Opens a connection for sending.
     ///
     /// # Errors
     /// If the broker is unreachable or would lose messages.
     pub async fn sender(&self) -> Result<Box<dyn Sender>, Error> {
-        in_time(self.kind.sender(&self.url)).await
+        in_time(self.kind.sender(&self.address)).await
     }
 
     /// Opens a connection for receiving, and creates the subscription if it does not exist.
@@ -176,13 +227,18 @@ impl Broker {
     /// # Errors
     /// If the broker is unreachable, does not store the topic, or would lose messages.
     pub async fn receiver(&self, topic: &str, name: &str) -> Result<Box<dyn Receiver>, Error> {
-        in_time(self.kind.receiver(&self.url, topic, name)).await
+        in_time(self.kind.receiver(&self.address, topic, name)).await
     }
 }
 
 impl fmt::Debug for Broker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", self.url.scheme(), host_and_port(&self.url))
+        write!(
+            f,
+            "{}://{}",
+            self.address.url.scheme(),
+            host_and_port(&self.address.url)
+        )
     }
 }
 

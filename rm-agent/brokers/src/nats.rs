@@ -24,23 +24,25 @@ use futures_util::{TryStreamExt as _, future::try_join_all};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
-use crate::{Error, Kind, Receiver, Refused, Sender, host_and_port, limits, unavailable};
+use crate::{
+    Address, Error, Kind, Receiver, Refused, Sender, host_and_port, limits, tls, unavailable,
+};
 
 pub(crate) struct Nats;
 
 #[async_trait]
 impl Kind for Nats {
-    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
-        Ok(Box::new(Connection::open(url).await?))
+    async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error> {
+        Ok(Box::new(Connection::open(address).await?))
     }
 
     async fn receiver(
         &self,
-        url: &Url,
+        address: &Address,
         topic: &str,
         name: &str,
     ) -> Result<Box<dyn Receiver>, Error> {
-        let connection = Connection::open(url).await?;
+        let connection = Connection::open(address).await?;
         is_subject(topic)
             .and_then(|()| connection.keeps(topic))
             .map_err(Error::Unfit)?;
@@ -86,8 +88,14 @@ struct Connection {
 }
 
 impl Connection {
-    async fn open(url: &Url) -> Result<Self, Error> {
-        let (mut options, mut settles_after) = (once_only(url), limits::NATS_SETTLES);
+    async fn open(Address { url, is_durable }: &Address) -> Result<Self, Error> {
+        let mut options =
+            once_only(url).tls_client_config(tls::client_config().map_err(unavailable)?);
+        let mut settles_after = if *is_durable {
+            Duration::ZERO
+        } else {
+            limits::NATS_SETTLES
+        };
         for (name, value) in url.query_pairs() {
             match (&*name, &*value) {
                 ("sync", "always") => settles_after = Duration::ZERO,
@@ -95,7 +103,7 @@ impl Connection {
                 _ => {
                     return Err(Error::Unfit(format!(
                         "unrecognized option {name:?} or value in the NATS URL; use \
-                         sync=always or tls=required"
+                         durable=true or tls=required"
                     )));
                 }
             }

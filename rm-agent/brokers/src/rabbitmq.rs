@@ -15,7 +15,7 @@ use lapin::{
 use tokio::{runtime::Handle, time::timeout};
 use url::Url;
 
-use crate::{Error, Kind, Receiver, Refused, Sender, limits, unavailable};
+use crate::{Address, Error, Kind, Receiver, Refused, Sender, limits, tls, unavailable};
 
 const EXCHANGE: &str = "accede";
 /// The delivery mode of messages that are written to disk.
@@ -25,8 +25,10 @@ pub(crate) struct RabbitMq;
 
 #[async_trait]
 impl Kind for RabbitMq {
-    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
-        let open = Open::new(url).await.map_err(|error| sort(&error))?;
+    async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error> {
+        let open = Open::new(&address.url)
+            .await
+            .map_err(|error| sort(&error))?;
         open.channel
             .confirm_select(Default::default())
             .await
@@ -36,7 +38,7 @@ impl Kind for RabbitMq {
 
     async fn receiver(
         &self,
-        url: &Url,
+        address: &Address,
         topic: &str,
         name: &str,
     ) -> Result<Box<dyn Receiver>, Error> {
@@ -44,7 +46,9 @@ impl Kind for RabbitMq {
             short(topic).map_err(Error::Unfit)?,
             short(name).map_err(Error::Unfit)?,
         );
-        let open = Open::new(url).await.map_err(|error| sort(&error))?;
+        let open = Open::new(&address.url)
+            .await
+            .map_err(|error| sort(&error))?;
         let consumer = open
             .consume(key, queue)
             .await
@@ -90,6 +94,9 @@ struct Open {
 
 impl Open {
     async fn new(url: &Url) -> lapin::Result<Self> {
+        if url.scheme() == "amqps" {
+            tls::ensure_default_provider();
+        }
         // A slash alone would name a virtual host without a name.
         let url = url.as_str().trim_end_matches('/');
         let connection = Connection::connect(url, ConnectionProperties::default()).await?;

@@ -12,9 +12,8 @@ use redis::{
     cmd,
     streams::{StreamId, StreamInfoGroupsReply, StreamReadOptions, StreamReadReply},
 };
-use url::Url;
 
-use crate::{Error, Kind, Receiver, Refused, Sender, limits, unavailable};
+use crate::{Address, Error, Kind, Receiver, Refused, Sender, limits, tls, unavailable};
 
 /// The field of an entry that holds the message's body.
 const BODY: &str = "data";
@@ -23,8 +22,8 @@ pub(crate) struct Redis;
 
 #[async_trait]
 impl Kind for Redis {
-    async fn sender(&self, url: &Url) -> Result<Box<dyn Sender>, Error> {
-        let mut connection = connect(url).await?;
+    async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error> {
+        let mut connection = connect(address).await?;
         let history = history(&mut connection).await?;
         Ok(Box::new(Writer {
             connection,
@@ -34,11 +33,11 @@ impl Kind for Redis {
 
     async fn receiver(
         &self,
-        url: &Url,
+        address: &Address,
         topic: &str,
         name: &str,
     ) -> Result<Box<dyn Receiver>, Error> {
-        let mut connection = connect(url).await?;
+        let mut connection = connect(address).await?;
         let made: RedisResult<()> = connection.xgroup_create_mkstream(topic, name, "0").await;
         made.or_else(|error| match error.code() {
             Some("BUSYGROUP") => Ok(()),
@@ -57,7 +56,10 @@ impl Kind for Redis {
     }
 }
 
-async fn connect(url: &Url) -> Result<MultiplexedConnection, Error> {
+async fn connect(Address { url, is_durable }: &Address) -> Result<MultiplexedConnection, Error> {
+    if url.scheme() == "rediss" {
+        tls::ensure_default_provider();
+    }
     let client = Client::open(url.as_str()).map_err(|error| sort(&error))?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(limits::REQUEST))
@@ -73,8 +75,9 @@ async fn connect(url: &Url) -> Result<MultiplexedConnection, Error> {
     let told = |name| info.get::<String>(name).unwrap_or_default();
     let why = if told("loading") == "1" {
         return Err(unavailable("Redis is still loading its data"));
-    } else if told("aof_enabled") != "1" {
-        "it does not log its writes; set appendonly yes"
+    } else if told("aof_enabled") != "1" && !is_durable {
+        "it does not log its writes; set appendonly yes, or add durable=true to the URL if the \
+         service keeps them in another way"
     } else if told("maxmemory_policy").starts_with("allkeys") {
         "it evicts streams when its memory is full; set maxmemory-policy noeviction"
     } else {

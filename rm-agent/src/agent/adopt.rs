@@ -13,7 +13,7 @@ use super::{
 use crate::error::failed_while;
 use crate::{
     Error,
-    any::AtPool,
+    any::{AtPool, AtPoolBuilder},
     schema::{self, Kind, kind},
     store::phase_two::finish::PhaseTwo,
 };
@@ -77,21 +77,27 @@ impl fmt::Display for StillOpen {
 pub(crate) async fn adopt(url: &str, to: ClusterId) -> Result<Adoption, Error> {
     // Says best why a database cannot be used.
     schema::check(url).await?;
+    let to = Uuid::from_bytes(*to.as_bytes());
     match kind(url)? {
-        Kind::Postgres => hand_over_at::<Postgres>(url, to).await,
-        Kind::MariaDb => hand_over_at::<MySql>(url, to).await,
-        Kind::Sqlite => hand_over_at::<Sqlite>(url, to).await,
+        Kind::Postgres => hand_over(&unattached_postgres(url)?, to).await,
+        Kind::MariaDb => hand_over(&unattached::<MySql>(url)?, to).await,
+        Kind::Sqlite => hand_over(&unattached::<Sqlite>(url)?, to).await,
     }
-}
-
-async fn hand_over_at<DB: PhaseTwo>(url: &str, to: ClusterId) -> Result<Adoption, Error> {
-    hand_over(&unattached::<DB>(url)?, Uuid::from_bytes(*to.as_bytes())).await
 }
 
 /// A pool that takes part in no global transaction.
 pub(crate) fn unattached<DB: PhaseTwo>(url: &str) -> Result<AtPool<DB>, Error> {
+    build(AtPool::builder(url))
+}
+
+/// The same, which works with or without a pooler.
+pub(crate) fn unattached_postgres(url: &str) -> Result<AtPool<Postgres>, Error> {
+    build(AtPool::<Postgres>::builder(url).behind_pooler())
+}
+
+fn build<DB: PhaseTwo>(pool: AtPoolBuilder<DB>) -> Result<AtPool<DB>, Error> {
     let registrar = Arc::clone(Prepared::new(&[NAME]).registrar());
-    AtPool::<DB>::builder(url).resource(NAME).build(registrar)
+    pool.resource(NAME).build(registrar)
 }
 
 pub(super) async fn hand_over(database: &dyn Database, to: Uuid) -> Result<Adoption, Error> {

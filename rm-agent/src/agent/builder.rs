@@ -94,6 +94,7 @@ pub struct RmAgentBuilder {
     broker: Option<Broker>,
     endpoint: Option<String>,
     requires_transactions: bool,
+    expects_messages: bool,
     limits: AgentLimits,
     session_limits: SessionLimits,
 }
@@ -109,6 +110,7 @@ impl RmAgentBuilder {
             broker: None,
             endpoint: None,
             requires_transactions: false,
+            expects_messages: false,
             limits: AgentLimits::default(),
             session_limits: SessionLimits::default(),
         }
@@ -225,6 +227,13 @@ impl RmAgentBuilder {
         self
     }
 
+    /// Makes the coordinator raise an alert whenever one of this agent's databases has no agent left
+    /// to send its messages. Without this call, that starts with the database's first message.
+    pub fn expect_messages(mut self) -> Self {
+        self.expects_messages = true;
+        self
+    }
+
     /// Adds a handler that resolves the half messages which any process
     /// [prepared](RmAgent::prepare) under this name and did not confirm or cancel in time.
     pub fn answers<F>(
@@ -315,6 +324,7 @@ impl RmAgentBuilder {
             broker: self.broker,
             databases: Vec::new(),
             readers: Vec::new(),
+            needs_relay: self.expects_messages,
         };
         for ((name, described), resource) in self.databases.into_iter().zip(prepared.resources()) {
             let has_actions = self
@@ -361,6 +371,8 @@ impl RmAgentBuilder {
                         tables: pools.message_tables(&act.database.unwrap_or_default())?,
                         room: rooms.steps,
                         limit: self.limits.phase_two,
+                        // Until a message gets through, as after a restart in the middle of an outage.
+                        in_outage: true.into(),
                     })
                 }
                 (participant, _) => served.push(Served {

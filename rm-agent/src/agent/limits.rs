@@ -178,6 +178,8 @@ pub(super) const RELAY_LEAVING: usize = 128;
 pub(super) const RELAY_NO_TABLE: Duration = Duration::from_secs(5);
 /// Delay before a retry after a message operation failed in the database, coordinator or broker.
 pub(super) const RELAY_PAUSE: Duration = Duration::from_secs(1);
+/// Delay between the attempts of a parked message while all messages of its subscription fail.
+pub(super) const PARKED_OUTAGE_PAUSE: Duration = Duration::from_secs(2);
 /// If a poll of the outbox takes no longer than this, the next one starts as soon as a message is
 /// written.
 pub(super) const RELAY_QUICK_LOOK: Duration = Duration::from_millis(20);

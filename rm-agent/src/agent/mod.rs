@@ -155,6 +155,13 @@ impl RmAgent {
         self.inner.running.status()
     }
 
+    /// Returns why the messages in this database are not being sent, or `None` if the last attempt
+    /// worked. A refused topic or an unsendable row does not count, because other messages still flow.
+    #[must_use]
+    pub fn relay_problem(&self, resource: &str) -> Option<String> {
+        self.inner.running.relay_problem(resource)
+    }
+
     /// Stops accepting orders, waits up to [`AgentLimits::shutdown`] for open branches and orders
     /// in progress, and closes the session. The pools keep serving work outside global
     /// transactions.

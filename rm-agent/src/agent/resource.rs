@@ -4,7 +4,7 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -73,6 +73,10 @@ pub(super) struct Resource {
     pub(super) counters: Counters,
     /// Prepared transactions that are decided and that this agent is to end.
     pub(super) behind: watch::Sender<usize>,
+    /// Why the last attempt to send the database's messages failed.
+    pub(super) relay_problem: Mutex<Option<String>>,
+    /// The database sends messages, so the coordinator should notice if no agent serves it.
+    pub(super) needs_relay: AtomicBool,
     state: watch::Sender<ResourceState>,
     identity: Mutex<Option<Identity>>,
     verdict: watch::Sender<Verdict>,
@@ -107,6 +111,8 @@ impl Resource {
             counters: Counters::default(),
             behind: watch::Sender::new(0),
             state: watch::Sender::new(ResourceState::Unavailable { problem: None }),
+            relay_problem: Mutex::default(),
+            needs_relay: AtomicBool::default(),
             identity: Mutex::new(None),
             verdict: watch::Sender::new(Verdict::None),
         }

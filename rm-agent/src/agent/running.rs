@@ -234,6 +234,15 @@ impl Running {
         messaging.start(name, &self.tracker, &self.stop);
     }
 
+    pub(super) fn relay_problem(&self, name: &str) -> Option<String> {
+        let mut resources = self.orders.iter().map(|orders| orders.resource());
+        resources
+            .find(|resource| &*resource.name == name)?
+            .relay_problem
+            .lock()
+            .clone()
+    }
+
     /// How long each part of a shutdown may take.
     pub(super) fn patience(&self) -> std::time::Duration {
         self.hub.limits.shutdown

@@ -30,6 +30,23 @@ impl AgentStatus {
                 .iter()
                 .all(|resource| resource.state == ResourceState::Attached)
     }
+
+    /// Why the agent is not [ready](Self::is_ready), for a readiness probe.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<String> {
+        let of_resource = self
+            .resources
+            .iter()
+            .find_map(|resource| match &resource.state {
+                ResourceState::Wrong { problem } | ResourceState::Refused { problem } => {
+                    Some(problem.clone())
+                }
+                ResourceState::Unavailable { .. } => Some("the database is unreachable".to_owned()),
+                ResourceState::Known | ResourceState::Attached => None,
+            });
+        of_resource
+            .or_else(|| (!self.is_ready()).then(|| "the coordinator is unreachable".to_owned()))
+    }
 }
 
 /// The status of one resource. Counters run from the start of the agent.

@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_proto::{Xid, message::QUESTIONS, v1::OutgoingMessage};
+use accede_proto::{
+    Xid,
+    message::{HALF_MESSAGE_PATIENCE, QUESTIONS},
+    v1::OutgoingMessage,
+};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
 
@@ -12,7 +16,6 @@ use crate::{
     agent::{Coordinator, Receive},
     clock,
     error::Error,
-    limits::HALF_MESSAGE_PATIENCE,
     store::phase_two::finish::PhaseTwoError,
 };
 

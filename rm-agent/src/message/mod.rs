@@ -54,7 +54,7 @@ use crate::{
     saga::StepTransaction,
     store::phase_two::finish::PhaseTwoError,
 };
-pub use operator::{repair, waiting};
+pub use operator::{repair, repair_all, waiting};
 
 /// For `#[subscriber]` only.
 #[doc(hidden)]

@@ -1,13 +1,20 @@
 //! Lets operators list and repair the messages in a database, given only its URL.
 
 use accede_proto::v1::{ListMessagesRequest, ListMessagesResponse, WaitingMessage};
-use sqlx::{MySql, Postgres, Sqlite};
+use sqlx::{MySql, Sqlite};
 
 use crate::{
-    agent::adopt::unattached,
+    agent::adopt::{unattached, unattached_postgres},
+    any::AtPool,
     error::Error,
     schema::{Kind, kind},
-    store::tables::messages::operator::{Repair, list, mend},
+    store::tables::{
+        messages::{
+            inbox::Notes,
+            operator::{Repair, list, mend},
+        },
+        own_tables::answered,
+    },
 };
 
 /// Lists the messages in the database at this URL: first the unsent ones, then the parked ones. A
@@ -20,7 +27,7 @@ pub async fn waiting(
     wanted: &ListMessagesRequest,
 ) -> Result<ListMessagesResponse, Error> {
     match kind(url)? {
-        Kind::Postgres => list(&unattached::<Postgres>(url)?, wanted).await,
+        Kind::Postgres => list(&unattached_postgres(url)?, wanted).await,
         Kind::MariaDb => list(&unattached::<MySql>(url)?, wanted).await,
         Kind::Sqlite => list(&unattached::<Sqlite>(url)?, wanted).await,
     }
@@ -31,10 +38,38 @@ pub async fn waiting(
 /// # Errors
 /// The same as [`waiting`].
 pub async fn repair(url: &str, found: &WaitingMessage, repair: &Repair) -> Result<(), Error> {
-    let repaired = match kind(url)? {
-        Kind::Postgres => mend(&unattached::<Postgres>(url)?, found, repair).await,
-        Kind::MariaDb => mend(&unattached::<MySql>(url)?, found, repair).await,
-        Kind::Sqlite => mend(&unattached::<Sqlite>(url)?, found, repair).await,
+    repair_all(url, std::slice::from_ref(found), repair).await.1
+}
+
+/// Repairs messages that [`waiting`] has found, and stops at the first error. Returns how many were
+/// repaired, and that error. To compensate a message, find it by its ID, which returns its body.
+pub async fn repair_all(
+    url: &str,
+    found: &[WaitingMessage],
+    repair: &Repair,
+) -> (usize, Result<(), Error>) {
+    let mut done = 0;
+    let all = async {
+        match kind(url)? {
+            Kind::Postgres => each(&unattached_postgres(url)?, found, repair, &mut done).await,
+            Kind::MariaDb => each(&unattached::<MySql>(url)?, found, repair, &mut done).await,
+            Kind::Sqlite => each(&unattached::<Sqlite>(url)?, found, repair, &mut done).await,
+        }
     };
-    repaired.map_err(Error::database("repairing the message"))
+    let ended = all.await;
+    (done, ended)
+}
+
+async fn each<DB: Notes>(
+    pool: &AtPool<DB>,
+    found: &[WaitingMessage],
+    repair: &Repair,
+    done: &mut usize,
+) -> Result<(), Error> {
+    for message in found {
+        let repaired = answered(Box::pin(mend(pool, message, repair))).await;
+        repaired.map_err(Error::database("repairing the message"))?;
+        *done += 1;
+    }
+    Ok(())
 }

@@ -90,8 +90,8 @@ impl Message {
 
     /// Sets the ordering key. Without a key, messages arrive in any order.
     ///
-    /// Messages with the same key arrive in commit order, provided that each was published after
-    /// its transaction changed a row that all of them change, such as the order's row.
+    /// Messages with the same key arrive in commit order. On MariaDB and MySQL, publish each after
+    /// its transaction has changed a row that all of them change, such as the order's row.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "a number or a text is written without a &"
@@ -134,7 +134,7 @@ impl Message {
     /// Refuses what could never be delivered.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let headers = self.headers_json().unwrap_or_default();
-        check(&self.topic, self.key.as_deref(), &headers, &self.body)
+        check(&self.topic, self.key.as_deref(), &headers, self.body.len())
     }
 
     /// As it is sent at this moment.
@@ -156,7 +156,7 @@ pub(crate) fn check(
     topic: &str,
     key: Option<&str>,
     headers: &str,
-    body: &[u8],
+    body_bytes: usize,
 ) -> Result<(), Error> {
     if topic.is_empty() {
         return Err(Error::Configuration(
@@ -171,7 +171,7 @@ pub(crate) fn check(
             limits::MAX_MESSAGE_KEY_BYTES,
         ),
         ("headers", headers.len(), limits::MAX_MESSAGE_HEADER_BYTES),
-        ("body", body.len(), limits::MAX_MESSAGE_BYTES),
+        ("body", body_bytes, limits::MAX_MESSAGE_BYTES),
     ] {
         if found > limit {
             let what = format!("the {what} of a message to {topic:?} ({found} bytes)");

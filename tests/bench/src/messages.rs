@@ -28,15 +28,18 @@ const WARM_UP: Duration = Duration::from_millis(500);
 const MAX_LATENCY_US: u64 = 60_000_000;
 
 const EXPLANATION: &str = "\
-Sends 200-byte messages without a key to one subscription. Uses a temporary PostgreSQL server in the
+Sends 200-byte messages to one subscription. Uses a temporary PostgreSQL server in the
 system's temporary directory, with fsync on. The database, coordinator, agent and subscriber share this
 machine. Results are medians over rounds.
 
 Workloads, and what the load column (at_once in JSON) counts in each:
   publish   tasks that change a random row and write a message in one local transaction. per_s counts
             transactions; beside_per_s is the same without a message. Nothing is relayed meanwhile
+  keyed     the same with a key, whose place in the order the table draws again at the commit
   relay     per_s counts messages that the agent relays from a table of 100,000; beside_per_s is a
             hand-written relay that uses SELECT FOR UPDATE SKIP LOCKED
+  blocked   the agent as in relay, behind a million messages of a topic without a subscriber;
+            beside_per_s is the same without those
   paced     publish transactions per second. Latency is from before the local transaction until the
             subscriber receives the message
   inserted  the same with only a plain SQL INSERT of the message, which does not notify the agent
@@ -89,7 +92,9 @@ impl Options {
 #[serde(rename_all = "lowercase")]
 enum Workload {
     Publish,
+    Keyed,
     Relay,
+    Blocked,
     Paced,
     Inserted,
     Deliver,
@@ -206,15 +211,21 @@ impl Round {
 /// When the database or the coordinator does not come up, or refuses a message.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    if options.wants(Workload::Publish) {
+    for workload in [Workload::Publish, Workload::Keyed]
+        .into_iter()
+        .filter(|one| options.wants(*one))
+    {
         let folder = TempDir::with_prefix("accede-bench-")?;
         let patience = Duration::from_secs(options.wait_for_quiet);
         let mut gate = Gate::new(folder.path(), patience).await?;
-        rows.extend(publish::rows(options, accede, &mut gate).await?);
+        rows.extend(publish::rows(options, accede, workload, &mut gate).await?);
         gate.summary();
     }
     if options.wants(Workload::Relay) {
         rows.extend(relay::rows(options, accede).await?);
+    }
+    if options.wants(Workload::Blocked) {
+        rows.push(relay::blocked(options, accede).await?);
     }
     for workload in [Workload::Paced, Workload::Inserted] {
         if options.wants(workload) {

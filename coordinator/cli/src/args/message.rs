@@ -1,9 +1,10 @@
-//! Defines the arguments of `accede message` and `accede relay`.
+//! Defines the arguments of `accede message`.
 
 use clap::{Args, Subcommand};
 use uuid::Uuid;
 
 use super::not_blank;
+use crate::failure::Failure;
 
 /// What to do with messages that wait.
 #[derive(Debug, Subcommand)]
@@ -45,13 +46,19 @@ Example:
 Example:
   accede message why sqlite:///var/lib/shop/orders.db 7c9e6679-7425-40de-944b-e07fc1f90ae7")]
     Why(Which),
-    /// Retry a stuck message after you have fixed the cause.
-    #[command(after_help = "\
-Example:
-  accede message retry 7c9e6679-7425-40de-944b-e07fc1f90ae7")]
+    /// Retry a stuck message, or all that match a filter, after you have fixed the cause.
+    #[command(
+        override_usage = "\
+accede message retry [URL] <ID>
+       accede message retry [URL] <--stuck|--topic <TOPIC>|--key <KEY>|--subscription <NAME>> [--yes]",
+        after_help = "\
+Examples:
+  accede message retry 7c9e6679-7425-40de-944b-e07fc1f90ae7
+  accede message retry --subscription mail.thank --yes"
+    )]
     Retry {
         #[command(flatten)]
-        which: Which,
+        which: Repaired,
         /// The operator name for the coordinator to record.
         #[arg(long, value_name = "WHO", value_parser = not_blank, default_value_t = super::user(), hide_default_value = true)]
         by: String,
@@ -59,14 +66,21 @@ Example:
         #[arg(long, value_name = "TEXT", value_parser = not_blank, default_value = "the cause was fixed")]
         reason: String,
     },
-    /// Discard a stuck or unsent message, which unblocks later messages with the same key.
-    #[command(after_help = "\
-Example:
-  accede message drop 7c9e6679-7425-40de-944b-e07fc1f90ae7 --compensate --by ann --reason 'sold out'")]
+    /// Discard a stuck, failing or unsent message, or all stuck ones that match a filter. This
+    /// unblocks later messages with the same key.
+    #[command(
+        override_usage = "\
+accede message drop [URL] <ID> [--compensate] --by <WHO> --reason <TEXT>
+       accede message drop [URL] <--stuck|--topic <TOPIC>|--key <KEY>|--subscription <NAME>> [--yes] --by <WHO> --reason <TEXT>",
+        after_help = "\
+Examples:
+  accede message drop 7c9e6679-7425-40de-944b-e07fc1f90ae7 --compensate --by ann --reason 'sold out'
+  accede message drop --topic order.placed --key 17 --by ann --reason 'test order'"
+    )]
     Drop {
         #[command(flatten)]
-        which: Which,
-        /// Publish the stuck message to TOPIC.undeliverable, so that its sender can compensate.
+        which: Repaired,
+        /// Publish the message to TOPIC.undeliverable, so that its sender can compensate. Needs an id.
         #[arg(long)]
         compensate: bool,
         /// The operator name to record.
@@ -92,41 +106,65 @@ pub(crate) struct Which {
     pub(crate) subscription: Option<String>,
 }
 
+/// One message, or the stuck ones that match a filter.
+#[derive(Debug, Args)]
+pub(crate) struct Repaired {
+    /// The database that holds the messages, unless the coordinator does, and then the message id.
+    #[arg(value_name = "URL|ID", num_args = 0..=2)]
+    words: Vec<String>,
+    /// All stuck messages. Any other filter implies this.
+    #[arg(long)]
+    stuck: bool,
+    /// Only stuck messages of this topic.
+    #[arg(long)]
+    pub(crate) topic: Option<String>,
+    /// Only stuck messages with this key.
+    #[arg(long)]
+    pub(crate) key: Option<String>,
+    /// Only for this subscription.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) subscription: Option<String>,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
+/// What the arguments of a repair select.
+pub(crate) enum Selected {
+    One(Which),
+    /// In this database, or in the coordinator.
+    Matching(Option<String>),
+}
+
+impl Repaired {
+    /// # Errors
+    /// Unless there is either an id or a filter.
+    pub(crate) fn selected(&self) -> Result<Selected, Failure> {
+        let (url, given) = match &self.words[..] {
+            [] => (None, None),
+            [url] if url.contains(':') && id(url).is_err() => (Some(url.clone()), None),
+            [id] => (None, Some(id)),
+            [url, .., id] => (Some(url.clone()), Some(id)),
+        };
+        let filters = self.stuck || self.topic.is_some() || self.key.is_some();
+        match given {
+            Some(text) if !filters && self.words.len() <= 2 => Ok(Selected::One(Which {
+                url,
+                id: id(text).map_err(|why| {
+                    Failure::usage(format!("cannot use the last argument: {why}"))
+                })?,
+                subscription: self.subscription.clone(),
+            })),
+            None if filters || self.subscription.is_some() => Ok(Selected::Matching(url)),
+            _ => Err(Failure::usage(
+                "give either a message id, or a filter such as --stuck or --topic",
+            )),
+        }
+    }
+}
+
 fn id(text: &str) -> Result<String, String> {
     let row = |_| text.parse::<i64>().map(|row| row.to_string());
     let id = Uuid::parse_str(text).map(|id| id.to_string()).or_else(row);
     id.map_err(|_| "it is not a message id; `accede message list` shows the ids".to_owned())
-}
-
-/// `relay`.
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Runs until it is stopped. Start two or more for failover. A Rust service needs no relay, because its
-agent sends the messages.
-
-Examples:
-  accede relay postgres://app@localhost:5432/orders
-  accede relay sqlite:///var/lib/shop/orders.db --to nats://127.0.0.1:4222/SHOP")]
-pub(crate) struct Relay {
-    /// The database: postgres://…, mysql://… for MariaDB and MySQL, or sqlite:///path/to/file.db.
-    #[arg(env = "RELAY_DATABASE_URL", hide_env_values = true)]
-    pub(crate) url: String,
-    #[command(flatten)]
-    pub(crate) agent: AgentOf,
-}
-
-/// The options of a command that is a database's agent.
-#[derive(Debug, Args)]
-pub(crate) struct AgentOf {
-    /// The name that operators see for the database. Defaults to the last segment of its URL.
-    #[arg(long)]
-    pub(crate) name: Option<String>,
-    /// A broker to send outbox messages to instead of the coordinator.
-    #[arg(
-        long,
-        value_name = "BROKER",
-        env = "RELAY_BROKER_URL",
-        hide_env_values = true
-    )]
-    pub(crate) to: Option<String>,
 }

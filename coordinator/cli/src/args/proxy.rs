@@ -43,9 +43,6 @@ pub(crate) struct Proxy {
     /// Accept clients without TLS on an address other than loopback.
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// The URL leads to a pooler in transaction mode, such as PgBouncer.
-    #[arg(long)]
-    pub(crate) behind_pooler: bool,
     /// Accept a trigger whose effects, such as a NOTIFY, a rollback cannot undo. May be repeated.
     #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger)]
     pub(crate) allow_trigger: Vec<(String, String)>,

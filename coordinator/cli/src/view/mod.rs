@@ -17,7 +17,7 @@ pub(crate) use resources::ResourcesView;
 pub(crate) use roles::other_roles;
 pub(crate) use row_locks::RowLocksView;
 pub(crate) use status::StatusView;
-pub(crate) use subscriptions::SubscriptionsView;
+pub(crate) use subscriptions::{DeliveryView, SubscriptionsView};
 pub(crate) use tables::{captured, table_support};
 pub(crate) use transactions::{DetailView, ListView};
 pub(crate) use waiting::WaitingMessagesView;

@@ -1,9 +1,12 @@
 //! Formats the output of `accede subscription list`.
 
-use accede_proto::v1::{ListSubscriptionsResponse, SubscriptionUse};
+use std::fmt;
+
+use accede_proto::v1::{DeliverySettings, ListSubscriptionsResponse, SubscriptionUse};
 use serde::Serialize;
 
 use crate::{
+    escape,
     output::{Output, trimmed},
     text,
 };
@@ -28,6 +31,42 @@ struct SubscriptionView {
     stuck: u64,
     delivered: u64,
     dropped: u64,
+    in_outage: bool,
+    settings: DeliveryView,
+}
+
+/// What an operator has set. `None`: the default.
+#[derive(Debug, Serialize)]
+pub(crate) struct DeliveryView {
+    concurrency: Option<u32>,
+    timeout_ms: Option<u32>,
+    attempts: Option<u32>,
+}
+
+impl From<DeliverySettings> for DeliveryView {
+    fn from(settings: DeliverySettings) -> Self {
+        let set = |value| Some(value).filter(|value| *value > 0);
+        Self {
+            concurrency: set(settings.concurrency),
+            timeout_ms: set(settings.timeout_ms),
+            attempts: set(settings.attempts),
+        }
+    }
+}
+
+impl fmt::Display for DeliveryView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let set = [
+            self.concurrency.map(|count| format!("concurrency {count}")),
+            self.timeout_ms
+                .map(|ms| format!("timeout {}", text::duration(ms.into()))),
+            self.attempts.map(|count| format!("{count} attempts")),
+        ];
+        match set.into_iter().flatten().collect::<Vec<_>>()[..] {
+            [] => f.write_str("the default settings"),
+            ref set => f.write_str(&set.join(", ")),
+        }
+    }
 }
 
 impl From<SubscriptionUse> for SubscriptionView {
@@ -43,6 +82,8 @@ impl From<SubscriptionUse> for SubscriptionView {
             stuck: subscription.stuck,
             delivered: subscription.delivered,
             dropped: subscription.dropped,
+            in_outage: subscription.in_outage,
+            settings: subscription.settings.unwrap_or_default().into(),
         }
     }
 }
@@ -95,6 +136,12 @@ impl SubscriptionsView {
             ]
         }));
         let mut text = trimmed(&table);
+        for failing in self.subscriptions.iter().filter(|known| known.in_outage) {
+            text += &format!(
+                "\n\nNo message is getting through to {}. They are retried without using up their attempts.",
+                escape::line(&failing.name)
+            );
+        }
         if self.subscriptions.iter().any(|known| known.stuck > 0) {
             text.push_str(
                 "\n\nStuck messages need manual repair: `accede message list --stuck` shows them.",

@@ -99,6 +99,10 @@ fn why(waiting: &WaitingMessage, id: &str) -> String {
             format!("It is a half message, and no service resolves {name:?}: start that service.")
         }
         For::Agent => format!("No agent serves {name:?}: start that service."),
+        For::Handler if !problem.is_empty() => format!(
+            "It is being retried at {name:?}. Its failures use up attempts only while other messages \
+             get through."
+        ),
         For::Handler => format!("It is being delivered to {name:?}."),
         For::Confirmation => format!(
             "It is a half message. Unless it is confirmed or canceled, the coordinator will \

@@ -5,6 +5,7 @@ use maud::html;
 
 use super::Made;
 use crate::{
+    bulk_repair::messages as repairs,
     frame::Page,
     limits::OVERVIEW_ROWS,
     parts::{agents, duration, number, resource, situation, table, user},
@@ -49,7 +50,7 @@ pub(super) async fn page(visit: &Visit) -> Made {
             },
             number(one.waiting),
             html! { @if one.waiting > 0 { (duration(one.oldest_ms)) } },
-            html! { @if one.stuck > 0 { span.st.stuck { (number(one.stuck)) } } },
+            html! { @if one.stuck > 0 { (repairs::link(&one.name, &html! { span.st.stuck { (number(one.stuck)) } })) } },
             number(one.delivered),
             number(one.dropped),
         ]
@@ -60,6 +61,7 @@ pub(super) async fn page(visit: &Visit) -> Made {
             number(one.unsent),
             number(one.parked),
             duration(one.oldest_ms),
+            html! { @if one.needs_relay { (duration(one.silent_ms)) " ago" } },
         ]
     });
     let heads = [
@@ -77,6 +79,10 @@ pub(super) async fn page(visit: &Visit) -> Made {
         section #subscriptions {
             h2 { "Subscriptions" }
             (table(heads, subscriptions, "There are no subscriptions. A service subscribes with #[subscriber]."))
+            @for one in all.iter().filter(|one| one.in_outage) {
+                p.soft { "No message is getting through to " (user(&one.name)) ". They are retried without using up their attempts." }
+            }
+            @if all.iter().any(|one| one.stuck > 0) { p { a href=(repairs::ADDRESS) { "Retry or drop stuck messages" } } }
         }
         @if let Some((name, oldest)) = slowest { section #slowest {
             h2 { "Oldest messages for " (user(name)) }
@@ -84,7 +90,7 @@ pub(super) async fn page(visit: &Visit) -> Made {
         } }
         section #outboxes {
             h2 { "In databases" }
-            (table(["Database", "#Unsent", "#Parked", "#Oldest"], databases, "No relay reports waiting messages."))
+            (table(["Database", "#Unsent", "#Parked", "#Oldest", "#Last report"], databases, "No relay reports waiting messages."))
             @if !outboxes.is_empty() { p.soft { code { "accede message list URL" } " lists the messages in a database." } }
         }
     };

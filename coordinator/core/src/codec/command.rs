@@ -9,9 +9,10 @@ use super::{
         put_xid,
     },
     message::{
-        get_drop_message, get_prepare_message, get_publish, get_remove_subscription, get_subscribe,
-        get_subscribe_url, put_drop_message, put_prepare_message, put_publish,
-        put_remove_subscription, put_subscribe, put_subscribe_url,
+        get_delivery_settings, get_drop_message, get_prepare_message, get_publish,
+        get_remove_subscription, get_subscribe, get_subscribe_url, put_delivery_settings,
+        put_drop_message, put_prepare_message, put_publish, put_remove_subscription, put_subscribe,
+        put_subscribe_url,
     },
     request::{get_check_locks, get_register_branch, put_check_locks, put_register_branch},
     saga::{get_start_saga, put_start_saga},
@@ -19,10 +20,10 @@ use super::{
 };
 use crate::{
     command::{
-        AmendBranch, Begin, BindResource, Blocked, BranchDone, Command, Commit, DoomBranch,
-        EndLease, FinishBranch, ForgetResource, LeaseWorker, NameAction, Outcome, Problem,
-        RegisterOwned, Repair, RepairVerb, RollBack, TakeNumbers, TakeOffice, Trace,
-        WithdrawBranch,
+        AmendBranch, Begin, BindResource, Blocked, BranchDone, Command, Commit,
+        ConfigureSubscription, DoomBranch, EndLease, FinishBranch, ForgetResource, LeaseWorker,
+        NameAction, Outcome, Problem, RegisterOwned, Repair, RepairVerb, RollBack, TakeNumbers,
+        TakeOffice, Trace, WithdrawBranch,
     },
     id::{Attempt, BranchId, Epoch, Xid},
     keyed::{AddBranch, AmendKeyed, BeginKeyed},
@@ -225,6 +226,15 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             put_xid(w, *xid);
             TraceParent::put(w, parent);
         }
+        Command::ConfigureSubscription(configure) => {
+            w.u8(tag::CONFIGURE_SUBSCRIPTION);
+            w.str(&configure.name);
+            put_delivery_settings(w, configure.settings);
+        }
+        Command::ExpectRelay(database) => {
+            w.u8(tag::EXPECT_RELAY);
+            w.str(database);
+        }
         Command::DropMessage(drop) => {
             w.u8(tag::DROP_MESSAGE);
             put_drop_message(w, drop);
@@ -279,6 +289,11 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
         }),
         tag::BEGIN_KEYED => Command::BeginKeyed(BeginKeyed::get(r)?.into()),
         tag::AMEND_KEYED => Command::AmendKeyed(AmendKeyed::get(r)?),
+        tag::CONFIGURE_SUBSCRIPTION => Command::ConfigureSubscription(ConfigureSubscription {
+            name: r.shared_str()?,
+            settings: get_delivery_settings(r)?,
+        }),
+        tag::EXPECT_RELAY => Command::ExpectRelay(r.shared_str()?),
         tag::ADD_BRANCH => Command::AddBranch(AddBranch::get(r)?),
         tag::AMEND_BRANCH => Command::AmendBranch(AmendBranch {
             xid: get_xid(r)?,

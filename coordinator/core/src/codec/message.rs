@@ -11,6 +11,7 @@ use crate::{
         SubscribeUrl,
     },
     payload::Payload,
+    subscription::DeliverySettings,
 };
 
 /// The key follows the topic.
@@ -55,6 +56,20 @@ pub(super) fn get_subscribe_url(r: &mut Reader<'_>) -> Result<Command, DecodeErr
         subscribe: get_subscribe(r)?,
         url: r.shared_str()?,
     }))
+}
+
+pub(crate) fn put_delivery_settings(w: &mut Writer, settings: DeliverySettings) {
+    w.varint(settings.concurrency.into());
+    w.varint(settings.timeout_ms.into());
+    w.varint(settings.attempts.into());
+}
+
+pub(crate) fn get_delivery_settings(r: &mut Reader<'_>) -> Result<DeliverySettings, DecodeError> {
+    Ok(DeliverySettings {
+        concurrency: r.small("concurrency")?,
+        timeout_ms: r.small("delivery timeout")?,
+        attempts: r.small("number of attempts")?,
+    })
 }
 
 pub(super) fn put_publish(w: &mut Writer, Publish { messages }: &Publish) {

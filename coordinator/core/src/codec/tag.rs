@@ -41,3 +41,5 @@ pub(super) const TAKE_NUMBERS: u8 = 37;
 pub(super) const RAISE_LEVEL: u8 = 38;
 pub(super) const REGISTER_OWNED: u8 = 39;
 pub(super) const AMEND_KEYED: u8 = 40;
+pub(super) const CONFIGURE_SUBSCRIPTION: u8 = 41;
+pub(super) const EXPECT_RELAY: u8 = 42;

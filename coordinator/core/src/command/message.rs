@@ -5,6 +5,7 @@ use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use crate::{
     id::{BranchId, Resource, Xid},
     payload::Payload,
+    subscription::DeliverySettings,
 };
 
 /// Creates a subscription. Idempotent.
@@ -57,6 +58,15 @@ pub struct SubscribeUrl {
     pub url: Arc<str>,
 }
 
+/// Replaces a subscription's settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigureSubscription {
+    /// The subscription name.
+    pub name: Resource,
+    /// The new settings.
+    pub settings: DeliverySettings,
+}
+
 /// Stores a half message as a status check for the sender's service. The check is delivered like a
 /// message, unless its branch is finished first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +79,7 @@ pub struct PrepareMessage {
     pub ask_after_ms: u32,
 }
 
-/// Drops a stuck delivery.
+/// Drops a delivery that is stuck, or whose last attempt has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DropMessage {
     /// The message's transaction.

@@ -1,15 +1,39 @@
-//! Updates the pending messages when a delivery ends.
+//! Updates a subscription when a delivery fails or ends.
 
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
     handle::Context,
     id::{BranchId, Xid},
+    limits::RETRY_BUDGET,
     mode::Mode,
     status::BranchStatus,
 };
 
 impl Context<'_> {
+    /// An attempt has failed. Returns the retry budget that it counts against, or `None` if the
+    /// branch delivers a message to a subscriber that has an outage.
+    ///
+    /// A message's first failure counts, and may be the start of an outage. Its later ones count
+    /// only once another message has been delivered, which shows that the subscriber works.
+    pub(super) fn retry_budget(&mut self, xid: Xid, id: BranchId) -> Option<u32> {
+        let state = &mut *self.state;
+        let tolerates_outages = state.tolerates_outages();
+        let transaction = state.transactions.get(xid)?;
+        let branch = transaction.branch(id)?;
+        let subscription = state
+            .subscriptions
+            .get_mut(&transaction.name, &branch.resource);
+        let Some(subscription) =
+            subscription.filter(|_| tolerates_outages && branch.mode == Mode::Message)
+        else {
+            return Some(RETRY_BUDGET);
+        };
+        let is_first = branch.failures == 0;
+        subscription.in_outage |= is_first;
+        (is_first || !subscription.in_outage).then(|| subscription.settings.retry_budget())
+    }
+
     /// A branch is over. If it delivered a message, the next one of the same key takes its turn.
     pub(super) fn leave_subscription(&mut self, xid: Xid, id: BranchId) {
         let state = &mut *self.state;
@@ -35,6 +59,8 @@ impl Context<'_> {
             _ => subscription.dropped += 1,
         }
         let next = subscription.leave(xid, transaction.message_key.as_ref(), bytes);
+        subscription.in_outage &=
+            branch.status != BranchStatus::Finished && subscription.waiting() > 0;
         let next = next.and_then(|xid| state.transactions.get(xid));
         if let Some((xid, id)) = next.and_then(|next| Some((next.xid, next.delivery_to(name)?))) {
             self.order(xid, id);

@@ -30,11 +30,19 @@ impl Context<'_> {
             &reason,
             "dropping a message requires an operator name and a reason",
         )?;
+        let tolerates_outages = self.state.tolerates_outages();
         let delivery = self
             .known(xid)?
             .branch(branch)
             .filter(|found| found.mode == Mode::Message);
-        if delivery.ok_or(Rejection::BranchUnknown)?.status != BranchStatus::Stuck {
+        let delivery = delivery.ok_or(Rejection::BranchUnknown)?;
+        // In an outage it never gets stuck. An attempt in flight may still take effect, so the
+        // sender can be told to compensate only between attempts.
+        let is_failing = tolerates_outages
+            && delivery.status == BranchStatus::Finishing
+            && delivery.problem.is_some()
+            && (notice.is_none() || !delivery.is_ordered());
+        if delivery.status != BranchStatus::Stuck && !is_failing {
             return Err(Rejection::NotStuck);
         }
         if let Some(notice) = notice {

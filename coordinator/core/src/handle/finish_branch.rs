@@ -10,7 +10,7 @@ use crate::{
     effect::Effect,
     handle::Context,
     id::{BranchId, Xid},
-    limits::{MAX_PROBLEM_BYTES, MAX_RETRY_AFTER_MS, RETRY_BUDGET},
+    limits::{MAX_PROBLEM_BYTES, MAX_RETRY_AFTER_MS},
     reply::{Rejection, Reply},
     status::{BranchEvent, BranchStatus, Event},
 };
@@ -61,7 +61,7 @@ impl Context<'_> {
             Outcome::PreCommitted => self.branch_is_pre_committed(xid, id),
             Outcome::Failed(problem) if current => self.attempt_failed(xid, id, problem, 0),
             Outcome::Later(problem, ms) if current => self.attempt_failed(xid, id, problem, *ms),
-            Outcome::Unavailable(problem) if current => self.database_is_down(xid, id, problem),
+            Outcome::Unavailable(problem) if current => self.outage(xid, id, problem, 0),
             Outcome::Stuck(problem) | Outcome::Refused(problem) if current => {
                 self.attempt_is_stuck(xid, id, problem);
             }
@@ -86,11 +86,14 @@ impl Context<'_> {
         {
             return self.branch_is_finished(xid, id);
         }
+        let Some(budget) = self.retry_budget(xid, id) else {
+            return self.outage(xid, id, problem, after_ms);
+        };
         let Some(branch) = self.indexed(xid).branch_mut(id) else {
             return;
         };
         let failures = branch.count_failure();
-        if failures >= RETRY_BUDGET {
+        if failures >= budget {
             self.branch_is_stuck(xid, id, problem);
         } else {
             self.try_again(xid, id, failures, problem, after_ms);
@@ -98,13 +101,13 @@ impl Context<'_> {
     }
 
     /// Counted apart: an outage is nobody's fault and ends by itself.
-    pub(super) fn database_is_down(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
+    pub(super) fn outage(&mut self, xid: Xid, id: BranchId, problem: &Problem, after_ms: u32) {
         let Some(branch) = self.indexed(xid).branch_mut(id) else {
             return;
         };
         branch.outages = branch.outages.saturating_add(1);
         let outages = branch.outages;
-        self.try_again(xid, id, outages, problem, 0);
+        self.try_again(xid, id, outages, problem, after_ms);
     }
 
     /// The next attempt: when its time has come, and `after_ms` have passed.

@@ -34,6 +34,7 @@ impl Context<'_> {
             return Err(Rejection::ResourceNeeded { by });
         }
         self.state.databases.remove(name);
+        self.state.relayed.remove(name);
         self.state.actions.remove(name);
         Ok(())
     }

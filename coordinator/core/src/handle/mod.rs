@@ -14,6 +14,7 @@ mod commit;
 mod doom_branch;
 mod drop_message;
 mod end_lease;
+mod expect_relay;
 mod expire;
 mod finish_branch;
 mod forget_resource;
@@ -35,6 +36,7 @@ mod trace;
 mod withdraw_branch;
 
 // What several verbs share.
+mod configure_subscription;
 mod decide;
 mod deliver;
 mod known;

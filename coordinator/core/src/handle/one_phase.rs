@@ -119,7 +119,7 @@ impl Context<'_> {
                 self.try_to_end_again(xid, id, problem, 0);
             }
             Outcome::Later(problem, ms) => self.try_to_end_again(xid, id, problem, *ms),
-            Outcome::Unavailable(problem) => self.database_is_down(xid, id, problem),
+            Outcome::Unavailable(problem) => self.outage(xid, id, problem, 0),
         }
         Some(Ok(()))
     }

@@ -12,7 +12,7 @@ use crate::{
     id::{BranchId, Resource, Xid},
     limits::{
         MAX_MESSAGE_BYTES, MAX_MESSAGE_KEY_BYTES, MAX_WAITING_BYTES, MAX_WAITING_BYTES_IN_ALL,
-        MAX_WAITING_MESSAGES, MAX_WAITING_MESSAGES_IN_ALL,
+        MAX_WAITING_MESSAGES, MAX_WAITING_MESSAGES_IN_ALL, OVERFILL_MS,
     },
     mode::Mode,
     reply::{Rejection, Reply},
@@ -72,8 +72,9 @@ impl Context<'_> {
         };
         let bytes = message.payload.len() as u64;
         let full = |subscription: &Subscription| {
-            subscription.waiting.len() >= MAX_WAITING_MESSAGES
-                || subscription.waiting_bytes + bytes > MAX_WAITING_BYTES
+            let is_at_limit = subscription.waiting.len() >= MAX_WAITING_MESSAGES
+                || subscription.waiting_bytes + bytes > MAX_WAITING_BYTES;
+            is_at_limit && !(of_topic.len() > 1 && self.may_overfill(subscription))
         };
         if let Some((name, _)) = of_topic.iter().find(|(_, known)| full(known)) {
             let subscription = name.clone();
@@ -88,6 +89,19 @@ impl Context<'_> {
         self.state.has_room_for(more_bytes)?;
         self.has_room_for_transaction()?;
         Ok(of_topic.keys().cloned().collect())
+    }
+
+    /// A full subscription stops its whole topic, so operators first get time to react to the alert.
+    /// A quarter of the coordinator's room stays free for other topics.
+    fn may_overfill(&self, subscription: &Subscription) -> bool {
+        let all = &self.state.subscriptions;
+        let oldest = subscription
+            .oldest()
+            .and_then(|xid| self.state.transaction(xid));
+        self.state.tolerates_outages()
+            && oldest.is_some_and(|oldest| self.state.now.since(oldest.began_at) < OVERFILL_MS)
+            && all.waiting < MAX_WAITING_MESSAGES_IN_ALL / 4 * 3
+            && all.waiting_bytes < MAX_WAITING_BYTES_IN_ALL / 4 * 3
     }
 
     pub(super) fn next_xid(&mut self) -> Result<Xid, Rejection> {

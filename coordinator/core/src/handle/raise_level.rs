@@ -19,6 +19,11 @@ impl State {
         self.level >= 6
     }
 
+    /// Whether a subscriber's outage uses up no attempts, and may overfill its backlog for a while.
+    pub(crate) fn tolerates_outages(&self) -> bool {
+        self.level >= 7
+    }
+
     /// Whether called branches of TCC and XA are finished one at a time.
     pub(crate) fn calls_in_turn(&self) -> bool {
         self.level >= 6

@@ -116,7 +116,7 @@ impl Context<'_> {
             }
             Outcome::Unavailable(problem) => {
                 self.step_is_over(xid, id, StepOver::Unavailable);
-                self.database_is_down(xid, id, problem);
+                self.outage(xid, id, problem, 0);
             }
         }
         Some(Ok(()))

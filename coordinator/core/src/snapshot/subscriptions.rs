@@ -1,8 +1,10 @@
 //! Encodes and decodes subscriptions. Their backlogs are rebuilt from the transactions.
 
-use super::{WITH_URLS, sound};
+use super::{WITH_DELIVERY_SETTINGS, WITH_URLS, sound};
 use crate::{
-    codec::{DecodeError, Reader, Writer, get_worker},
+    codec::{
+        DecodeError, Reader, Writer, get_delivery_settings, get_worker, put_delivery_settings,
+    },
     id::Xid,
     reply::Decision,
     state::State,
@@ -20,6 +22,8 @@ pub(super) fn put_subscriptions(w: &mut Writer, subscriptions: &Subscriptions) {
         w.varint(subscription.delivered);
         w.varint(subscription.dropped);
         w.option(subscriptions.urls.get(name), |w, url| w.str(url));
+        put_delivery_settings(w, subscription.settings);
+        w.bool(subscription.in_outage);
     }
 }
 
@@ -33,7 +37,7 @@ pub(super) fn get_subscriptions(
     };
     let all = r.list(|r| {
         let (topic, name) = (r.shared_str()?, r.shared_str()?);
-        let subscription = Subscription {
+        let mut subscription = Subscription {
             delivered: r.varint()?,
             dropped: r.varint()?,
             ..Subscription::default()
@@ -42,6 +46,10 @@ pub(super) fn get_subscriptions(
             && let Some(url) = r.option(Reader::shared_str)?
         {
             subscriptions.urls.insert(name.clone(), url);
+        }
+        if version >= WITH_DELIVERY_SETTINGS {
+            subscription.settings = get_delivery_settings(r)?;
+            subscription.in_outage = r.bool()?;
         }
         Ok((topic, name, subscription))
     })?;

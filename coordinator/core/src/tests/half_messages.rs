@@ -40,6 +40,8 @@ fn one_that_gets_no_answer_is_stuck_and_kept() {
         w.pass(limits::BACKOFF_CAP_MS);
         assert_eq!(orders(&w.expire_now()), [(xid, 1, Action::Commit, attempt)]);
         w.finish(xid, ONLY, Outcome::Failed(problem("the store is silent")));
+        let confirmed = w.prepare_message(SHOP);
+        w.finish(confirmed, ONLY, Outcome::Finished);
     }
     w.pass(365 * 24 * 3_600_000);
     w.expire_now();

@@ -14,6 +14,7 @@ mod modes;
 mod named_locks;
 mod once;
 mod one_phase;
+mod outages;
 mod outside;
 mod phase_two;
 mod random;

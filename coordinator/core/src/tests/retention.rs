@@ -284,12 +284,24 @@ fn a_snapshot_of_version_10_is_read() {
         let register = w.registration(xid, "a", &[row]);
         w.owned(register);
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v10.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v10.bin");
+    assert_eq!(old[0], 10);
+    assert_eq!(State::from_snapshot(old), Ok(w.state));
+}
+
+#[test]
+fn a_snapshot_of_version_11_is_read() {
+    let mut w = super::messages::shop();
+    w.configure(4, 1_000, 3);
+    w.apply(Command::ExpectRelay("a".into()));
+    let failing = w.send(None);
+    w.fail(failing);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v11.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 10);
+    assert_eq!(old[0], 11);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

@@ -93,7 +93,7 @@ podSecurityContext:
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
-# For files that settings name, such as saga_callback_ca.
+# For files that settings name, such as saga_callback_ca and callback_credentials.
 extraVolumes: []
 extraVolumeMounts: []
 

@@ -1,7 +1,9 @@
-//! Identifies the peer of a connection and decides what it may do.
+//! Identifies the peer of a connection and decides what it may do, and identifies the coordinator to
+//! the services that it calls.
 
 mod caller;
 mod clients;
+mod services;
 mod tls;
 mod validity;
 
@@ -20,7 +22,7 @@ pub(crate) use self::{
     clients::Right,
     tls::{Shown, add_authorities},
 };
-use self::{clients::Clients, tls::Tls};
+use self::{clients::Clients, services::Services, tls::Tls};
 use crate::{
     Error, MemberName, ServerConfig,
     limits::{CERTIFICATE_NOTICE, FIRST_BYTES, RELOAD},
@@ -53,6 +55,7 @@ pub(crate) struct Access {
     tls: RwLock<Option<Tls>>,
     /// `None`: anybody may do anything.
     clients: RwLock<Option<Clients>>,
+    services: RwLock<Arc<Services>>,
     /// Why the files on disk are not the ones in effect.
     reload_failure: RwLock<Option<String>>,
     refusals: Throttle,
@@ -63,6 +66,7 @@ impl Access {
         Ok(Self {
             tls: RwLock::new(Tls::read(config)?),
             clients: RwLock::new(Clients::read(config)?),
+            services: RwLock::new(Services::read(config)?.into()),
             reload_failure: RwLock::default(),
             refusals: Throttle::default(),
         })
@@ -101,9 +105,16 @@ impl Access {
                 clients.replace_by(new);
             }
         });
-        let failure = clients.and(tls).err().map(|error| error.to_string());
+        let services = Services::read(config).map(|new| *self.services.write() = new.into());
+        let failure = clients
+            .and(tls)
+            .and(services)
+            .err()
+            .map(|error| error.to_string());
         if failure.is_none() {
-            tracing::info!("reloaded the certificates and the clients file");
+            tracing::info!(
+                "reloaded the certificates, the clients file and the callback credentials"
+            );
         }
         *self.reload_failure.write() = failure;
     }
@@ -140,6 +151,11 @@ impl Access {
         if let Some(total) = self.refusals.count() {
             tracing::warn!(peer = %who, reason, total, "refused a login");
         }
+    }
+
+    /// The credentials for callbacks.
+    pub(crate) fn services(&self) -> Arc<Services> {
+        Arc::clone(&self.services.read())
     }
 
     pub(crate) fn has_tls(&self) -> bool {
@@ -189,6 +205,7 @@ fn contents(config: &ServerConfig) -> Vec<Option<Vec<u8>>> {
         &config.tls_key,
         &config.tls_ca,
         &config.clients_file,
+        &config.callback_credentials,
     ];
     files
         .into_iter()

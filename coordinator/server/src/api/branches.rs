@@ -39,7 +39,7 @@ impl BranchesDoor {
     }
 }
 
-fn may_serve<T>(request: &Request<T>, resource: &str) -> Result<(), Status> {
+pub(super) fn may_serve<T>(request: &Request<T>, resource: &str) -> Result<(), Status> {
     Caller::of(request)
         .serves(resource)
         .map_err(|refusal| Status::permission_denied(refusal.message))

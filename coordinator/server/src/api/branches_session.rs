@@ -307,7 +307,10 @@ impl Reader {
                 let half = convert::messages::prepare(wire)?;
                 job(Command::PrepareMessage(half), BranchAsk::PrepareMessage)
             }
-            Some(Body::MessagesSeen(seen)) => self.messages_seen(hub, tag, seen).map(|()| None),
+            Some(Body::MessagesSeen(seen)) => {
+                let expect = self.messages_seen(hub, tag, seen)?;
+                Ok(expect.map(|command| Job::Command(command, ReplyTo::Nobody)))
+            }
             Some(Body::UndoMissing(missing)) => {
                 self.undo_missing(tag, missing);
                 Ok(None)
@@ -347,13 +350,15 @@ impl Reader {
         session.push(tag, branch_event::Body::UndoMissing(missing));
     }
 
+    /// Returns the command that makes later leaders expect these reports, if it is still needed.
     fn messages_seen(
         &self,
         hub: &ServerContext,
         tag: u64,
         seen: MessagesSeen,
-    ) -> Result<(), Box<Refusal>> {
-        self.resource(&seen.database)?;
+    ) -> Result<Option<Command>, Box<Refusal>> {
+        let database = self.resource(&seen.database)?;
+        let is_new = seen.needs_relay && !hub.state.read().relayed().contains(&database);
         hub.outboxes.note(seen);
         if tag != 0 {
             let oldest_ms = hub
@@ -362,7 +367,7 @@ impl Reader {
             self.session
                 .push(tag, branch_event::Body::Backlog(Backlog { oldest_ms }));
         }
-        Ok(())
+        Ok(is_new.then_some(Command::ExpectRelay(database)))
     }
 
     /// A question about transactions, answered once the state is known to be current: by a leader

@@ -6,8 +6,9 @@ use std::{net::IpAddr, sync::Arc};
 use accede_log::cluster::Member;
 use accede_proto::v1::{
     FILE_DESCRIPTORS, branches_server::BranchesServer, cluster_server::ClusterServer,
-    insight_server::InsightServer, locks_server::LocksServer, operator_server::OperatorServer,
-    refusal::Code, registry_server::RegistryServer, sequences_server::SequencesServer,
+    half_messages_server::HalfMessagesServer, insight_server::InsightServer,
+    locks_server::LocksServer, operator_server::OperatorServer, refusal::Code,
+    registry_server::RegistryServer, sequences_server::SequencesServer,
     transactions_server::TransactionsServer,
 };
 use axum::{
@@ -24,8 +25,8 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 use crate::{
     Error, access,
     api::{
-        branches::BranchesDoor, cluster::ClusterDoor, json, locks::LocksDoor,
-        operator::OperatorDoor, own_worker::OwnWorker, registry::RegistryDoor,
+        branches::BranchesDoor, cluster::ClusterDoor, half_messages::HalfMessagesService, json,
+        locks::LocksDoor, operator::OperatorDoor, own_worker::OwnWorker, registry::RegistryDoor,
         transactions::TransactionsDoor,
     },
     cluster::route,
@@ -70,6 +71,9 @@ pub(crate) async fn routes(
         .add_service(operator.max_decoding_message_size(MESSAGE_BYTES))
         .add_service(ClusterServer::new(ClusterDoor(Arc::clone(hub))))
         .add_service(InsightServer::new(OperatorDoor::new(Arc::clone(hub))))
+        .add_service(HalfMessagesServer::new(HalfMessagesService(Arc::clone(
+            hub,
+        ))))
         .add_service(LocksServer::new(locks.clone()))
         .add_service(SequencesServer::new(locks))
         .add_service(RegistryServer::new(RegistryDoor(Arc::clone(hub))))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use accede_core::{After, Branch, Saga, State, Transaction};
+use accede_proto::callback::shown;
 use accede_proto::v1::{
     BranchTimeline, ContendedRow, EffectiveSettings, Empty, GetTransactionRequest, Matches,
     Outboxes, Overview, PlannedStep, Search, Timeline, Viewer, Waits, insight_server::Insight,
@@ -16,7 +17,9 @@ use super::{
 };
 use crate::{
     access::{Caller, Right},
+    clock::millis,
     config::settings::TRACE_ID,
+    limits::RELAY_SILENCE,
     limits::{CONTENDED_ROWS, NAMED_PER_ROW, SCAN_CHUNK},
     wire::{convert, row_locks},
 };
@@ -59,9 +62,9 @@ impl Insight for OperatorDoor {
     }
 
     async fn list_outboxes(&self, _: Request<Empty>) -> Answer<Outboxes> {
-        Ok(Response::new(Outboxes {
-            outboxes: self.hub.outboxes.all(),
-        }))
+        let mut outboxes = self.hub.outbox_reports();
+        outboxes.retain(|seen| seen.oldest_ms > 0 || seen.silent_ms > millis(RELAY_SILENCE));
+        Ok(Response::new(Outboxes { outboxes }))
     }
 }
 
@@ -73,7 +76,7 @@ impl OperatorDoor {
             .flat_map(Saga::steps)
             .map(|step| PlannedStep {
                 name: step.name().to_owned(),
-                resource: step.resource().to_string(),
+                resource: shown(step.resource()).to_owned(),
                 after: step.after().iter().copied().map(u32::from).collect(),
                 branch: step.branch().map_or(0, |branch| branch.0),
             });

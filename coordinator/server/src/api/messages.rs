@@ -27,7 +27,7 @@ impl OperatorDoor {
             Walk::Up(None),
             |state, transaction| {
                 for branch in transaction.branches() {
-                    if wanted.stuck && !self.needs_person(transaction, branch) {
+                    if wanted.stuck && !self.needs_person(state, transaction, branch) {
                         continue;
                     }
                     let Some(message) = matching(wanted, branch) else {
@@ -51,10 +51,14 @@ impl OperatorDoor {
     }
 
     /// A question about a half message that nobody is there for needs one, too: to start the service.
-    fn needs_person(&self, transaction: &Transaction, branch: &Branch) -> bool {
+    fn needs_person(&self, state: &State, transaction: &Transaction, branch: &Branch) -> bool {
         let is_asked = transaction.name().starts_with(QUESTIONS) && branch.attempt().0 > 0;
         branch.status() == BranchStatus::Stuck
-            || (is_asked && self.hub.orders.of_resource(branch.resource()).0 == 0)
+            || (is_asked && !self.is_served(state, branch.resource()))
+    }
+
+    fn is_served(&self, state: &State, subscription: &str) -> bool {
+        state.url_of(subscription).is_some() || self.hub.orders.of_resource(subscription).0 > 0
     }
 
     fn waiting(&self, state: &State, transaction: &Transaction, branch: &Branch) -> WaitingMessage {
@@ -64,11 +68,10 @@ impl OperatorDoor {
             .and_then(|xid| state.transaction(xid));
         let earlier =
             earlier.and_then(|first| first.branches().iter().find(|b| b.resource() == name));
-        let is_served = state.url_of(name).is_some() || self.hub.orders.of_resource(name).0 > 0;
         let waits_for = match branch.status() {
             BranchStatus::Stuck => For::Person,
             _ if earlier.is_some() => For::EarlierOfKey,
-            _ if !is_served => For::Agent,
+            _ if !self.is_served(state, name) => For::Agent,
             _ if half => For::Confirmation,
             _ => For::Handler,
         };

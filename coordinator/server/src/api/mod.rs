@@ -4,6 +4,7 @@
 pub(crate) mod branches;
 mod branches_session;
 pub(crate) mod cluster;
+mod half_messages;
 pub(crate) mod http;
 mod insight;
 pub(crate) mod json;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use accede_core::{self as core, BranchId, Reply, State, Timestamp, Transaction, Walk, Xid};
+use accede_proto::callback::shown;
 use accede_proto::v1::{
     self, AttachedAgent, BranchDetail, CoordinatorStatus, ForgetResourceRequest,
     ForgetResourceResponse, GetStatusRequest, GetTransactionRequest, ListResourcesRequest,
@@ -235,7 +236,7 @@ impl OperatorDoor {
         let (agent, waits) = self.agent_of(xid, branch);
         BranchDetail {
             branch: branch.id().0,
-            resource: (**branch.resource()).to_owned(),
+            resource: shown(branch.resource()).to_owned(),
             mode: convert::mode(branch.mode()).into(),
             status: branch.status().as_str().to_owned(),
             row_locks: u32::try_from(branch.row_locks()).unwrap_or(u32::MAX),
@@ -408,6 +409,14 @@ impl Operator for OperatorDoor {
     ) -> Result<Response<v1::Empty>, Status> {
         self.add(request.into_inner()).await.map_err(refused)?;
         Ok(Response::new(v1::Empty {}))
+    }
+
+    async fn configure_subscription(
+        &self,
+        request: Request<v1::ConfigureSubscriptionRequest>,
+    ) -> Result<Response<v1::DeliverySettings>, Status> {
+        let settings = self.configure(request.into_inner()).await;
+        settings.map(Response::new).map_err(refused)
     }
 
     async fn list_messages(

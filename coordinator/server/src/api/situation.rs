@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use accede_core::{
     Action, Branch, BranchStatus, Mode, State, Transaction, Walk, Xid, limits::FAILED_REASON_BYTES,
 };
+use accede_proto::callback::shown;
 use accede_proto::v1::{Matches, Search, Situation, WaitsFor};
 
 use super::{
@@ -94,7 +95,7 @@ impl OperatorDoor {
                 || transaction
                     .branches()
                     .iter()
-                    .any(|branch| **branch.resource() == **resource)
+                    .any(|branch| shown(branch.resource()) == resource)
                 || state
                     .first_wait(transaction.xid())
                     .is_some_and(|(at, _)| **at == **resource))
@@ -123,7 +124,7 @@ impl OperatorDoor {
             let step = transaction
                 .saga()
                 .and_then(|saga| saga.step_of(branch.id()));
-            situation.resource = step.map_or(branch.resource().to_string(), |step| {
+            situation.resource = step.map_or(shown(branch.resource()).to_owned(), |step| {
                 format!("step {}", step.name())
             });
             situation.problem = branch

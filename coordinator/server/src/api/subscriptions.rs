@@ -2,10 +2,17 @@
 
 use std::{collections::HashMap, ops::ControlFlow, sync::Arc};
 
-use accede_core::{BranchStatus, Command, Reply, Resource, SubscribeUrl, Walk};
-use accede_proto::v1::{
-    AddSubscriptionRequest, ListSubscriptionsResponse, RemoveSubscriptionRequest,
-    RemoveSubscriptionResponse, SubscriptionUse,
+use accede_core::{
+    BranchStatus, Command, ConfigureSubscription, DeliverySettings, Rejection, Reply, Resource,
+    SubscribeUrl, Walk,
+};
+use accede_proto::{
+    callback,
+    message::QUESTIONS,
+    v1::{
+        self, AddSubscriptionRequest, ConfigureSubscriptionRequest, ListSubscriptionsResponse,
+        RemoveSubscriptionRequest, RemoveSubscriptionResponse, SubscriptionUse,
+    },
 };
 
 use super::{
@@ -55,8 +62,10 @@ impl OperatorDoor {
                     dropped: subscription.dropped(),
                     url: state
                         .url_of(name)
-                        .map(ToString::to_string)
+                        .map(|url| callback::shown(url).to_owned())
                         .unwrap_or_default(),
+                    settings: Some(convert::messages::settings(subscription.settings())),
+                    in_outage: subscription.in_outage(),
                 });
         ListSubscriptionsResponse {
             subscriptions: subscriptions.collect(),
@@ -69,6 +78,10 @@ impl OperatorDoor {
         let name = Arc::clone(&subscribe.name);
         let allowed = self.hub.callbacks.check(&wire.url);
         allowed.map_err(|why| refusal::invalid(format!("subscription {name:?} {why}")))?;
+        if subscribe.topic.starts_with(QUESTIONS) && wire.url.starts_with("grpc") {
+            let text = "the check-backs of half messages need an http or https URL";
+            return Err(Box::new(refusal::invalid(text)));
+        }
         tracing::info!(%name, topic = %subscribe.topic, "an operator requested to add a subscription");
         let _names = self.hub.names.lock().await;
         let command = Command::SubscribeUrl(SubscribeUrl {
@@ -78,6 +91,46 @@ impl OperatorDoor {
         self.hub
             .ask_for(command, (None, Some(&name)), names::done)
             .await
+    }
+
+    /// Changes the settings that are given, and returns all.
+    pub(super) async fn configure(
+        &self,
+        wire: ConfigureSubscriptionRequest,
+    ) -> Checked<v1::DeliverySettings> {
+        let name = convert::resource(&wire.name)?;
+        names::leads(&self.hub)?;
+        let _names = self.hub.names.lock().await;
+        let (old, has_url) = {
+            let state = self.hub.state.read();
+            let found = state.subscriptions().find(|(_, known, _)| **known == name);
+            let unknown =
+                || refusal::of_rejection(&Rejection::SubscriptionUnknown, None, Some(&name));
+            (
+                found.ok_or_else(unknown)?.2.settings(),
+                state.url_of(&name).is_some(),
+            )
+        };
+        if !has_url && wire.timeout_ms.is_some_and(|ms| ms > 0) {
+            return Err(Box::new(refusal::invalid(format!(
+                "agents serve subscription {name:?}, and they time their own handlers; set \
+                 AgentLimits::phase_two in that service"
+            ))));
+        }
+        let settings = DeliverySettings {
+            concurrency: wire.concurrency.unwrap_or(old.concurrency),
+            timeout_ms: wire.timeout_ms.unwrap_or(old.timeout_ms),
+            attempts: wire.attempts.unwrap_or(old.attempts),
+        };
+        tracing::info!(%name, ?settings, "an operator requested to configure a subscription");
+        let command = Command::ConfigureSubscription(ConfigureSubscription {
+            name: Arc::clone(&name),
+            settings,
+        });
+        self.hub
+            .ask_for(command, (None, Some(&name)), names::done)
+            .await?;
+        Ok(convert::messages::settings(settings))
     }
 
     /// Ends a subscription that no agent serves: one that does would recreate it.

@@ -82,6 +82,8 @@ pub struct ServerConfig {
     /// A PEM file of certificate authorities to trust for TLS callbacks, in addition to the
     /// system's.
     pub saga_callback_ca: Option<PathBuf>,
+    /// The file with signing secrets and fixed headers for callbacks.
+    pub callback_credentials: Option<PathBuf>,
     /// The address for Seata clients. `None` disables the listener.
     pub seata_listen: Option<SocketAddr>,
     /// The address for DTM SDKs that use HTTP. `None` disables the listener. Combine it with a long
@@ -133,6 +135,7 @@ impl ServerConfig {
             saga_callbacks: Vec::new(),
             saga_callbacks_strict: Vec::new(),
             saga_callback_ca: None,
+            callback_credentials: None,
             seata_listen: None,
             dtm_listen: None,
             dtm_grpc_listen: None,

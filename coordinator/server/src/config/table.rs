@@ -129,7 +129,7 @@ fn bare(text: &str) -> &str {
 }
 
 /// All settings.
-pub static SETTINGS: [Setting; 32] = [
+pub static SETTINGS: [Setting; 33] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -323,6 +323,13 @@ pub static SETTINGS: [Setting; 32] = [
         allowed: "a PEM file with certificates; empty: none",
         about: "Certificate authorities to trust for https and grpcs callbacks and trace collectors, \
          in addition to the system's. The file is read at startup.",
+        kind: Kind::Path,
+    },
+    Setting {
+        key: "callback_credentials",
+        flag: "callback-credentials",
+        allowed: "a TOML file with a [[service]] for each URL prefix; empty: none",
+        about: "Signing secrets and fixed headers for callbacks. The file is reloaded when it changes.",
         kind: Kind::Path,
     },
     Setting {

@@ -151,7 +151,7 @@ fn unknown_names_are_refused_with_the_nearest_one() {
         &text,
         &[
             "no setting server",
-            "valid names: advertise, archive, archive_bytes, clients_file, cluster_id, console",
+            "valid names: advertise, archive, archive_bytes, callback_credentials, clients_file",
         ],
     );
 }

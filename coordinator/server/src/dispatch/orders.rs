@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
 };
 
-use accede_core::{Attempt, BranchId, Epoch, Order, ProcessId, Resource, Xid};
+use accede_core::{Attempt, BranchId, Epoch, Mode, Order, ProcessId, Resource, Xid};
 use accede_proto::TraceContext;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -49,6 +49,8 @@ struct Table {
     unsent: HashMap<Resource, BTreeSet<Key>>,
     /// Shares the orders of lost agents out among the others.
     turn: usize,
+    /// The concurrency of the subscriptions that have one set.
+    windows: HashMap<Resource, usize>,
 }
 
 struct Agent {
@@ -102,6 +104,7 @@ impl Orders {
                 open: HashMap::new(),
                 unsent: HashMap::new(),
                 turn: 0,
+                windows: HashMap::new(),
             }),
         })
     }
@@ -180,15 +183,20 @@ impl Orders {
     }
 
     /// An order of the state machine; takes the place of an earlier one for the same branch.
+    /// `window`: for a message, the concurrency that is set for its subscription, or 0.
     pub(crate) fn open(
         &self,
         order: Order,
         application: Option<Arc<str>>,
         span: Option<TraceContext>,
+        window: u32,
     ) {
         let mut table = self.table.lock();
         let key = (order.xid, order.branch);
         table.close(key);
+        if order.mode == Mode::Message {
+            table.set_window(&order.resource, window);
+        }
         let since = clock::now();
         let (sent, span) = (None, span.map(Box::new));
         let is_repeat = order.attempt > Attempt(1);

@@ -33,7 +33,7 @@ pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
     };
     let right = match service {
         "Transactions" | "Locks" | "Sequences" => Right::Decide,
-        "Branches" => Right::Serve,
+        "Branches" | "HalfMessages" => Right::Serve,
         _ if reads => Right::View,
         _ => Right::Operate,
     };

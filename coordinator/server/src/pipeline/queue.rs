@@ -263,6 +263,8 @@ fn shed_from(command: &Command) -> Option<usize> {
         | Command::Subscribe(_)
         | Command::RemoveSubscription(_)
         | Command::SubscribeUrl(_)
+        | Command::ConfigureSubscription(_)
+        | Command::ExpectRelay(_)
         | Command::DropMessage(_)
         | Command::Trace(_)
         | Command::AmendBranch(_)

@@ -26,20 +26,47 @@ pub(crate) struct Outboxes(Mutex<BTreeMap<String, (Instant, MessagesSeen)>>);
 impl Outboxes {
     pub(crate) fn note(&self, seen: MessagesSeen) {
         let mut all = self.0.lock();
-        all.retain(|database, (at, _)| *database != seen.database && is_fresh(*at));
-        if seen.oldest_ms > 0 && all.len() < OUTBOX_REPORTS {
+        all.remove(&seen.database);
+        if all.len() == OUTBOX_REPORTS {
+            all.retain(|_, (at, _)| is_fresh(*at));
+        }
+        if all.len() < OUTBOX_REPORTS {
             all.insert(seen.database.clone(), (clock::now(), seen));
         }
     }
 
+    /// The databases that have pending messages or need a relay. Silence counts from `leads_since` at
+    /// the earliest, because the relays reported to another leader before.
+    pub(crate) fn all(&self, state: &State, leads_since: Instant) -> Vec<MessagesSeen> {
+        let mut all: BTreeMap<_, _> = self
+            .pending()
+            .into_iter()
+            .map(|seen| (seen.database.clone(), seen))
+            .collect();
+        let reports = self.0.lock();
+        for database in state.relayed() {
+            let heard = reports
+                .get(&**database)
+                .map_or(leads_since, |(at, _)| leads_since.max(*at));
+            let seen = all.entry(database.to_string()).or_default();
+            seen.database = database.to_string();
+            seen.needs_relay = true;
+            seen.silent_ms = clock::millis(clock::now() - heard);
+        }
+        all.into_values().collect()
+    }
+
     /// The messages of a relay that has fallen silent go on growing older, so that the alert comes.
-    pub(crate) fn all(&self) -> Vec<MessagesSeen> {
+    fn pending(&self) -> Vec<MessagesSeen> {
         let all = self.0.lock();
-        let fresh = all.values().filter(|(at, _)| is_fresh(*at));
+        let fresh = all
+            .values()
+            .filter(|(at, seen)| seen.oldest_ms > 0 && is_fresh(*at));
         let aged = fresh.map(|(at, seen)| MessagesSeen {
             oldest_ms: seen
                 .oldest_ms
                 .saturating_add(clock::millis(clock::now() - *at)),
+            silent_ms: 0,
             ..seen.clone()
         });
         aged.collect()
@@ -50,7 +77,7 @@ impl Outboxes {
         let here = state
             .subscriptions()
             .map(|(_, _, subscription)| oldest_ms(state, subscription, now));
-        let there = self.all().into_iter().map(|seen| seen.oldest_ms);
+        let there = self.pending().into_iter().map(|seen| seen.oldest_ms);
         here.chain(there).max().unwrap_or_default()
     }
 }

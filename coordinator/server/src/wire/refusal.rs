@@ -276,12 +276,14 @@ pub(crate) fn of_rejection(
         ),
         Rejection::NotStuck => (
             Code::BranchState,
-            format!("{it}: there is nothing stuck to repair"),
+            format!(
+                "{it}: there is nothing stuck to repair; if an attempt is in flight, try again after it"
+            ),
         ),
         Rejection::NobodyListens { topic } if topic.starts_with(QUESTIONS) => (
             Code::ResourceUnknown,
             format!(
-                "no service resolves half messages for {:?}; start one before sending any half message",
+                "no service resolves half messages for {:?}; start one, or subscribe a URL to {topic:?}",
                 &topic[QUESTIONS.len()..]
             ),
         ),

@@ -5,6 +5,7 @@ mod on_kafka;
 mod on_nats;
 mod on_rabbitmq;
 mod on_redis;
+mod over_tls;
 
 use std::{
     ops::RangeInclusive,

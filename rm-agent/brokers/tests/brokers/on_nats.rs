@@ -5,7 +5,7 @@ use async_nats::jetstream::{
 
 use super::*;
 
-fn stream() -> Config {
+pub(super) fn stream() -> Config {
     Config {
         name: "SHOP".to_owned(),
         subjects: vec!["order.*".to_owned()],

@@ -1,6 +1,6 @@
 use super::*;
 
-async fn say(url: &str, words: &str) -> Result<()> {
+pub(super) async fn say(url: &str, words: &str) -> Result<()> {
     let mut command = redis::Cmd::new();
     command.arg(words.split(' ').collect::<Vec<_>>());
     let client = redis::Client::open(url)?;

@@ -1,6 +1,9 @@
 //! Periodic tasks: reports a database's message backlog to the coordinator, and purges its inbox.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use accede_proto::v1::MessagesSeen;
 use tokio::time::sleep;
@@ -25,7 +28,7 @@ pub(super) async fn run(
     loop {
         sleep(BACKLOG_LOOK).await;
         attached(&resource).await;
-        match report(&resource.name, &*tables, &coordinator).await {
+        match report(&resource, &*tables, &coordinator).await {
             Ok(oldest) if forget_at <= clock::now() => {
                 // Whatever still waits somewhere may be a repeat.
                 if let Err(reason) = tables.forget_received(INBOX_RETENTION + oldest).await {
@@ -42,14 +45,16 @@ pub(super) async fn run(
 }
 
 async fn report(
-    database: &str,
+    database: &Resource,
     tables: &dyn MessageTables,
     coordinator: &Coordinator,
 ) -> Result<Duration, Trouble> {
     let (unsent, unsent_for) = tables.backlog("accede_outbox", BACKLOG_LOOK).await?;
     let (parked, parked_for) = tables.backlog("accede_parked", Duration::ZERO).await?;
     let seen = MessagesSeen {
-        database: database.to_owned(),
+        database: database.name.to_string(),
+        needs_relay: database.needs_relay.load(Ordering::Relaxed),
+        silent_ms: 0,
         unsent,
         parked,
         oldest_ms: unsent_for.max(parked_for).as_millis() as u64,

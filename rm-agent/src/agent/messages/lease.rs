@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tokio::time::timeout;
+
 use crate::{
     agent::limits::RELAY_TERM,
     clock,
@@ -45,11 +47,13 @@ impl Lease {
 
     /// Whoever is next need not wait for the end of its time.
     pub(super) async fn hand_over(&mut self) {
+        // The lease expires anyway, so a silent database is not waited for.
+        let release = timeout(
+            RELAY_TERM / 3,
+            self.tables.apply_for_lease(&self.applicant, Duration::ZERO),
+        );
         if self.until.take().is_some()
-            && let Err(reason) = self
-                .tables
-                .apply_for_lease(&self.applicant, Duration::ZERO)
-                .await
+            && let Ok(Err(reason)) = release.await
         {
             tracing::debug!(applicant = ?self.applicant, %reason, "could not release a lease");
         }

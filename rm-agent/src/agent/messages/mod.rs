@@ -8,7 +8,7 @@ mod lease;
 mod reader;
 mod relay;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use accede_brokers::{Broker, Error as BrokerError};
 use futures_util::future::{join_all, join3};
@@ -37,6 +37,8 @@ pub(super) struct Messaging {
     pub(super) broker: Option<Broker>,
     pub(super) databases: Vec<(Arc<Resource>, Arc<dyn MessageTables>)>,
     pub(super) readers: Vec<Reader>,
+    /// The databases are known to send messages, even before the first one.
+    pub(super) needs_relay: bool,
 }
 
 impl Messaging {
@@ -72,7 +74,10 @@ impl Messaging {
     /// `agent`: the name that operators see.
     pub(super) fn start(self, agent: &str, tracker: &TaskTracker, stop: &CancellationToken) {
         for (resource, tables) in self.databases {
-            let (database, coordinator) = (Arc::clone(&resource.name), self.coordinator.clone());
+            let (database, coordinator) = (Arc::clone(&resource), self.coordinator.clone());
+            resource
+                .needs_relay
+                .store(self.needs_relay, Ordering::Relaxed);
             let chores = chores::run(
                 Arc::clone(&resource),
                 Arc::clone(&tables),

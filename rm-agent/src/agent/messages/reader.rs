@@ -1,7 +1,15 @@
 //! Reads a subscription from a broker. A message is acknowledged once it has taken effect or is
 //! parked in the subscriber's database, so a failing message blocks only its own key.
 
-use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use accede_brokers::{Broker, Receiver, in_time};
 use accede_core::limits::{BACKOFF_CAP_MS, BACKOFF_FIRST_MS, RETRY_BUDGET};
@@ -15,7 +23,7 @@ use super::{Trouble, lease::Lease};
 use crate::{
     agent::{
         Receive,
-        limits::{RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_PAUSE},
+        limits::{PARKED_OUTAGE_PAUSE, RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_PAUSE},
         phase_two::handled_within,
     },
     clock,
@@ -38,6 +46,8 @@ pub(in crate::agent) struct Reader {
     pub(in crate::agent) room: Arc<Semaphore>,
     /// How long a handler may take.
     pub(in crate::agent) limit: Duration,
+    /// A message has begun to fail since the last one was handled; the coordinator has the same rule.
+    pub(in crate::agent) in_outage: AtomicBool,
 }
 
 impl Reader {
@@ -207,17 +217,24 @@ impl Reader {
     async fn attempt(&self, message: &MessageDelivery, failures: u32) -> Result<(), Setback> {
         let payload = message.encode_to_vec();
         let handled = handled_within(self.limit, self.receive.receive(None, &payload)).await;
-        handled.map_err(|error| {
-            tracing::warn!(subscription = self.subscription, id = message.id(), %error, "a message is parked");
-            setback(error, failures)
-        })
+        let Err(error) = handled else {
+            self.in_outage.store(false, Ordering::Relaxed);
+            return Ok(());
+        };
+        tracing::warn!(subscription = self.subscription, id = message.id(), %error, "a message is parked");
+        let begins = failures == 0 && matches!(error, PhaseTwoError::Failed { .. });
+        let in_outage = self.in_outage.fetch_or(begins, Ordering::Relaxed);
+        Err(setback(error, failures, in_outage && !begins))
     }
 }
 
 /// By the budget and the pauses that the coordinator has for its own deliveries.
-fn setback(error: PhaseTwoError, before: u32) -> Setback {
+fn setback(error: PhaseTwoError, before: u32, in_outage: bool) -> Setback {
     let (failures, problem, pause) = match error {
         PhaseTwoError::Unavailable { reason } => (before, reason, Some(RELAY_PAUSE)),
+        PhaseTwoError::Failed { reason } if in_outage => {
+            (before, reason, Some(PARKED_OUTAGE_PAUSE))
+        }
         PhaseTwoError::Failed { reason } if before + 1 < RETRY_BUDGET => {
             let pause = (BACKOFF_FIRST_MS << before).min(BACKOFF_CAP_MS);
             (before + 1, reason, Some(Duration::from_millis(pause)))
@@ -245,6 +262,7 @@ mod tests {
                     reason: String::new(),
                 },
                 before,
+                false,
             )
             .pause
             .map(|pause| pause.as_millis())
@@ -258,7 +276,14 @@ mod tests {
                 reason: String::new(),
             },
             15,
+            false,
         );
         assert_eq!((outage.failures, outage.pause), (15, Some(RELAY_PAUSE)));
+        let reason = String::new();
+        let all_fail = setback(PhaseTwoError::Failed { reason }, 15, true);
+        assert_eq!(
+            (all_fail.failures, all_fail.pause),
+            (15, Some(PARKED_OUTAGE_PAUSE))
+        );
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -23,10 +23,12 @@ use crate::{
         RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_LEAVING, RELAY_NO_TABLE, RELAY_PAUSE,
         RELAY_QUICK_LOOK, RELAY_THOROUGH,
     },
-    clock, message,
+    agent::resource::Resource,
+    clock,
     store::tables::messages::{
         MessageTables, RowKey,
         lease::Applicant,
+        no_table,
         outbox::{Fate, Waiting},
     },
 };
@@ -52,7 +54,7 @@ pub(super) fn line(message: &OutgoingMessage) -> Option<Line> {
 }
 
 pub(super) struct Relay {
-    database: Arc<str>,
+    database: Arc<Resource>,
     tables: Arc<dyn MessageTables>,
     transport: Box<dyn Transport>,
     lease: Lease,
@@ -87,7 +89,7 @@ struct Pass {
 
 impl Relay {
     pub(super) fn new(
-        database: Arc<str>,
+        database: Arc<Resource>,
         tables: Arc<dyn MessageTables>,
         transport: Box<dyn Transport>,
         agent: &str,
@@ -115,7 +117,13 @@ impl Relay {
 
     async fn keep_sending(&mut self) {
         // People make the table when they need it.
-        while !matches!(self.tables.has("accede_outbox").await, Ok(true)) {
+        loop {
+            let problem = match self.tables.has("accede_outbox").await {
+                Ok(true) => break,
+                Ok(false) => no_table("accede_outbox").to_string(),
+                Err(error) => error.to_string(),
+            };
+            *self.database.relay_problem.lock() = Some(problem);
             sleep(RELAY_NO_TABLE).await;
         }
         let mut pause = RELAY_IDLE_FIRST;
@@ -123,14 +131,10 @@ impl Relay {
             let ready = self.transport.ready(&mut self.lease).await;
             let begun = clock::now();
             let passed = match ready {
-                Ok(())
-                    if pause == RELAY_IDLE_LONGEST && self.tables.is_empty().await == Ok(true) =>
-                {
-                    Ok(Passed::Nothing)
-                }
-                Ok(()) => self.pass().await,
+                Ok(()) => self.look(pause == RELAY_IDLE_LONGEST).await,
                 Err(reason) => Err(reason),
             };
+            *self.database.relay_problem.lock() = passed.as_ref().err().map(ToString::to_string);
             match passed {
                 Ok(Passed::Moved) => pause = RELAY_IDLE_FIRST,
                 Ok(Passed::NotMine) => sleep(RELAY_IDLE_LONGEST).await,
@@ -146,13 +150,20 @@ impl Relay {
                     };
                 }
                 Err(reason) => {
-                    tracing::warn!(resource = %self.database, %reason, "could not send messages; will retry");
+                    tracing::warn!(resource = %self.database.name, %reason, "could not send messages; will retry");
                     // The trouble may be this agent's alone.
                     self.lease.hand_over().await;
                     sleep(RELAY_PAUSE).await;
                 }
             }
         }
+    }
+
+    async fn look(&mut self, is_idle: bool) -> Result<Passed, Trouble> {
+        if is_idle && self.tables.is_empty().await? {
+            return Ok(Passed::Nothing);
+        }
+        self.pass().await
     }
 
     /// Goes through the table from its beginning, and no further than it reached when the pass began.
@@ -175,6 +186,7 @@ impl Relay {
         let end = page.first().and_then(|first| first.newest.clone());
         let mut passed = Passed::Nothing;
         while let Some(last) = page.last().map(|last| last.row.id) {
+            self.database.needs_relay.store(true, Ordering::Relaxed);
             if !self.lease.is_mine().await? {
                 passed = Passed::NotMine;
                 break;
@@ -243,8 +255,8 @@ impl Relay {
                 || pass.closed.contains(&waiting.message.topic)
             {
                 pass.held.extend(line);
-            } else if let Err(problem) = check(&waiting.message) {
-                self.set_aside(&waiting.row, &problem).await?;
+            } else if let Some(defect) = &waiting.defect {
+                self.set_aside(&waiting.row, defect).await?;
                 pass.held.extend(line);
             } else {
                 bytes += waiting.message.encoded_len();
@@ -286,7 +298,7 @@ impl Relay {
 
     async fn set_aside(&mut self, row: &RowKey, reason: &str) -> Result<(), Trouble> {
         tracing::error!(
-            resource = %self.database,
+            resource = %self.database.name,
             row = row.id,
             reason,
             "a message can never be sent as it is, and blocks later messages with its key; \
@@ -304,25 +316,11 @@ impl Relay {
         let again = clock::now() + pause;
         if self.closed.insert(topic.to_owned(), again).is_none() {
             tracing::warn!(
-                resource = %self.database,
+                resource = %self.database.name,
                 topic,
                 reason = refused.reason,
                 "a topic's messages are currently refused; they stay in accede_outbox"
             );
         }
     }
-}
-
-/// Plain SQL can write what `publish` would refuse.
-fn check(message: &OutgoingMessage) -> Result<(), String> {
-    if message.message_id.is_empty() {
-        return Err("its message_id is not a UUID".to_owned());
-    }
-    let checked = message::check(
-        &message.topic,
-        message.key.as_deref(),
-        &message.headers,
-        &message.body,
-    );
-    checked.map_err(|error| error.to_string())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, MySql, MySqlPool, mysql::MySqlRow};
+use sqlx::{MySql, MySqlPool, mysql::MySqlRow};
 
 use super::{
     AtPool,
@@ -22,7 +22,7 @@ use crate::{
         phase_two::finish::{BranchKey, PhaseTwoError},
         tables::{
             messages::RowKey,
-            own_tables::{Begun, Opened, OwnTables, hex},
+            own_tables::{Begun, Opened, OwnTables, hex, look_remotely},
         },
         transaction::outcome::NotCommitted,
     },
@@ -153,7 +153,7 @@ impl OwnTables for MySql {
     }
 
     fn look(pool: &MySqlPool, text: String) -> BoxFuture<'_, Result<Vec<MySqlRow>, sqlx::Error>> {
-        Box::pin(sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(pool))
+        Box::pin(look_remotely(pool, text))
     }
 
     fn finish_returning(

@@ -27,6 +27,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/mariadb/0005_accede_lease.sql"),
     "\n",
     include_str!("../../../migrations/mariadb/0006_accede_position.sql"),
+    "\n",
+    include_str!("../../../migrations/mariadb/0007_accede_outbox_checks.sql"),
 );
 
 async fn connect(url: &str) -> Result<MySqlPool, Error> {

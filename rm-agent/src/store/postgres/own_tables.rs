@@ -24,7 +24,7 @@ use crate::{
         phase_two::finish::{BranchKey, PhaseTwoError},
         tables::{
             messages::{RowKey, outbox::NewRow},
-            own_tables::{Begun, Opened, OwnTables, hex},
+            own_tables::{Begun, Opened, OwnTables, answered, hex, look_remotely},
         },
         transaction::outcome::NotCommitted,
     },
@@ -57,7 +57,17 @@ impl OwnTables for Postgres {
     }
 
     fn age_ms(column: &str) -> String {
-        format!("greatest(0, extract(epoch FROM clock_timestamp() - {column}) * 1000)::bigint")
+        format!(
+            "CASE WHEN isfinite({column}) \
+             THEN greatest(0, extract(epoch FROM clock_timestamp() - {column}) * 1000)::bigint END"
+        )
+    }
+
+    /// A database in SQL_ASCII holds any bytes, and fails the statement if they are not UTF-8.
+    fn as_bytes(text: &str) -> String {
+        format!(
+            "convert_to({text}, CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END)"
+        )
     }
 
     fn is_older(column: &str, age: Duration) -> String {
@@ -116,8 +126,7 @@ impl OwnTables for Postgres {
     }
 
     fn look(pool: &PgPool, text: String) -> BoxFuture<'_, Result<Vec<PgRow>, sqlx::Error>> {
-        let text = AssertSqlSafe(format!("{}; {text}", *TO_FINISH));
-        Box::pin(sqlx::raw_sql(text).fetch_all(pool))
+        Box::pin(look_remotely(pool, format!("{}; {text}", *TO_FINISH)))
     }
 
     fn finish_returning(
@@ -128,7 +137,7 @@ impl OwnTables for Postgres {
         Box::pin(async move {
             let mut held = PooledConnection::new(pool.phase_two().acquire().await?);
             held.soil();
-            let rows = sqlx::raw_sql(text).fetch_all(held.get()).await;
+            let rows = answered(sqlx::raw_sql(text).fetch_all(held.get())).await;
             let rows = rows.map_err(|error| phase_two::failure(&error));
             match &rows {
                 Ok(_) => held.clean(),

@@ -5,7 +5,7 @@ mod roles;
 use sqlx::{PgPool, postgres::PgConnectOptions};
 
 pub(crate) use super::capture::install::migration as print_capture;
-use super::{capture::install, plan::Planner, start_check};
+use super::{capture::install, plan::Planner, pooler::BEGIN_AFRESH, start_check};
 use crate::{
     error::Error,
     schema::{Captured, OtherRole, TableSupport},
@@ -28,12 +28,14 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/postgres/0005_accede_lease.sql"),
     "\n",
     include_str!("../../../migrations/postgres/0006_accede_position.sql"),
+    "\n",
+    include_str!("../../../migrations/postgres/0007_accede_outbox_checks.sql"),
 );
 
 async fn connect(url: &str) -> Result<PgPool, Error> {
     let options: PgConnectOptions = url::read(url).map_err(Error::Configuration)?;
-    // Poolers refuse it, and no such number is read here.
-    let options = options.extra_float_digits(None);
+    // Poolers refuse the setting, and may know nothing of prepared statements.
+    let options = options.extra_float_digits(None).statement_cache_capacity(0);
     url::connect(url, options).await
 }
 
@@ -94,7 +96,17 @@ pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     for samples in tables {
         let mut planned = Vec::new();
         for sql in &samples.statements {
+            // Behind a pooler, only a transaction keeps its session.
+            let failed = || Error::database("planning a statement");
+            sqlx::raw_sql(BEGIN_AFRESH)
+                .execute(&mut *connection)
+                .await
+                .map_err(failed())?;
             planned.push(planner.plan(sql, &mut connection).await.map(drop));
+            sqlx::raw_sql("ROLLBACK")
+                .execute(&mut *connection)
+                .await
+                .map_err(failed())?;
         }
         all.push(samples.judge(planned)?);
     }

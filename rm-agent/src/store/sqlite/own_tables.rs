@@ -46,7 +46,7 @@ impl OwnTables for Sqlite {
     }
 
     fn age_ms(column: &str) -> String {
-        format!("MAX(0, {NOW} - {column})")
+        format!("CASE WHEN {column} >= 0 THEN MAX(0, {NOW} - {column}) END")
     }
 
     fn is_older(column: &str, age: Duration) -> String {

@@ -28,6 +28,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/sqlite/0005_accede_lease.sql"),
     "\n",
     include_str!("../../../migrations/sqlite/0006_accede_position.sql"),
+    "\n",
+    include_str!("../../../migrations/sqlite/0007_accede_outbox_checks.sql"),
 );
 
 /// Whether an older version made the table of fences, without a column that is needed now. SQLite

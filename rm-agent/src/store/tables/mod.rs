@@ -3,4 +3,4 @@
 pub(crate) mod fence;
 pub(crate) mod lease;
 pub(crate) mod messages;
-pub(super) mod own_tables;
+pub(crate) mod own_tables;

@@ -19,7 +19,7 @@ use crate::store::{
     pool::{AtPool, connection::PooledConnection},
     transaction::outcome::NotCommitted,
 };
-use crate::{at::names::HOW_TO_PUBLISH, error::Error, message::Message};
+use crate::{at::names::HOW_TO_PUBLISH, error::Error, limits::DATABASE_SILENCE, message::Message};
 
 /// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
 /// and `accede_answer`: what a branch notes there is taken back when it is undone.
@@ -98,7 +98,12 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// Bytes in a statement.
     fn bytes(bytes: &[u8]) -> String;
 
-    /// How many milliseconds ago the time in this column was.
+    /// A text in a form that can be read as bytes, even if it is not valid UTF-8.
+    fn as_bytes(text: &str) -> String {
+        text.to_owned()
+    }
+
+    /// How many milliseconds ago the time in this column was; NULL if it is not a valid time.
     fn age_ms(column: &str) -> String;
 
     /// Whether the time in this column was at least so long ago.
@@ -254,6 +259,33 @@ pub(in crate::store) trait OwnTables: Dialect {
             other => other,
         }
     }
+}
+
+/// Gives up on a database that does not respond. The connection must be closed afterwards.
+pub(crate) async fn answered<T>(
+    work: impl Future<Output = Result<T, sqlx::Error>>,
+) -> Result<T, sqlx::Error> {
+    tokio::time::timeout(DATABASE_SILENCE, work)
+        .await
+        .unwrap_or_else(|_| {
+            let text = format!("the database did not respond within {DATABASE_SILENCE:?}");
+            Err(std::io::Error::new(std::io::ErrorKind::TimedOut, text).into())
+        })
+}
+
+/// [`OwnTables::look`] across a network. A connection that is silent never returns to the pool,
+/// which would wait for it without a timeout.
+pub(in crate::store) async fn look_remotely<DB: Dialect>(
+    pool: &Pool<DB>,
+    text: String,
+) -> Result<Vec<DB::Row>, sqlx::Error> {
+    let mut held = PooledConnection::new(pool.acquire().await?);
+    held.soil();
+    let rows = answered(DB::ask(held.get(), text)).await;
+    if matches!(rows, Ok(_) | Err(sqlx::Error::Database(_))) {
+        held.clean();
+    }
+    rows
 }
 
 /// Digits of bytes.

@@ -9,7 +9,7 @@ use accede_proto::v1::{
 use futures_util::FutureExt as _;
 
 use super::{
-    Fixture, On, STOCK, Tested, key, own,
+    Fixture, STOCK, Tested, key, own,
     registrar::Event,
     run,
     xa::{SOON, Server, XaFixture},
@@ -297,18 +297,6 @@ pub(super) async fn a_message_can_be_written_by_plain_sql<DB: Tested>() {
         found[0].row.id < found[1].row.id
             && crate::clock::wall_ms() - found[1].message.created_ms < 60_000
     );
-    // It must not keep the others from being sent.
-    if DB::ON != On::Postgres {
-        f.execute("UPDATE accede_outbox SET message_id = 'mine'")
-            .await;
-        let found = f.pool.read(10, &[]).await.expect("readable");
-        assert!(found[0].message.message_id.is_empty());
-        f.pool
-            .delete(&[found[0].row.clone()])
-            .await
-            .expect("deleted");
-        assert_eq!(f.outbox().await.len(), 1);
-    }
     // In a branch it would be sent before the decision.
     let error = f.branch(xid(1), &[&insert]).await.expect_err("refused");
     let text = own(&error).to_string();

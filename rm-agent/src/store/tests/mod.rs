@@ -22,6 +22,7 @@ mod leases;
 mod lending;
 mod messages;
 mod narrow;
+mod outbox_rows;
 mod pairs;
 pub(super) mod proof;
 pub(super) mod proxy;
@@ -123,6 +124,10 @@ macro_rules! everywhere {
                 one_at_a_time_sends,
                 operators_see_and_drop_messages,
                 a_message_that_was_taken_back_goes_with_its_marker,
+            }
+            outbox_rows {
+                the_table_refuses_what_cannot_be_sent,
+                an_older_table_migrates_and_its_bad_rows_stop_no_others,
             }
             receiving {
                 a_position_is_stored_for_each_subscription,

@@ -69,7 +69,7 @@ pub(super) async fn an_agent_sends_what_was_written<DB: Tested>() {
         let message = Message::new(topic, body).key(&body[..1]);
         tx.publish(message).await.expect("written");
     }
-    tx.publish(Message::new("letter", "free"))
+    tx.publish(Message::new("letter", "free").key("f"))
         .await
         .expect("written");
     tx.commit().await.expect("commits");

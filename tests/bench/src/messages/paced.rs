@@ -81,7 +81,7 @@ async fn measure(
                             .execute(&mut *connection)
                             .await?;
                     }
-                    _ => place.change(Some(body::written(start))).await?,
+                    _ => place.change(Some(body::written(start)), false).await?,
                 }
             }
             anyhow::Ok(())

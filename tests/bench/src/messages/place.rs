@@ -66,12 +66,13 @@ impl Place {
         sqlx::query(release).execute(&self.plain).await.map(drop)
     }
 
-    /// Fills the table with this many messages.
-    pub(super) async fn fill(&self, messages: u64) -> sqlx::Result<()> {
+    /// Fills the table with this many messages, behind `unheard` ones that nobody subscribes to.
+    pub(super) async fn fill(&self, unheard: u64, messages: u64) -> sqlx::Result<()> {
         let fill = format!(
             "TRUNCATE accede_outbox;
              INSERT INTO accede_outbox (topic, body)
-                 SELECT '{TOPIC}', decode(repeat('00', {}), 'hex') FROM generate_series(1, {messages});
+                 SELECT CASE WHEN n > {unheard} THEN '{TOPIC}' ELSE 'unheard' END, decode(repeat('00', {}), 'hex')
+                 FROM generate_series(1, {unheard} + {messages}) n;
              VACUUM ANALYZE accede_outbox",
             body::BYTES
         );
@@ -101,13 +102,20 @@ impl Place {
     }
 
     /// One local transaction that changes a row, and perhaps tells of it.
-    pub(super) async fn change(&self, tells: Option<Vec<u8>>) -> sqlx::Result<()> {
+    pub(super) async fn change(&self, tells: Option<Vec<u8>>, has_key: bool) -> sqlx::Result<()> {
         let mut tx = self.pool.begin().await?;
         let change = "UPDATE stock SET count = count - 1 WHERE product = $1";
-        let change = sqlx::query(change).bind(rand::random_range(1..=ROWS));
+        let product = rand::random_range(1..=ROWS);
+        let change = sqlx::query(change).bind(product);
         change.execute(&mut tx).await?;
         if let Some(body) = tells {
-            tx.publish(Message::new(TOPIC, body)).await?;
+            let message = Message::new(TOPIC, body);
+            tx.publish(if has_key {
+                message.key(product)
+            } else {
+                message
+            })
+            .await?;
         }
         tx.commit().await
     }

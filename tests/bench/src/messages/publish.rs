@@ -19,6 +19,7 @@ const TURN: Duration = Duration::from_millis(250);
 pub(super) async fn rows(
     options: &Options,
     accede: &Path,
+    workload: Workload,
     gate: &mut Gate,
 ) -> anyhow::Result<Vec<Figures>> {
     let place = Arc::new(Place::start(accede).await?);
@@ -27,7 +28,7 @@ pub(super) async fn rows(
         let (mut with, mut without) = (Vec::new(), Vec::new());
         for round in 1..=options.rounds {
             let noisy = gate.wait().await?;
-            let [plain, telling] = measure(&place, options, tasks).await?;
+            let [plain, telling] = measure(&place, options, tasks, workload).await?;
             progress(format!(
                 "publish, concurrency {tasks}, round {round} of {}: {telling:.0}/s with a \
                  message, {plain:.0}/s without",
@@ -38,7 +39,7 @@ pub(super) async fn rows(
             }
         }
         rows.push(Figures::compared(
-            Workload::Publish,
+            workload,
             tasks.into(),
             median(with),
             median(without),
@@ -51,24 +52,41 @@ pub(super) async fn rows(
 }
 
 /// Local transactions per second, without a message and with one.
-async fn measure(place: &Arc<Place>, options: &Options, tasks: u32) -> anyhow::Result<[f64; 2]> {
+async fn measure(
+    place: &Arc<Place>,
+    options: &Options,
+    tasks: u32,
+    workload: Workload,
+) -> anyhow::Result<[f64; 2]> {
     let tidy = "TRUNCATE accede_outbox; VACUUM stock; CHECKPOINT";
     place.run(tidy).await?;
-    load(place, WARM_UP, tasks, true).await?;
+    load(place, WARM_UP, tasks, Some(workload)).await?;
     let (turns, mut means) = (options.time().div_duration_f64(TURN), [0.0; 2]);
     for _ in 0..turns as u32 {
-        for (mean, tells) in means.iter_mut().zip([false, true]) {
+        for (mean, tells) in means.iter_mut().zip([None, Some(workload)]) {
             *mean += load(place, TURN, tasks, tells).await? / turns;
         }
     }
     Ok(means)
 }
 
-async fn load(place: &Arc<Place>, time: Duration, tasks: u32, tells: bool) -> anyhow::Result<f64> {
+async fn load(
+    place: &Arc<Place>,
+    time: Duration,
+    tasks: u32,
+    tells: Option<Workload>,
+) -> anyhow::Result<f64> {
     let place = Arc::clone(place);
     let change = move || {
         let place = Arc::clone(&place);
-        async move { Ok(place.change(tells.then(|| vec![b'x'; body::BYTES])).await?) }
+        async move {
+            Ok(place
+                .change(
+                    tells.map(|_| vec![b'x'; body::BYTES]),
+                    tells == Some(Workload::Keyed),
+                )
+                .await?)
+        }
     };
     repeat::per_second(tasks, time, change).await
 }

@@ -27,10 +27,10 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
         // Who sends changes hands, and an agent that had its turn does not hear of that at once.
         let place = Place::start(accede).await?;
         let mut subscriber = Session::subscriber(&place.coordinator.address).await?;
-        place.fill(MESSAGES).await?;
+        place.fill(0, MESSAGES).await?;
         let sent = tokio::try_join!(claim(&place), receive(&mut subscriber))?.1;
         by_hand.push(Sample::quiet(sent));
-        place.fill(MESSAGES).await?;
+        place.fill(0, MESSAGES).await?;
         place.release().await?;
         let relayed = receive(&mut subscriber).await?;
         place.drained().await?;
@@ -48,6 +48,35 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
         median(agent),
         median(by_hand),
     )])
+}
+
+/// One row for a relay that must pass over a million messages.
+///
+/// # Errors
+/// When something does not come up.
+pub(super) async fn blocked(options: &Options, accede: &Path) -> anyhow::Result<Figures> {
+    let mut rates = [Vec::new(), Vec::new()];
+    for round in 1..=options.rounds {
+        for (rates, unheard) in rates.iter_mut().zip([1_000_000, 0]) {
+            let place = Place::start(accede).await?;
+            let mut subscriber = Session::subscriber(&place.coordinator.address).await?;
+            place.fill(unheard, MESSAGES).await?;
+            place.release().await?;
+            // From the release on, because the search for the first message is part of the cost.
+            let start = clock::now();
+            receive(&mut subscriber).await?;
+            let rate = MESSAGES as f64 / (clock::now() - start).as_secs_f64();
+            progress(format!(
+                "blocked, round {round} of {}: {rate:.0}/s behind {unheard}",
+                options.rounds
+            ));
+            rates.push(Sample::quiet(rate));
+            subscriber.close();
+            place.stop().await?;
+        }
+    }
+    let [behind, alone] = rates.map(median);
+    Ok(Figures::compared(Workload::Blocked, 1, behind, alone))
 }
 
 /// Messages per second from the first one on.

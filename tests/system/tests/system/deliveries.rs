@@ -1,12 +1,18 @@
 //! Tests messages and idempotent requests end to end, with a real daemon and its CLI.
 
+mod bouncer;
+mod check_backs;
 mod double_submits;
 mod failover;
 mod half;
 mod operators;
+mod outages;
+mod receiver;
+mod relay;
+mod signatures;
 mod urls;
 
-use std::time::Duration;
+use std::{process::Stdio, time::Duration};
 
 use accede_rm_agent::{RmAgent, RmAgentBuilder, schema};
 use accede_test_servers::postgres;
@@ -14,11 +20,14 @@ use accede_tests::{
     daemon::{Daemon, binary, free_port, without_settings},
     eventually,
 };
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use sqlx::PgPool;
 use tempfile::TempDir;
-use tokio::{net::TcpListener, process::Command};
+use tokio::{
+    net::TcpListener,
+    process::{Child, Command},
+};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -32,7 +41,14 @@ struct Fixture {
 }
 
 async fn daemon(folder: &TempDir, port: u16, callbacks: &str) -> Result<Daemon> {
-    let arguments = ["--segment-bytes", "8388608", "--saga-callbacks", callbacks];
+    let mut arguments = vec!["--segment-bytes", "8388608", "--saga-callbacks", callbacks];
+    let credentials = folder.path().join("credentials.toml");
+    if credentials.exists() {
+        arguments.extend([
+            "--callback-credentials",
+            credentials.to_str().context("a path in UTF-8")?,
+        ]);
+    }
     Daemon::spawn_as(binary(), &folder.path().join("data"), port, &arguments)?
         .serving(SOON)
         .await
@@ -111,6 +127,19 @@ impl Fixture {
                 .then(|| ids.collect())
         })
         .await
+    }
+
+    /// A relay that runs until it is dropped.
+    fn relay(&self) -> Result<Child> {
+        Ok(self
+            .command("relay URL --name db")
+            .stderr(Stdio::null())
+            .spawn()?)
+    }
+
+    /// A page of the daemon.
+    async fn page(&self, path: &str) -> Result<String> {
+        Ok(reqwest::get(self.daemon.url() + path).await?.text().await?)
     }
 
     /// As a program in any language does it.

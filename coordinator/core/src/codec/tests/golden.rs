@@ -499,6 +499,21 @@ fn golden_of_level_6() -> Vec<(Command, &'static str)> {
     ]
 }
 
+fn golden_of_level_7() -> Vec<(Command, &'static str)> {
+    let configure = crate::ConfigureSubscription {
+        name: "s".into(),
+        settings: crate::DeliverySettings {
+            concurrency: 4,
+            timeout_ms: 1_000,
+            attempts: 3,
+        },
+    };
+    vec![
+        (Command::ConfigureSubscription(configure), "29017304e80703"),
+        (Command::ExpectRelay("a".into()), "2a0161"),
+    ]
+}
+
 fn key(bytes: &[u8]) -> LockKey {
     LockKey::from(bytes)
 }
@@ -511,7 +526,14 @@ fn hex(bytes: &[u8]) -> String {
 fn the_bytes_of_version_1_stay_readable() {
     // at 1000, wall 1_767_225_600_000, one command.
     let head = "01e80780d0eab6b73301";
-    for (command, expected) in [golden(), golden_of_services(), golden_of_level_6()].concat() {
+    for (command, expected) in [
+        golden(),
+        golden_of_services(),
+        golden_of_level_6(),
+        golden_of_level_7(),
+    ]
+    .concat()
+    {
         let (at, wall) = (Timestamp(1000), WallTime::XID_EPOCH);
         let bytes = encode_batch(at, wall, core::slice::from_ref(&command));
         assert_eq!(hex(&bytes), format!("{head}{expected}"), "{command:?}");

@@ -226,6 +226,10 @@ impl Callbacks {
             headers.insert(name.parse::<HeaderName>()?, value.parse()?);
         }
         let (_turn, limit) = (self.turn(&url).await, call.options.request_timeout());
+        let id = call.parameters().map(|(_, value)| value).join("-");
+        self.access
+            .services()
+            .sign(&url, &id, &call.branch.payload, &mut headers);
         let answered = match target {
             Target::Http { query, .. } => {
                 let mut url = Url::clone(&url);

@@ -40,6 +40,16 @@ impl Allowed {
         Ok(self)
     }
 
+    /// Reads a prefix below which something may be called. Any other is probably misspelled.
+    pub(crate) fn overlapping(&self, text: &str) -> Result<Url, String> {
+        let url = prefix(text)?;
+        let overlaps = |allowed| is_below(&url, allowed) || is_below(allowed, &url);
+        match self.prefixes.iter().any(overlaps) {
+            true => Ok(url),
+            false => Err(format!("{text:?} matches no prefix in saga_callbacks")),
+        }
+    }
+
     /// Whether the service behind a URL is strict.
     pub(super) fn is_strict(&self, url: &Url) -> bool {
         is_below_one(url, &self.strict)
@@ -53,7 +63,8 @@ impl Allowed {
 
     /// Whether a URL is below a prefix; if not, why, to follow the name of its step.
     pub(crate) fn check(&self, text: &str) -> Result<Url, String> {
-        let url = parse(text).map_err(|why| format!("has the callback {text:?}, which {why}"))?;
+        let (parsed, text) = (parse(text), without_secrets(text));
+        let url = parsed.map_err(|why| format!("has the callback {text:?}, which {why}"))?;
         if is_below_one(&url, &self.prefixes) {
             return Ok(url);
         }
@@ -70,8 +81,18 @@ impl Allowed {
     }
 }
 
+/// A URL that may be malformed, without its query and login.
+fn without_secrets(text: &str) -> String {
+    let text = text.split('?').next().unwrap_or_default();
+    match text.split_once("://").zip(text.rsplit_once('@')) {
+        Some(((scheme, _), (_, rest))) => format!("{scheme}://…@{rest}"),
+        None => text.to_owned(),
+    }
+}
+
 fn prefix(text: &str) -> Result<Url, String> {
-    let url = parse(text).map_err(|why| format!("{text:?} {why}"))?;
+    let (parsed, text) = (parse(text), without_secrets(text));
+    let url = parsed.map_err(|why| format!("{text:?} {why}"))?;
     match url.query() {
         Some(_) => Err(format!(
             "{text:?} has a query, which is not allowed in a prefix"
@@ -114,7 +135,7 @@ fn is_below_one(url: &Url, prefixes: &[Url]) -> bool {
     prefixes.iter().any(|prefix| is_below(url, prefix))
 }
 
-fn is_below(url: &Url, prefix: &Url) -> bool {
+pub(crate) fn is_below(url: &Url, prefix: &Url) -> bool {
     let place = |url: &Url| {
         let host = url.host_str().map(str::to_ascii_lowercase);
         (url.scheme().to_owned(), host, url.port_or_known_default())

@@ -5,6 +5,7 @@ use std::error::Error as _;
 use accede_core::{Outcome, Payload, limits as core_limits};
 use accede_proto::v1::{StepCall, saga_step_client::SagaStepClient, step_call::Direction};
 use bytes::Bytes;
+use prost::Message as _;
 use tonic::{Code, Request, Status, metadata::MetadataMap, transport::Endpoint};
 use url::Url;
 
@@ -32,8 +33,8 @@ pub(crate) fn endpoint(url: &Url) -> Result<Endpoint, tonic::transport::Error> {
 }
 
 pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
-    let url = &call.url;
-    let endpoint = match endpoint(url) {
+    let url = call.shown();
+    let endpoint = match endpoint(&call.url) {
         Ok(endpoint) => endpoint.timeout(call.limit),
         Err(error) => return call.definitely_not(format!("{url} cannot be called: {error}")),
     };
@@ -62,7 +63,8 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
         result: call.step.result.as_deref().map(Bytes::copy_from_slice),
         idempotency_key: call.idempotency_key(),
     });
-    *request.metadata_mut() = MetadataMap::from_headers(call.trace_headers());
+    let headers = call.headers(&request.get_ref().encode_to_vec());
+    *request.metadata_mut() = MetadataMap::from_headers(headers);
     match client.run(request).await {
         Ok(_) if !call.runs() => Outcome::Finished.into(),
         Ok(done) => Outcome::Ran(Payload::from(&done.into_inner().result[..])).into(),
@@ -73,7 +75,7 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> Came {
 fn trouble(call: &Call<'_>, status: &Status) -> Came {
     let said = format!(
         "{} returned {:?}: {}",
-        call.url,
+        call.shown(),
         status.code(),
         status.message()
     );
@@ -81,7 +83,7 @@ fn trouble(call: &Call<'_>, status: &Status) -> Came {
         // Not the service's word: the connection broke, whatever code stands for that.
         _ if status.source().is_some() => call.silent(format!(
             "{} did not respond: {}",
-            call.url,
+            call.shown(),
             status.message()
         )),
         Code::FailedPrecondition if !status.message().is_empty() => {

@@ -39,7 +39,8 @@ pub(crate) fn client(connector: Connector) -> Client {
 }
 
 pub(super) async fn call(client: &Client, call: &Call<'_>) -> Came {
-    let key = call.idempotency_key();
+    let (key, body) = (call.idempotency_key(), body(call));
+    let headers = call.headers(&body);
     let request = Request::post(call.url.as_str())
         .header(CONTENT_TYPE, "application/json")
         .header(USER_AGENT, "accede")
@@ -51,24 +52,29 @@ pub(super) async fn call(client: &Client, call: &Call<'_>) -> Came {
             },
         )
         .header(callback::ATTEMPT, call.order.attempt.0)
-        .body(Full::from(body(call)));
+        .body(Full::from(body));
     let mut request = match request {
         Ok(request) => request,
         Err(error) => return call.unreachable(&error.to_string()),
     };
-    request.headers_mut().extend(call.trace_headers());
+    request.headers_mut().extend(headers);
     let answered = async {
         match client.request(request).await {
             Ok(response) => read(call, response).await,
             Err(error) if error.is_connect() => call.unreachable(&reason(&error)),
-            Err(error) => call.silent(format!("{} did not respond: {}", call.url, reason(&error))),
+            Err(error) => call.silent(format!(
+                "{} did not respond: {}",
+                call.shown(),
+                reason(&error)
+            )),
         }
     };
     match timeout(call.limit, answered).await {
         Ok(came) => came,
         Err(_) => call.silent(format!(
             "{} did not respond within {:?}",
-            call.url, call.limit
+            call.shown(),
+            call.limit
         )),
     }
 }
@@ -99,7 +105,7 @@ async fn read<B>(call: &Call<'_>, response: Response<B>) -> Came
 where
     B: http_body::Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>>,
 {
-    let (status, url) = (response.status(), &call.url);
+    let (status, url) = (response.status(), call.shown());
     let wished = retry_after(response.headers());
     let most = core_limits::MAX_STEP_RESULT_BYTES;
     let text = match Limited::new(response.into_body(), most).collect().await {

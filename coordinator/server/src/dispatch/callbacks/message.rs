@@ -1,40 +1,31 @@
 //! Delivers a message to a URL, as a POST of its body or through `accede.v1.Subscriber`, with
 //! CloudEvents headers.
 
-use std::{collections::HashMap, error::Error as _, sync::Arc, time::Duration};
+use std::{error::Error as _, time::Duration};
 
-use accede_core::{Order, Outcome, Resource, limits::MAX_TEXT_BYTES};
+use accede_core::{Order, Outcome, limits::MAX_TEXT_BYTES};
 use accede_proto::{
     callback,
     cloud_event::Binding,
+    message::QUESTIONS,
     v1::{MessageDelivery, subscriber_client::SubscriberClient},
 };
+use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Request};
 use http_body_util::{BodyExt as _, Full, Limited};
-use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::{
-    sync::Semaphore,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 use tonic::{Code, metadata::MetadataMap};
 use url::Url;
 
 use super::{Callbacks, http::retry_after, place, problem, trust::reason};
 use crate::{
     context::ServerContext,
-    limits::{URL_DELIVERIES_AT_ONCE, URL_DELIVERY, URL_DELIVERY_PAUSE},
+    limits::{URL_DELIVERY, URL_DELIVERY_PAUSE},
 };
 
-/// What deliveries share. As many entries as operators have named subscriptions.
-#[derive(Default)]
-pub(super) struct Subscribers {
-    /// Apart from the room of sagas: a backlog must not use up the time of their steps.
-    rooms: Mutex<HashMap<Resource, Arc<Semaphore>>>,
-}
-
 /// Why a message was not delivered.
-enum Missed {
+pub(super) enum Missed {
     /// The service is away or busy, perhaps for so many milliseconds. No attempt is used up.
     Away(String, Option<u32>),
     Failed(String),
@@ -50,39 +41,56 @@ impl Callbacks {
     }
 
     pub(super) async fn deliver(&self, hub: &ServerContext, order: &Order) -> Outcome {
-        let new = || Arc::new(Semaphore::new(URL_DELIVERIES_AT_ONCE));
-        let room = Arc::clone(
-            self.subscribers
-                .rooms
-                .lock()
-                .entry(order.resource.clone())
-                .or_insert_with(new),
-        );
-        let _turn = room.acquire().await;
-        match Box::pin(self.attempt(hub, order)).await {
-            Ok(()) => Outcome::Finished,
-            Err(Missed::Failed(why)) => Outcome::Failed(problem(why)),
-            Err(Missed::Never(why)) => Outcome::Stuck(problem(why)),
-            Err(Missed::Away(why, wished)) => {
-                // With its turn in hand, so that the other messages pause as well.
-                let wished = Duration::from_millis(wished.unwrap_or_default().into());
-                sleep(wished.max(URL_DELIVERY_PAUSE)).await;
-                Outcome::Unavailable(problem(why))
-            }
+        let room = self.subscriptions.of(&order.resource);
+        let mut turn = room.turn(|| hub.settings_of(order).concurrency).await;
+        // An operator may have changed it while the message waited.
+        let url = self.url_of(hub, order);
+        let attempt = match &url {
+            Ok(url) => Box::pin(turn.run(self.attempt(hub, order, url))).await,
+            Err(why) => Err(Missed::Away(why.clone(), None)),
+        };
+        let (outcome, wished) = match attempt {
+            Ok(()) => return Outcome::Finished,
+            Err(Missed::Never(why)) => (Outcome::Stuck(problem(why)), None),
+            Err(Missed::Failed(why)) => (Outcome::Failed(problem(why)), None),
+            Err(Missed::Away(why, wished)) => (Outcome::Unavailable(problem(why)), wished),
+        };
+        sleep(URL_DELIVERY_PAUSE).await;
+        // The service may throttle just this message's tenant, so the others go on.
+        drop(turn);
+        sleep(Duration::from_millis(wished.unwrap_or_default().into())).await;
+        match url {
+            Ok(url) => self.redacted(&url, outcome),
+            Err(_) => outcome,
         }
     }
 
-    async fn attempt(&self, hub: &ServerContext, order: &Order) -> Result<(), Missed> {
-        // An operator may have changed it while the message waited.
-        let url = self
-            .url_of(hub, order)
-            .map_err(|why| Missed::Away(why, None))?;
+    async fn attempt(&self, hub: &ServerContext, order: &Order, url: &Url) -> Result<(), Missed> {
+        let limit = match hub.settings_of(order).timeout_ms {
+            0 => URL_DELIVERY,
+            ms => Duration::from_millis(ms.into()),
+        };
+        let is_half = hub
+            .state
+            .read()
+            .transaction(order.xid)
+            .is_some_and(|known| known.name().starts_with(QUESTIONS));
+        let answered = match is_half {
+            true => timeout(limit, self.check_back(hub, url, &order.payload)).await,
+            false => timeout(limit, self.send(order, url)).await,
+        };
+        answered.map_err(|_| {
+            Missed::Failed(format!("{} did not respond within {limit:?}", place(url)))
+        })?
+    }
+
+    async fn send(&self, order: &Order, url: &Url) -> Result<(), Missed> {
         let message = MessageDelivery::decode(&order.payload[..]).map_err(never)?;
         let id = message.id();
-        let key = if self.allowed.is_strict(&url) {
+        let key = if self.allowed.is_strict(url) {
             format!("\"{id}\"")
         } else {
-            id
+            id.clone()
         };
         let own = [
             ("idempotency-key".to_owned(), key),
@@ -95,26 +103,24 @@ impl Callbacks {
                 value.parse().map_err(never)?,
             );
         }
-        let answered = match url.scheme() {
-            "grpc" | "grpcs" => timeout(URL_DELIVERY, self.by_grpc(&url, headers, message)).await,
-            _ => timeout(URL_DELIVERY, self.by_http(&url, headers, message)).await,
-        };
-        answered.map_err(|_| {
-            Missed::Failed(format!(
-                "{} did not respond within {URL_DELIVERY:?}",
-                place(&url)
-            ))
-        })?
+        self.access
+            .services()
+            .sign(url, &id, &message.body, &mut headers);
+        match url.scheme() {
+            "grpc" | "grpcs" => self.by_grpc(url, headers, message).await,
+            _ => self.post(url, headers, message.body).await.map(drop),
+        }
     }
 
-    async fn by_http(
+    /// Returns the body of a successful response.
+    pub(super) async fn post(
         &self,
         url: &Url,
         headers: HeaderMap,
-        message: MessageDelivery,
-    ) -> Result<(), Missed> {
+        body: Bytes,
+    ) -> Result<Bytes, Missed> {
         let request = Request::post(url.as_str()).header(http::header::USER_AGENT, "accede");
-        let mut request = request.body(Full::new(message.body)).map_err(never)?;
+        let mut request = request.body(Full::new(body)).map_err(never)?;
         request.headers_mut().extend(headers);
         let response = self.http.request(request).await.map_err(|error| {
             let why = format!("{} did not respond: {}", place(url), reason(&error));
@@ -135,7 +141,7 @@ impl Callbacks {
             String::from_utf8_lossy(&words).trim()
         );
         match status.as_u16() {
-            200..300 => Ok(()),
+            200..300 => Ok(words),
             410 => Err(Missed::Never(said)),
             429 | 502..=504 => Err(Missed::Away(said, wished)),
             _ => Err(Missed::Failed(said)),
@@ -154,7 +160,12 @@ impl Callbacks {
         let Err(status) = SubscriberClient::new(channel).deliver(request).await else {
             return Ok(());
         };
-        let said = format!("{url} returned {:?}: {}", status.code(), status.message());
+        let said = format!(
+            "{} returned {:?}: {}",
+            place(url),
+            status.code(),
+            status.message()
+        );
         Err(match status.code() {
             Code::Unavailable | Code::ResourceExhausted => Missed::Away(said, None),
             Code::FailedPrecondition if status.source().is_none() => Missed::Never(said),
@@ -163,6 +174,6 @@ impl Callbacks {
     }
 }
 
-fn never(error: impl std::fmt::Display) -> Missed {
+pub(super) fn never(error: impl std::fmt::Display) -> Missed {
     Missed::Never(format!("cannot build a request from the message: {error}"))
 }

@@ -4,11 +4,13 @@
 //! nothing here, because the next leader's state records which calls are still due.
 
 mod allowed;
+mod check_back;
 mod earlier;
 pub(crate) mod grpc;
 pub(crate) mod http;
 mod message;
 pub(crate) mod raw_grpc;
+mod room;
 pub(crate) mod trust;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -32,8 +34,12 @@ use tonic::transport::Channel;
 use url::Url;
 
 use self::earlier::Earlier;
-pub(crate) use self::{allowed::Allowed, trust::Trust};
+pub(crate) use self::{
+    allowed::{Allowed, is_below},
+    trust::Trust,
+};
 use crate::{
+    access::Access,
     context::ServerContext,
     limits::{CALLBACKS_AT_ONCE, CALLBACKS_PER_HOST, TELL_AGAIN, URL_DELIVERY},
     wire::{convert, submit_error::SubmitError},
@@ -55,7 +61,8 @@ pub(crate) struct Callbacks {
     /// URLs of DTM's branches that were found to be allowed.
     pub(crate) dtm_urls: Mutex<HashMap<String, Arc<Url>>>,
     earlier: Earlier,
-    subscribers: message::Subscribers,
+    subscriptions: room::Rooms,
+    pub(crate) access: Arc<Access>,
 }
 
 struct Open {
@@ -82,6 +89,7 @@ struct Call<'a> {
     /// When the last call before this one began that nobody has answered.
     unanswered: Option<Instant>,
     span: Option<TraceContext>,
+    access: &'a Access,
 }
 
 /// What came of a call.
@@ -121,12 +129,20 @@ impl Call<'_> {
         callback::idempotency_key(self.order.xid, self.order.branch.0, self.direction())
     }
 
-    fn trace_headers(&self) -> HeaderMap {
-        let value = self.span.and_then(|span| span.to_string().parse().ok());
-        value
-            .map(|value| (HeaderName::from_static(TRACEPARENT), value))
-            .into_iter()
-            .collect()
+    /// The URL as operators see it.
+    fn shown(&self) -> &str {
+        callback::shown(self.url.as_str())
+    }
+
+    /// The trace, the signatures of this body, and the service's fixed headers.
+    fn headers(&self, body: &[u8]) -> HeaderMap {
+        let trace = self.span.and_then(|span| span.to_string().parse().ok());
+        let trace = trace.map(|value| (HeaderName::from_static(TRACEPARENT), value));
+        let mut headers = trace.into_iter().collect();
+        self.access
+            .services()
+            .sign(&self.url, &self.idempotency_key(), body, &mut headers);
+        headers
     }
 
     /// It cannot be done.
@@ -140,7 +156,7 @@ impl Call<'_> {
 
     /// There is no connection to the service.
     fn unreachable(&self, why: &str) -> Came {
-        self.outage(format!("{} cannot be reached: {why}", self.url))
+        self.outage(format!("{} cannot be reached: {why}", self.shown()))
             .into()
     }
 
@@ -183,7 +199,7 @@ pub(crate) fn problem(reason: String) -> Problem {
 }
 
 impl Callbacks {
-    pub(crate) fn new(allowed: Allowed, trust: Trust) -> Self {
+    pub(crate) fn new(allowed: Allowed, trust: Trust, access: Arc<Access>) -> Self {
         Self {
             allowed,
             http: http::client(trust.http()),
@@ -194,7 +210,8 @@ impl Callbacks {
             channels: Mutex::default(),
             dtm_urls: Mutex::default(),
             earlier: Earlier::default(),
-            subscribers: message::Subscribers::default(),
+            subscriptions: room::Rooms::default(),
+            access,
         }
     }
 
@@ -303,6 +320,7 @@ impl Callbacks {
             url,
             unanswered: self.earlier.begin(order),
             span,
+            access: &self.access,
         };
         let came = match call.url.scheme() {
             "grpc" | "grpcs" => grpc::call(self.trust.grpc(), &call).await,
@@ -314,7 +332,21 @@ impl Callbacks {
         if let Some(pause) = came.pause {
             self.earlier.pause(order, pause);
         }
-        came.outcome
+        self.redacted(&call.url, came.outcome)
+    }
+
+    /// Keeps the secrets that a service has echoed out of the log.
+    fn redacted(&self, url: &Url, mut outcome: Outcome) -> Outcome {
+        use Outcome::{Failed, Later, Refused, Stuck, Unavailable};
+        if let Failed(problem)
+        | Later(problem, _)
+        | Refused(problem)
+        | Stuck(problem)
+        | Unavailable(problem) = &mut outcome
+        {
+            self.access.services().redact(url, &mut problem.reason);
+        }
+        outcome
     }
 
     /// The state machine no longer wants this carried out.

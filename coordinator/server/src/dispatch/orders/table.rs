@@ -128,7 +128,7 @@ impl Table {
             let Some(agent) = agents.get_mut(&process) else {
                 return false;
             };
-            if !agent.messages.has_room(order) {
+            if !agent.messages.has_room(order, &self.windows) {
                 return false;
             }
             let push = |body| {

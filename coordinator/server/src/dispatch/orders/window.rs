@@ -14,9 +14,10 @@ use crate::limits::DELIVERIES_AT_ONCE;
 pub(super) struct Window(HashMap<Resource, usize>);
 
 impl Window {
-    pub(super) fn has_room(&self, order: &Order) -> bool {
+    pub(super) fn has_room(&self, order: &Order, windows: &HashMap<Resource, usize>) -> bool {
         let out = || self.0.get(&order.resource).copied().unwrap_or_default();
-        order.mode != Mode::Message || out() < DELIVERIES_AT_ONCE
+        order.mode != Mode::Message
+            || out() < *windows.get(&order.resource).unwrap_or(&DELIVERIES_AT_ONCE)
     }
 
     pub(super) fn add(&mut self, order: &Order) {
@@ -33,6 +34,14 @@ impl Window {
 }
 
 impl Table {
+    /// 0: the default.
+    pub(super) fn set_window(&mut self, subscription: &Resource, window: u32) {
+        match window {
+            0 => self.windows.remove(subscription),
+            set => self.windows.insert(Arc::clone(subscription), set as usize),
+        };
+    }
+
     /// Orders that are not sent. A backlog of messages is no reason for an alarm; it has metrics of
     /// its own.
     pub(super) fn unsent_but_messages(&self) -> usize {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use accede_core::{BranchId, Decision, Effect, Mode, Order, RollBackReason, Xid};
+use accede_proto::callback::shown;
 
 use super::Driver;
 use crate::compat::seata::bound_application;
@@ -20,7 +21,11 @@ impl Driver {
             Effect::Order(order) => {
                 let span = self.hub.span_of(&order);
                 let application = self.application_of(&order);
-                self.hub.orders.open(order, application, span);
+                let window = match order.mode {
+                    Mode::Message => self.hub.settings_of(&order).concurrency,
+                    _ => 0,
+                };
+                self.hub.orders.open(order, application, span, window);
             }
             Effect::DropOrder { xid, branch } => {
                 self.hub.orders.drop_order(xid, branch);
@@ -105,7 +110,7 @@ impl Driver {
         let branch_record = state
             .transaction(xid)
             .and_then(|transaction| transaction.branches().iter().find(|b| b.id() == branch));
-        let resource = branch_record.map_or("", |branch| branch.resource());
+        let resource = branch_record.map_or("", |branch| shown(branch.resource()));
         let reason = branch_record
             .and_then(|branch| branch.problem())
             .map_or("", |problem| problem.reason.as_str());

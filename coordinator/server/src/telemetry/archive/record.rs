@@ -143,7 +143,7 @@ fn reason(reason: &RollBackReason) -> Reason {
 fn branch_record(branch: &Branch, shortened: bool) -> BranchRecord<'_> {
     BranchRecord {
         branch: branch.id().0,
-        resource: branch.resource(),
+        resource: accede_proto::callback::shown(branch.resource()),
         mode: branch.mode().as_str(),
         status: status(branch.status()),
         attempts: branch.attempt().0,

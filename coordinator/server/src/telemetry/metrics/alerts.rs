@@ -2,6 +2,7 @@
 //! generated.
 
 use super::history::Sample;
+use crate::limits::RELAY_SILENCE;
 
 /// An alert that fires when a value stays above a threshold.
 #[derive(Clone, Copy, Debug)]
@@ -139,6 +140,28 @@ pub const ALERTS: &[Alert] = &[
         value: Value::Now(|s| s.oldest_in_outbox_ms as f64 / 1e3),
     },
     Alert {
+        name: "AccedeNoRelay",
+        query: "accede_outbox_relay_silent_seconds",
+        above: RELAY_SILENCE.as_secs_f64(),
+        minutes: 1,
+        critical: true,
+        summary: "A database that sends messages has no agent or relay that can reach it, so its messages are not sent.",
+        action: "start its service or accede relay; for a retired database, accede resource forget NAME",
+        page: "/console/messages",
+        value: Value::Now(|s| s.relay_silent_ms as f64 / 1e3),
+    },
+    Alert {
+        name: "AccedeBacklogFilling",
+        query: "accede_messages_backlog_ratio * (accede_messages_oldest_seconds > bool 30)",
+        above: 0.25,
+        minutes: 0,
+        critical: true,
+        summary: "A subscription's backlog is filling up. Once it is full, all subscriptions of its topic stop receiving.",
+        action: "accede subscription list; fix the subscriber, or remove its subscription",
+        page: "/console/messages",
+        value: Value::Now(|s| s.backlog_ratio),
+    },
+    Alert {
         name: "AccedeDiskNearlyFull",
         query: "increase(accede_log_prepare_failures_total[10m])",
         above: 0.0,
@@ -192,7 +215,7 @@ pub const ALERTS: &[Alert] = &[
         above: 0.0,
         minutes: 1,
         critical: false,
-        summary: "A changed certificate or clients file cannot be used, and the next start may fail.",
+        summary: "A changed certificate, clients file or callback_credentials file cannot be used, and the next start may fail.",
         action: "accede status names the file and the reason",
         page: "/console/cluster",
         value: Value::Now(|s| f64::from(s.access.reload_failed)),

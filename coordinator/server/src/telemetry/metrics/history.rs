@@ -39,6 +39,9 @@ pub(super) struct Sample {
     pub(super) members_missing: usize,
     pub(super) oldest_message_ms: u64,
     pub(super) oldest_in_outbox_ms: u64,
+    pub(super) relay_silent_ms: u64,
+    /// Of the subscriptions whose oldest message is more than 30 seconds old.
+    pub(super) backlog_ratio: f64,
     pub(super) orders: OrderCounts,
     pub(super) log: LogStats,
     pub(super) access: Health,
@@ -48,11 +51,14 @@ impl Sample {
     fn take(hub: &ServerContext) -> Self {
         let (voters, present) = hub.member.as_ref().map_or((1, 1), cluster::voters);
         let (metrics, orders, now) = (&hub.metrics, hub.orders.counts(), hub.clock.moment());
-        let in_outbox = hub.outboxes.all().into_iter().map(|seen| seen.oldest_ms);
+        let outboxes = hub.outbox_reports();
         let state = hub.state.read();
         let ages = state
             .subscriptions()
             .map(|(_, _, one)| backlog::oldest_ms(&state, one, now));
+        let behind = state
+            .subscriptions()
+            .filter(|(_, _, one)| backlog::oldest_ms(&state, one, now) > 30_000);
         Self {
             uptime: clock::now() - hub.started,
             committed: metrics.times.count(Timed::Undecided(Decision::Commit)),
@@ -63,7 +69,19 @@ impl Sample {
             waiting: state.counts().waiting,
             members_missing: voters - present,
             oldest_message_ms: ages.max().unwrap_or_default(),
-            oldest_in_outbox_ms: in_outbox.max().unwrap_or_default(),
+            oldest_in_outbox_ms: outboxes
+                .iter()
+                .map(|seen| seen.oldest_ms)
+                .max()
+                .unwrap_or_default(),
+            relay_silent_ms: outboxes
+                .iter()
+                .map(|seen| seen.silent_ms)
+                .max()
+                .unwrap_or_default(),
+            backlog_ratio: behind
+                .map(|(_, _, one)| one.backlog_ratio())
+                .fold(0.0, f64::max),
             orders,
             log: hub.log.stats(),
             access: hub.access.health(),

@@ -4,7 +4,7 @@ use accede_core::{Command, Counts, RollBackReason, StepOver};
 use accede_proto::v1::refusal::Code;
 
 /// The verbs of commands, in the order of [`verb`].
-pub(super) const VERBS: [&str; 38] = [
+pub(super) const VERBS: [&str; 40] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -43,6 +43,8 @@ pub(super) const VERBS: [&str; 38] = [
     "take_numbers",
     "raise_level",
     "amend_keyed",
+    "configure_subscription",
+    "expect_relay",
 ];
 
 pub(super) fn verb(command: &Command) -> usize {
@@ -85,6 +87,8 @@ pub(super) fn verb(command: &Command) -> usize {
         Command::TakeNumbers(_) => 35,
         Command::RaiseLevel(_) => 36,
         Command::AmendKeyed(_) => 37,
+        Command::ConfigureSubscription(_) => 38,
+        Command::ExpectRelay(_) => 39,
     }
 }
 

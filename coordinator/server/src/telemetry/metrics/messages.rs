@@ -4,23 +4,24 @@
 use std::fmt::Write as _;
 
 use accede_core::State;
+use accede_proto::v1::MessagesSeen;
 
 use super::{Kind, Metric, help, table};
-use crate::{
-    clock::Moment,
-    telemetry::backlog::{self, Outboxes},
-};
+use crate::{clock::Moment, telemetry::backlog};
 
-const OF_SUBSCRIPTIONS: [&Metric; 4] = [
+const OF_SUBSCRIPTIONS: [&Metric; 6] = [
     &table::MESSAGES_WAITING,
     &table::MESSAGES_OLDEST,
     &table::MESSAGES_DELIVERED,
     &table::MESSAGES_DROPPED,
+    &table::MESSAGES_BACKLOG,
+    &table::MESSAGES_OUTAGE,
 ];
-const OF_DATABASES: [&Metric; 3] = [
+const OF_DATABASES: [&Metric; 4] = [
     &table::MESSAGES_UNSENT,
     &table::MESSAGES_PARKED,
     &table::OUTBOX_OLDEST,
+    &table::RELAY_SILENT,
 ];
 
 /// Names with their values, in the order of the metrics.
@@ -31,21 +32,23 @@ pub(crate) struct MessageReading {
 }
 
 impl MessageReading {
-    pub(crate) fn new(state: &State, outboxes: &Outboxes, now: Moment) -> Self {
+    pub(crate) fn new(state: &State, outboxes: &[MessagesSeen], now: Moment) -> Self {
         let subscriptions = state.subscriptions().map(|(_, name, subscription)| {
             let values = [
                 subscription.waiting() as f64,
                 backlog::oldest_ms(state, subscription, now) as f64 / 1_000.0,
                 subscription.delivered() as f64,
                 subscription.dropped() as f64,
+                subscription.backlog_ratio(),
+                f64::from(subscription.in_outage()),
             ];
             (escaped(name), values)
         });
-        let databases = outboxes.all().into_iter().map(|seen| {
-            let oldest = seen.oldest_ms as f64 / 1_000.0;
+        let databases = outboxes.iter().map(|seen| {
+            let [oldest, silent] = [seen.oldest_ms, seen.silent_ms].map(|ms| ms as f64 / 1_000.0);
             (
                 escaped(&seen.database),
-                [seen.unsent as f64, seen.parked as f64, oldest],
+                [seen.unsent as f64, seen.parked as f64, oldest, silent],
             )
         });
         Self {

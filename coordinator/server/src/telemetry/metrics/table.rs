@@ -253,8 +253,8 @@ pub(super) const MESSAGES_UNSENT: Metric = gauge(
     "accede_outbox_messages",
     "database",
     "messages",
-    "Unsent messages, by database. Reported only while a message has been waiting there for \
-     several seconds.",
+    "Unsent messages, by database. 0 unless a message has been waiting there for several \
+     seconds.",
 );
 pub(super) const MESSAGES_PARKED: Metric = gauge(
     "accede_messages_parked",
@@ -267,6 +267,24 @@ pub(super) const OUTBOX_OLDEST: Metric = gauge(
     "database",
     "seconds",
     "Age of the oldest unsent or parked message, by database. Use this for alerting.",
+);
+pub(super) const RELAY_SILENT: Metric = gauge(
+    "accede_outbox_relay_silent_seconds",
+    "database",
+    "seconds",
+    "Time since an agent or relay last reported, for each database that has sent messages.",
+);
+pub(super) const MESSAGES_BACKLOG: Metric = gauge(
+    "accede_messages_backlog_ratio",
+    "subscription",
+    "ratio",
+    "The backlog as a share of the limit at which the subscription stops its topic.",
+);
+pub(super) const MESSAGES_OUTAGE: Metric = gauge(
+    "accede_messages_outage",
+    "subscription",
+    "0 or 1",
+    "1 while messages fail and none gets through, so that failures do not use up attempts.",
 );
 pub(super) const MESSAGES_DELIVERED: Metric = counter(
     "accede_messages_delivered_total",
@@ -394,9 +412,12 @@ pub const TABLE: &[Metric] = &[
     MESSAGES_OLDEST,
     MESSAGES_DELIVERED,
     MESSAGES_DROPPED,
+    MESSAGES_BACKLOG,
+    MESSAGES_OUTAGE,
     MESSAGES_UNSENT,
     MESSAGES_PARKED,
     OUTBOX_OLDEST,
+    RELAY_SILENT,
     QUEUE,
     ARCHIVED,
     ARCHIVE_DROPPED,

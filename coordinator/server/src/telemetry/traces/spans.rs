@@ -147,7 +147,7 @@ impl Ids<'_> {
         wall_ms: Range<u64>,
     ) -> Span {
         // The query of a callback's URL may hold a secret.
-        let resource = branch.resource().split('?').next().unwrap_or_default();
+        let resource = accede_proto::callback::shown(branch.resource());
         let step = self
             .transaction
             .saga()

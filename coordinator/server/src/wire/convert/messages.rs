@@ -62,9 +62,33 @@ pub(crate) fn publish(wire: v1::Publish) -> Checked<(core::Publish, RefusedEarly
     Ok((core::Publish { messages }, refused))
 }
 
+pub(crate) fn publish_one(message: v1::OutgoingMessage) -> Checked<core::Publish> {
+    check(&message).map_err(refusal::invalid)?;
+    let messages = vec![outgoing(message)];
+    Ok(core::Publish { messages })
+}
+
+pub(crate) fn settings(settings: core::DeliverySettings) -> v1::DeliverySettings {
+    v1::DeliverySettings {
+        concurrency: settings.concurrency,
+        timeout_ms: settings.timeout_ms,
+        attempts: settings.attempts,
+    }
+}
+
 pub(crate) fn prepare(wire: v1::PrepareMessage) -> Checked<core::PrepareMessage> {
     let message = wire.message.unwrap_or_default();
     check(&message).map_err(refusal::invalid)?;
+    // The state machine sees these only at the confirmation, after the work is done.
+    let key = message.key.as_ref().map_or(0, String::len);
+    super::at_most(
+        "the key (in bytes)",
+        key,
+        core_limits::MAX_MESSAGE_KEY_BYTES,
+    )?;
+    if name("topic", message.topic.clone())?.is_empty() {
+        return Err(Box::new(refusal::invalid("a message must have a topic")));
+    }
     Ok(core::PrepareMessage {
         topic: format!("{QUESTIONS}{}", resource(&wire.answerer)?).into(),
         payload: Payload::from(&message.encode_to_vec()[..]),

@@ -1,9 +1,12 @@
-//! Tests messages that are written together with the COMMIT.
+//! Tests messages that are written together with the COMMIT, and their order.
 
 use futures_util::FutureExt as _;
 
-use super::Fixture;
-use crate::message::{Message, Publish as _};
+use super::{Fixture, unprivileged};
+use crate::{
+    message::{Message, Publish as _},
+    store::tables::messages::outbox::Outbox as _,
+};
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY)";
 
@@ -97,5 +100,73 @@ async fn no_row_is_committed_without_its_message() {
     assert_eq!(
         texts(&f, "SELECT topic FROM accede_outbox, t").await,
         ["sound"]
+    );
+}
+
+/// As an ORM does it: the INSERT goes before the UPDATE, whichever the code had first.
+#[tokio::test]
+async fn messages_of_a_key_are_in_commit_order_whenever_they_were_inserted() {
+    let (f, admin, role) = unprivileged(TABLE, |builder| builder).await;
+    admin
+        .execute(&format!(
+            "REVOKE ALL ON accede_outbox, accede_outbox_id_seq FROM {role}; GRANT INSERT ON accede_outbox TO {role}"
+        ))
+        .await;
+    for level in ["READ COMMITTED", "SERIALIZABLE"] {
+        let mut open = Vec::new();
+        for number in 1..=3 {
+            let mut connection = f.pool.plain().acquire().await.unwrap();
+            let insert = format!(
+                "BEGIN ISOLATION LEVEL {level}; INSERT INTO accede_outbox (topic, ordering_key, body) \
+                 VALUES ('t', 'k', '{number}a'), ('t', 'k', '{number}b')"
+            );
+            sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
+                .execute(&mut *connection)
+                .await
+                .unwrap();
+            open.push(connection);
+        }
+        for at in [1, 2, 0] {
+            sqlx::raw_sql("COMMIT")
+                .execute(&mut *open[at])
+                .await
+                .unwrap();
+        }
+        let sent = "SELECT convert_from(body, 'UTF8') FROM accede_outbox ORDER BY id";
+        assert_eq!(
+            texts(&admin, sent).await,
+            ["2a", "2b", "3a", "3b", "1a", "1b"],
+            "{level}"
+        );
+        admin.execute("DELETE FROM accede_outbox").await;
+    }
+    admin
+        .execute(
+            "BEGIN; INSERT INTO accede_outbox (topic, ordering_key, body) VALUES ('changed', 'k', ''), ('gone', 'k', ''), ('last', 'k', '');
+             UPDATE accede_outbox SET body = 'x' WHERE topic = 'changed'; DELETE FROM accede_outbox WHERE topic = 'gone'; COMMIT",
+        )
+        .await;
+    assert_eq!(
+        texts(&admin, "SELECT topic FROM accede_outbox ORDER BY id").await,
+        ["changed", "last"]
+    );
+}
+
+#[tokio::test]
+async fn bytes_that_are_no_text_stop_no_other_message() {
+    let admin = Fixture::new("").await;
+    let name = format!("{}_ascii", admin.url.rsplit('/').next().unwrap());
+    admin
+        .execute(&format!(
+            "CREATE DATABASE {name} ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0"
+        ))
+        .await;
+    let insert = r"INSERT INTO accede_outbox (topic, ordering_key, body) VALUES ('t', E'\xff', ''), ('t', 'ü', '')";
+    let f = Fixture::at(format!("{}_ascii", admin.url), insert, |builder| builder).await;
+    let found = f.pool.read(10, &[]).await.unwrap();
+    let defects: Vec<_> = found.iter().map(|row| row.defect.as_deref()).collect();
+    assert_eq!(
+        defects,
+        [Some("its column ordering_key is not valid UTF-8"), None]
     );
 }

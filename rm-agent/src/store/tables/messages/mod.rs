@@ -8,6 +8,7 @@ pub(crate) mod outbox;
 pub(crate) mod parked;
 pub(crate) mod position;
 mod publish;
+mod row;
 pub(crate) mod unsettled;
 
 use std::time::Duration;
@@ -80,10 +81,10 @@ impl<DB: Notes> MessageTables for AtPool<DB> {
             return Ok(Default::default());
         }
         let ask = format!(
-            "SELECT (SELECT COUNT(*) FROM {table}), {} \
-             FROM (SELECT created FROM {table} ORDER BY id LIMIT 1) oldest WHERE {}",
-            DB::age_ms("created"),
+            "SELECT (SELECT COUNT(*) FROM {table}), {age} \
+             FROM (SELECT created FROM {table} WHERE {age} IS NOT NULL ORDER BY id LIMIT 1) oldest WHERE {}",
             DB::is_older("created", at_least),
+            age = DB::age_ms("created"),
         );
         let read = |row: &DB::Row| {
             Ok((
@@ -144,7 +145,12 @@ fn count<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<u64, sqlx::Error
 }
 
 fn text<DB: OwnTables>(row: &DB::Row, column: usize) -> Result<String, sqlx::Error> {
-    DB::read_text(row, column).map(Option::unwrap_or_default)
+    let read = DB::read_text(row, column).or_else(|_| {
+        // SQLite stores any bytes as text.
+        let bytes = DB::read_bytes(row, column)?.unwrap_or_default();
+        Ok::<_, sqlx::Error>(Some(String::from_utf8_lossy(&bytes).into_owned()))
+    });
+    read.map(Option::unwrap_or_default)
 }
 
 fn decoded<DB: OwnTables, T: prost::Message + Default>(

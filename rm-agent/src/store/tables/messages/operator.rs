@@ -10,12 +10,13 @@ use super::{
     Done, MessageTables as _, RowKey, count, decoded,
     inbox::Notes,
     missing, no_table,
-    outbox::{self, COLUMNS, Fate, fate},
-    parked, select, text, words,
+    outbox::{Fate, fate},
+    parked,
+    row::{self, COLUMNS},
+    select, text, words,
 };
 use crate::{
     error::{Error, failed_while},
-    limits::MAX_MESSAGE_BYTES,
     message::{Message, MessageId, Publish as _},
     store::{phase_two::finish::PhaseTwoError, pool::AtPool},
 };
@@ -98,12 +99,12 @@ async fn unsent<DB: Notes>(
         wanted.subscription.as_ref().map(|_| "FALSE".to_owned()),
     ];
     let ask = format!(
-        "SELECT {}, id, LENGTH(body), {}, COALESCE(xid, 0), {}, problem, \
+        "SELECT {}, id, COALESCE({}, 0), COALESCE(xid, 0), {}, problem, \
          (SELECT e.message_id FROM accede_outbox e WHERE e.id < accede_outbox.id \
           AND e.topic = accede_outbox.topic AND e.ordering_key = accede_outbox.ordering_key \
           ORDER BY e.id LIMIT 1), \
          (SELECT name FROM accede_relay WHERE until > {}) FROM {}",
-        outbox::columns::<DB>(&wanted.message_id.is_some().to_string()),
+        row::columns::<DB>(&wanted.message_id.is_some().to_string()),
         DB::age_ms("created"),
         fate(),
         DB::NOW,
@@ -112,22 +113,22 @@ async fn unsent<DB: Notes>(
     let read = |row: &DB::Row| {
         let number = |column| DB::read_int(row, COLUMNS + column);
         let text = |column| DB::read_text(row, COLUMNS + column);
-        let (problem, earlier) = (text(5)?, text(6)?);
-        let waits_for = match Fate::read(number(4)?) {
+        let (problem, earlier) = (text(4)?, text(5)?);
+        let waits_for = match Fate::read(number(3)?) {
             _ if problem.is_some() => For::Person,
             Fate::Wait => For::Decision,
             _ if earlier.is_some() => For::EarlierOfKey,
             _ => For::Relay,
         };
         Ok(WaitingMessage {
-            message: Some(MessageDelivery::from(outbox::message::<DB>(row)?).listed(wanted)),
+            message: Some(MessageDelivery::from(row::read::<DB>(row)?.0).listed(wanted)),
             row: number(0)?,
-            body_bytes: number(1)?.unsigned_abs(),
-            age_ms: number(2)?.unsigned_abs(),
-            xid: number(3)?.cast_unsigned(),
+            body_bytes: row::body_bytes::<DB>(row)?,
+            age_ms: number(1)?.unsigned_abs(),
+            xid: number(2)?.cast_unsigned(),
             waits_for: waits_for.into(),
             problem: problem.unwrap_or_default(),
-            waits_on: earlier.or(text(7)?).unwrap_or_default(),
+            waits_on: earlier.or(text(6)?).unwrap_or_default(),
             ..WaitingMessage::default()
         })
     };
@@ -260,12 +261,10 @@ async fn still_there<DB: Notes>(
 
 fn notice(dropped: MessageDelivery, subscription: &str, reason: &str) -> Message {
     let notice = dropped.undeliverable(subscription, reason);
-    // Its size may be why it was dropped.
-    let body = Some(notice.body).filter(|body| body.len() <= MAX_MESSAGE_BYTES);
     Message {
         id: MessageId(Uuid::from_slice(&notice.message_id).unwrap_or_default()),
         key: notice.key,
         headers: serde_json::from_str(&notice.headers).unwrap_or_default(),
-        ..Message::new(notice.topic, body.unwrap_or_default())
+        ..Message::new(notice.topic, notice.body)
     }
 }

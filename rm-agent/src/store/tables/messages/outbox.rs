@@ -2,11 +2,13 @@
 
 use accede_proto::{Xid, v1::OutgoingMessage};
 use async_trait::async_trait;
-use uuid::Uuid;
 
-use super::{Done, RowKey, count, finds, missing, select, text, words};
+use super::{
+    Done, RowKey, finds, missing,
+    row::{self, COLUMNS},
+    select, text, words,
+};
 use crate::{
-    clock,
     error::Error,
     message::Message,
     store::{
@@ -43,8 +45,9 @@ impl Fate {
 pub(crate) struct Waiting {
     /// Its id is its place in the order.
     pub(crate) row: RowKey,
-    /// Without an id if what somebody wrote there is not a UUID.
     pub(crate) message: OutgoingMessage,
+    /// Why it cannot be sent as it is. `message` is then incomplete.
+    pub(crate) defect: Option<String>,
     pub(crate) fate: Fate,
     /// The last row of the table when this one was read. Only on a first page.
     pub(crate) newest: Option<RowKey>,
@@ -256,12 +259,14 @@ async fn page<DB: OwnTables>(
     let ask = format!(
         "SELECT {}, id, CASE WHEN problem IS NULL THEN {fate} ELSE 1 END, {} \
          FROM accede_outbox WHERE {rows} {open}ORDER BY id LIMIT {limit}",
-        columns::<DB>("problem IS NULL"),
+        row::columns::<DB>("problem IS NULL"),
         newest.unwrap_or("NULL"),
     );
     let read = |row: &DB::Row| {
+        let (message, defect) = row::read::<DB>(row)?;
         Ok(Waiting {
-            message: message::<DB>(row)?,
+            message,
+            defect,
             row: RowKey {
                 id: DB::read_int(row, COLUMNS)?,
                 message_id: text::<DB>(row, 0)?,
@@ -273,29 +278,4 @@ async fn page<DB: OwnTables>(
         })
     };
     select(pool, ask, read).await
-}
-
-/// How many [`columns`] there are.
-pub(super) const COLUMNS: usize = 7;
-
-/// What [`message`] reads; the body only where a condition holds.
-pub(super) fn columns<DB: OwnTables>(with_body: &str) -> String {
-    format!(
-        "message_id, topic, ordering_key, headers, CASE WHEN {with_body} THEN body END, \
-         CASE WHEN may_go_unheard THEN 1 ELSE 0 END, {}",
-        DB::age_ms("created")
-    )
-}
-
-pub(super) fn message<DB: OwnTables>(row: &DB::Row) -> Result<OutgoingMessage, sqlx::Error> {
-    let id = Uuid::parse_str(&text::<DB>(row, 0)?);
-    Ok(OutgoingMessage {
-        message_id: id.map(Vec::from).unwrap_or_default().into(),
-        topic: text::<DB>(row, 1)?,
-        key: DB::read_text(row, 2)?,
-        headers: text::<DB>(row, 3)?,
-        body: DB::read_bytes(row, 4)?.unwrap_or_default().into(),
-        may_go_unheard: DB::read_int(row, 5)? != 0,
-        created_ms: clock::wall_ms().saturating_sub(count::<DB>(row, 6)?),
-    })
 }

@@ -106,7 +106,13 @@ async fn a_stuck_message_is_explained_and_retried_or_dropped() -> Result<()> {
 async fn what_cannot_be_sent_holds_its_key_and_shows_in_the_metrics() -> Result<()> {
     let g = Fixture::new("").await?;
     // More than a request to the coordinator can hold.
-    g.write("placed", "a", &vec![b'1'; 20 << 20]).await?;
+    let large = vec![b'1'; 20 << 20];
+    g.write("placed", "a", &large).await.expect_err("refused");
+    // As in a table of an older version.
+    let older =
+        "ALTER TABLE accede_outbox DROP CONSTRAINT accede_outbox_body_has_at_most_65536_bytes";
+    sqlx::query(older).execute(&g.pool).await?;
+    g.write("placed", "a", &large).await?;
     for (topic, key, body) in [
         ("placed", "a", b"2"),
         ("plcaed", "a", b"3"),
@@ -138,10 +144,16 @@ async fn what_cannot_be_sent_holds_its_key_and_shows_in_the_metrics() -> Result<
         shown().await?.then_some(())
     })
     .await?;
-    for id in [&ids[0], &ids[2]] {
-        g.accede(&format!("message drop URL {id} --by ann --reason wrong"))
-            .await?;
-    }
+    g.says(
+        "message drop URL --key a --yes --by ann --reason wrong",
+        "Dropped 1 stuck message",
+    )
+    .await?;
+    g.accede(&format!(
+        "message drop URL {} --by ann --reason wrong",
+        ids[2]
+    ))
+    .await?;
     eventually("they are gone", SOON, async || {
         (!shown().await? && g.heard().await.ok()? == ["4", "2"]).then_some(())
     })

@@ -64,10 +64,7 @@ async fn delivers_in_order(scheme: &str) -> Result<()> {
     for body in [1, 2, 3] {
         g.write("placed", "Zoë\r\n", &[body, 0xff]).await?;
     }
-    let _relay = g
-        .command("relay URL")
-        .stderr(std::process::Stdio::null())
-        .spawn()?;
+    let _relay = g.relay()?;
     let mut expect = async |body: u8, status| {
         let (headers, found, answer) = tokio::time::timeout(SOON, called.recv())
             .await?

@@ -1,0 +1,122 @@
+//! The page that retries or drops the stuck messages of a filter.
+
+use accede_explain::{
+    bulk::{
+        Answer,
+        messages::{Selection, Verb, request},
+    },
+    text,
+};
+use accede_proto::v1::Viewer;
+use axum::response::Response;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::{Step, answer, fingerprint, is_confirmed, result};
+use crate::{
+    frame::Page,
+    pages::Rights,
+    parts::user,
+    repair::{record_fields, signer},
+    visit::{self, Visit},
+};
+
+const TITLE: &str = "Retry or drop messages";
+pub(crate) const ADDRESS: &str = "/console/message-repairs";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Sent {
+    verb: Verb,
+    subscription: String,
+    topic: String,
+    key: String,
+    /// The highest XID and the fingerprint of what the operator saw.
+    through: u64,
+    fingerprint: u64,
+    by: String,
+    reason: String,
+}
+
+impl Sent {
+    fn filters(&self) -> [(&str, &str, &str); 3] {
+        [
+            ("Subscription", "subscription", &self.subscription),
+            ("Topic", "topic", &self.topic),
+            ("Key", "key", &self.key),
+        ]
+    }
+
+    async fn select(&self, visit: &Visit, through: u64) -> Answer<Selection> {
+        let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        let wanted = request(
+            given(&self.topic),
+            given(&self.key),
+            given(&self.subscription),
+        );
+        let mut operator = visit.operator().max_decoding_message_size(usize::MAX);
+        let mut listed = operator
+            .list_messages(visit.call(wanted))
+            .await?
+            .into_inner();
+        listed.messages.retain(|message| message.xid <= through);
+        Ok(Selection::new(self.verb, listed))
+    }
+}
+
+/// Leads here from a subscription's count of stuck messages.
+pub(crate) fn link(subscription: &str, label: &Markup) -> Markup {
+    let query = serde_urlencoded::to_string([("subscription", subscription)]).unwrap_or_default();
+    html! { a href={ (ADDRESS) "?" (query) } title=(TITLE) { (label) } }
+}
+
+pub(crate) async fn ask(visit: Visit) -> Response {
+    answer(&visit, Step::Messages(None)).await
+}
+
+pub(crate) async fn repair(visit: Visit, body: String) -> Response {
+    answer(&visit, Step::Messages(Some(&body))).await
+}
+
+pub(super) async fn question(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
+    let sent: Sent = visit::form(visit.request.uri.query().unwrap_or_default())?;
+    let selection = sent.select(visit, u64::MAX).await?;
+    let branches = selection.branches();
+    let body = html! {
+        h1 #title { (TITLE) }
+        section #filters { form.fields action=(ADDRESS) {
+            label { "Action" select name="verb" { @for verb in [Verb::Retry, Verb::Drop] {
+                option selected[verb == sent.verb] { (verb.word()) }
+            } } }
+            @for (label, name, value) in sent.filters() { label { (label) input name=(name) value=(value); } }
+            button { "Count" }
+        } }
+        section #selection {
+            @for line in selection.describe() { p.why { (user(&line)) } }
+            @if let Some((through, _)) = branches.iter().max() {
+                form.fields method="post" action=(ADDRESS) {
+                    input type="hidden" name="verb" value=(sent.verb.word());
+                    @for (_, name, value) in sent.filters() { input type="hidden" name=(name) value=(value); }
+                    input type="hidden" name="through" value=(through);
+                    input type="hidden" name="fingerprint" value=(fingerprint(&branches));
+                    (record_fields(Rights::of(viewer)))
+                    button { "Confirm: " (sent.verb.word()) " " (text::count(branches.len() as u64, "message")) }
+                }
+            }
+        }
+    };
+    Ok(Page::still(TITLE, body))
+}
+
+pub(super) async fn carry_out(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
+    let sent: Sent = visit::form(body)?;
+    let selection = sent.select(visit, sent.through).await?;
+    is_confirmed(&selection.branches(), sent.fingerprint)?;
+    let by = signer(viewer, &sent.by);
+    let repaired = selection.repair(visit, &by, sent.reason.trim()).await;
+    Ok(result(
+        visit,
+        &sent.verb.done(repaired.branches.len()),
+        repaired.stopped.as_ref(),
+    ))
+}

@@ -1,0 +1,156 @@
+//! Retries or drops the stuck messages that match a filter.
+
+use std::collections::BTreeMap;
+
+use accede_proto::v1::{
+    DropMessageRequest, ListMessagesRequest, ListMessagesResponse, RepairRequest, RepairVerb,
+    WaitingMessage, waiting_message::For,
+};
+
+use super::{Calls, Repaired, count_by_name, repair_each};
+use crate::text;
+
+/// The most that one listing returns.
+const MOST: u32 = 10_000;
+
+/// What is done with the messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verb {
+    /// They are delivered again, with a fresh retry budget.
+    #[default]
+    Retry,
+    /// They are discarded.
+    Drop,
+}
+
+impl Verb {
+    /// The verb as operators type it.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Retry => "retry",
+            Self::Drop => "drop",
+        }
+    }
+
+    /// Says what was done to so many messages, without a full stop.
+    pub fn done(self, count: usize) -> String {
+        let messages = text::count(count as u64, "stuck message");
+        match self {
+            Self::Retry => format!("Retried {messages}"),
+            Self::Drop => format!("Dropped {messages}"),
+        }
+    }
+}
+
+/// The request that lists the stuck messages of a filter.
+pub fn request(
+    topic: Option<String>,
+    key: Option<String>,
+    subscription: Option<String>,
+) -> ListMessagesRequest {
+    ListMessagesRequest {
+        message_id: None,
+        topic,
+        key,
+        subscription,
+        stuck: true,
+        limit: MOST,
+    }
+}
+
+/// The stuck messages that one verb is to be applied to.
+#[derive(Debug)]
+pub struct Selection {
+    verb: Verb,
+    /// Oldest first.
+    pub messages: Vec<WaitingMessage>,
+    /// Whether more match than one run can repair.
+    pub more: bool,
+}
+
+impl Selection {
+    /// Selects from the response to a [`request`].
+    pub fn new(verb: Verb, listed: ListMessagesResponse) -> Self {
+        let ListMessagesResponse { mut messages, more } = listed;
+        // The listing also has half messages that only wait for their service to start.
+        messages.retain(|message| message.waits_for() == For::Person);
+        Self {
+            verb,
+            messages,
+            more,
+        }
+    }
+
+    /// Their XIDs and branch numbers, if the coordinator holds them.
+    pub fn branches(&self) -> Vec<(u64, u32)> {
+        self.messages
+            .iter()
+            .map(|message| (message.xid, message.branch))
+            .collect()
+    }
+
+    /// Describes the selection for the operator who is to confirm it, one line per element.
+    pub fn describe(&self) -> Vec<String> {
+        if self.messages.is_empty() {
+            return vec!["No stuck message matches.".to_owned()];
+        }
+        let mut counts = BTreeMap::new();
+        for one in &self.messages {
+            let topic = one.message.as_ref().map_or("", |message| &message.topic);
+            let name = match &*one.subscription {
+                "" => format!("{topic}, unsent"),
+                subscription => format!("{topic}, for {subscription}"),
+            };
+            *counts.entry(name).or_default() += 1;
+        }
+        let messages = text::count(self.messages.len() as u64, "stuck message");
+        let mut lines = vec![format!("`{}` applies to {messages}:", self.verb.word())];
+        lines.extend(count_by_name(&counts, "of", "other subscription"));
+        if self.verb == Verb::Drop {
+            lines.push(
+                "Dropped messages cannot be recovered, and their senders are not told.".to_owned(),
+            );
+        }
+        if self.more {
+            lines.push("More match. Repeat this afterwards for the rest.".to_owned());
+        }
+        lines
+    }
+
+    /// Repairs messages that the coordinator holds, and stops at the first error.
+    pub async fn repair(&self, calls: &impl Calls, by: &str, reason: &str) -> Repaired {
+        let call = |(xid, branch)| {
+            let (by, reason) = (by.to_owned(), reason.to_owned());
+            async move {
+                match self.verb {
+                    Verb::Retry => {
+                        let verb = RepairVerb::Retry.into();
+                        calls
+                            .repair(RepairRequest {
+                                xid,
+                                branch,
+                                verb,
+                                by,
+                                reason,
+                            })
+                            .await
+                    }
+                    Verb::Drop => {
+                        let compensate = false;
+                        calls
+                            .drop_message(DropMessageRequest {
+                                xid,
+                                branch,
+                                by,
+                                reason,
+                                compensate,
+                            })
+                            .await
+                    }
+                }
+            }
+        };
+        repair_each(&self.branches(), call).await
+    }
+}

@@ -1,0 +1,107 @@
+//! Limits the concurrent deliveries to each subscription's URL.
+
+use std::{collections::HashMap, pin::pin, sync::Arc};
+
+use accede_core::Resource;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
+
+use crate::limits::{URL_DELIVERIES_AT_ONCE, URL_DELIVERIES_OVERDUE, URL_DELIVERY_OVERDUE};
+
+/// Apart from the room of sagas: a backlog must not use up the time of their steps. As many entries
+/// as operators have named subscriptions.
+#[derive(Default)]
+pub(super) struct Rooms(Mutex<HashMap<Resource, Arc<Room>>>);
+
+pub(super) struct Room {
+    turns: Semaphore,
+    /// How many turns exist.
+    size: Mutex<usize>,
+    overdue: Semaphore,
+}
+
+/// The right to call the URL.
+pub(super) struct Turn<'a> {
+    _permit: SemaphorePermit<'a>,
+    /// `None`: the operator has set the concurrency, which is then a hard limit.
+    overdue: Option<&'a Semaphore>,
+}
+
+impl Rooms {
+    pub(super) fn of(&self, subscription: &Resource) -> Arc<Room> {
+        let new = || {
+            Arc::new(Room {
+                turns: Semaphore::new(1),
+                size: Mutex::new(1),
+                overdue: Semaphore::new(URL_DELIVERIES_OVERDUE),
+            })
+        };
+        Arc::clone(
+            self.0
+                .lock()
+                .entry(Arc::clone(subscription))
+                .or_insert_with(new),
+        )
+    }
+}
+
+impl Room {
+    /// Waits for a turn. `concurrency` is read afterwards, so that a change applies to the backlog too.
+    pub(super) async fn turn(&self, concurrency: impl Fn() -> u32) -> Turn<'_> {
+        loop {
+            let permit = self.turns.acquire().await.expect("it is never closed");
+            let (wanted, overdue) = match concurrency() {
+                0 => (URL_DELIVERIES_AT_ONCE, Some(&self.overdue)),
+                set => (set as usize, None),
+            };
+            let mut size = self.size.lock();
+            if *size > wanted {
+                *size -= 1;
+                permit.forget();
+                continue;
+            }
+            self.turns.add_permits(wanted - *size);
+            *size = wanted;
+            return Turn {
+                _permit: permit,
+                overdue,
+            };
+        }
+    }
+}
+
+impl Turn<'_> {
+    /// Runs a call. One that hangs gives its turn to the next message, so that it blocks only its key.
+    pub(super) async fn run<T>(&mut self, call: impl Future<Output = T>) -> T {
+        let mut call = pin!(call);
+        if let Some(overdue) = self.overdue {
+            if let Ok(answer) = timeout(URL_DELIVERY_OVERDUE, &mut call).await {
+                return answer;
+            }
+            if let Ok(permit) = overdue.try_acquire() {
+                self._permit = permit;
+            }
+        }
+        call.await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_concurrency_applies_at_once() {
+        let room = Rooms::default().of(&"mail".into());
+        for (set, expected) in [(0, URL_DELIVERIES_AT_ONCE), (20, 20), (2, 2)] {
+            let free = std::iter::from_fn(|| room.turn(|| set).now_or_never());
+            let turns: Vec<_> = free.collect();
+            assert_eq!(turns.len(), expected);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Tests half messages of a service without an agent: JSON in, and check-backs at a URL.
+
+use serde_json::json;
+
+use super::{receiver::Receiver, *};
+
+impl Fixture {
+    async fn half(&self, method: &str, request: &Value) -> Result<Value> {
+        let url = format!("{}/accede.v1.HalfMessages/{method}", self.daemon.url());
+        let response = reqwest::Client::new()
+            .post(url)
+            .json(request)
+            .send()
+            .await?;
+        let (status, body) = (response.status(), response.json::<Value>().await?);
+        ensure!(status.is_success(), "{body}");
+        Ok(body)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_confirmed_messages_and_those_that_happened_are_sent() -> Result<()> {
+    let receiver = Receiver::start(|call| {
+        let question: Value = serde_json::from_str(&call.body).unwrap_or_default();
+        Some(match question["key"].as_str() {
+            None | Some("careless") => "OK".to_owned(),
+            Some(answer) => json!({"answer": answer}).to_string(),
+        })
+    });
+    let receiver = receiver.await?;
+    let (g, url) = (Fixture::signing(&receiver.url).await?, &receiver.url);
+    let new = |key: &str, ms: u32| json!({"answerer": "avatars", "ask_after_ms": ms, "topic": "changed", "key": key, "text": key});
+    let early = g
+        .half("Prepare", &new("early", 1))
+        .await
+        .expect_err("nobody answers");
+    ensure!(early.to_string().contains("subscribe a URL"), "{early}");
+    g.accede(&format!("subscription add changed mail --url {url}/events"))
+        .await?;
+    g.accede(&format!(
+        "subscription add accede.half.avatars avatars --url {url}/check"
+    ))
+    .await?;
+    for wrong in [json!({"answerer": "avatars"}), new(&"k".repeat(2_000), 1)] {
+        g.half("Prepare", &wrong)
+            .await
+            .expect_err("it could never be sent");
+    }
+
+    let confirmed = g.half("Prepare", &new("confirmed", 600_000)).await?;
+    let canceled = g.half("Prepare", &new("canceled", 600_000)).await?;
+    let g = g.crash().await?;
+    let mut mixed = confirmed.clone();
+    mixed["xid"] = canceled["xid"].clone();
+    g.half("Cancel", &mixed).await.expect_err("another message");
+    g.half("Confirm", &confirmed).await?;
+    for _ in 0..2 {
+        g.half("Cancel", &canceled).await?;
+    }
+    for answer in ["happened", "did_not", "still_running", "careless"] {
+        g.half("Prepare", &new(answer, 1)).await?;
+    }
+
+    let open = g.until_listed("", &["confirmation"; 2]).await?;
+    let asked = async |id: &str, part| {
+        g.accede(&format!("message why {id}"))
+            .await
+            .ok()?
+            .find(part)
+    };
+    eventually("it is asked again", SOON, || {
+        asked(&open[0], "still running")
+    })
+    .await?;
+    eventually("a bare 200 cancels nothing", SOON, || {
+        asked(&open[1], "without an answer")
+    })
+    .await?;
+    g.until_listed("--stuck", &[]).await?;
+    let (sent, questions): (Vec<_>, Vec<_>) = receiver
+        .until(true, 6)
+        .await?
+        .into_iter()
+        .partition(|call| call.uri == "/events");
+    let mut bodies: Vec<_> = sent.iter().map(|call| &*call.body).collect();
+    bodies.sort_unstable();
+    assert_eq!(bodies, ["confirmed", "happened"]);
+    assert!(
+        sent.iter()
+            .any(|call| call.header("ce-id") == confirmed["id"])
+    );
+    assert!(
+        questions
+            .iter()
+            .all(|call| call.header("webhook-id").starts_with("check-"))
+    );
+    Ok(())
+}

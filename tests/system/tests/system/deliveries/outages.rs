@@ -1,0 +1,203 @@
+//! Tests that a receiver's outage, throttling or hanging delays no more than it must.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+use axum::http::StatusCode;
+
+use super::{receiver::Receiver, *};
+
+async fn subscribed(receiver: &Receiver, settings: &str) -> Result<(Fixture, Child)> {
+    let g = Fixture::new(&receiver.url).await?;
+    g.accede(
+        format!(
+            "subscription add placed mail --url {} {settings}",
+            receiver.url
+        )
+        .trim(),
+    )
+    .await?;
+    let relay = g.relay()?;
+    Ok((g, relay))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_uses_up_no_attempts_and_poison_does() -> Result<()> {
+    let is_down = Arc::new(AtomicBool::new(true));
+    let down = Arc::clone(&is_down);
+    let receiver = Receiver::start(
+        move |call| match down.load(SeqCst) || call.key() == "poison" {
+            true => Some(StatusCode::INTERNAL_SERVER_ERROR),
+            false => Some(StatusCode::OK),
+        },
+    );
+    let receiver = receiver.await?;
+    let (g, _relay) = subscribed(&receiver, "--attempts 2").await?;
+    g.write("placed", "poison", b"").await?;
+    for number in 0..30 {
+        g.write(
+            "placed",
+            &(number % 5).to_string(),
+            number.to_string().as_bytes(),
+        )
+        .await?;
+    }
+    // Twice the budget of each key's first message.
+    receiver.until(false, 6 * 4).await?;
+    let g = g.crash().await?;
+    g.says("subscription list", "No message is getting through to mail")
+        .await?;
+    g.says("subscription set mail", "2 attempts").await?;
+    g.until_listed("--stuck", &[]).await?;
+    is_down.store(false, SeqCst);
+
+    let delivered = receiver.until(true, 30).await?;
+    for key in 0..5 {
+        let of_key = delivered
+            .iter()
+            .filter(|call| call.key() == key.to_string());
+        let bodies: Vec<usize> = of_key
+            .map(|call| call.body.parse())
+            .collect::<Result<_, _>>()?;
+        assert_eq!(bodies, (key..30).step_by(5).collect::<Vec<_>>());
+    }
+    g.until_listed("", &["person"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throttled_and_hanging_messages_hold_back_only_their_keys() -> Result<()> {
+    let receiver = Receiver::start(|call| match &*call.body {
+        "hangs" => None,
+        "throttled" => Some((StatusCode::TOO_MANY_REQUESTS, [("retry-after", "600")])),
+        _ => Some((StatusCode::OK, [("retry-after", "0")])),
+    });
+    let receiver = receiver.await?;
+    let (g, _relay) = subscribed(&receiver, "--timeout 10min").await?;
+    for (body, count) in [("throttled", 10), ("hangs", 10), ("fine", 20)] {
+        for number in 0..count {
+            g.write("placed", &format!("{body}{number}"), body.as_bytes())
+                .await?;
+        }
+    }
+    receiver.until(true, 20).await?;
+    assert_eq!(receiver.until(false, 20).await?.len(), 20);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_message_that_times_out_can_be_dropped() -> Result<()> {
+    let receiver = Receiver::start(|call| (call.body != "hangs").then_some(StatusCode::OK)).await?;
+    let (g, _relay) = subscribed(&receiver, "--concurrency 1 --timeout 50ms").await?;
+    g.write("placed", "a", b"hangs").await?;
+    let id = receiver.until(false, 2).await?[0]
+        .header("ce-id")
+        .to_owned();
+    g.says(&format!("message why {id}"), "did not respond within 50ms")
+        .await?;
+    g.write("placed", "a", b"next").await?;
+    g.accede(&format!("message drop {id} --by ann --reason malformed"))
+        .await?;
+    receiver.until(true, 1).await?;
+    g.says(
+        "subscription set mail --timeout 0 --concurrency 0",
+        "the default settings",
+    )
+    .await?;
+    g.says("subscription set mail --attempts 1", "expected 2 to")
+        .await?;
+    g.says("subscription set post --attempts 2", "post").await?;
+    g.says(
+        &format!("subscription add placed.* all --url {}", receiver.url),
+        "no wildcards",
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_messages_are_retried_and_dropped_by_filter() -> Result<()> {
+    let is_mended = Arc::new(AtomicBool::new(false));
+    let mended = Arc::clone(&is_mended);
+    let receiver = Receiver::start(move |_| {
+        Some(if mended.load(SeqCst) {
+            StatusCode::OK
+        } else {
+            StatusCode::GONE
+        })
+    });
+    let receiver = receiver.await?;
+    let (g, _relay) = subscribed(&receiver, "").await?;
+    for key in ["a", "b", "<c>", "d", "e"] {
+        g.write("placed", key, key.as_bytes()).await?;
+    }
+    g.until_listed("", &["person"; 5]).await?;
+    is_mended.store(true, SeqCst);
+    g.says("message retry", "either a message id, or a filter")
+        .await?;
+    g.says("message retry --stuck", "not confirmed").await?;
+    g.says(
+        "message retry --topic other --yes",
+        "No stuck message matches",
+    )
+    .await?;
+    g.says(
+        "message drop --stuck --compensate --by ann --reason no",
+        "needs a message id",
+    )
+    .await?;
+    g.says(
+        "message drop --key a --yes --by ann --reason test",
+        "Dropped 1 stuck message",
+    )
+    .await?;
+
+    let address = "/console/message-repairs";
+    ensure!(g.page("/console/messages").await?.contains(address));
+    let question = g.page(&format!("{address}?verb=drop&key=%3Cc%3E")).await?;
+    ensure!(
+        question.contains("Confirm: drop 1 message") && !question.contains("<c>"),
+        "{question}"
+    );
+    let hidden = |name| {
+        question
+            .split(&format!("name=\"{name}\" value=\""))
+            .nth(1)?
+            .split('"')
+            .next()
+    };
+    let (through, fingerprint) = hidden("through")
+        .zip(hidden("fingerprint"))
+        .context("a form")?;
+    for (key, expected) in [
+        ("b", "Nothing was changed"),
+        ("%3Cc%3E", "Dropped 1 stuck message"),
+    ] {
+        let form = format!(
+            "verb=drop&key={key}&through={through}&fingerprint={fingerprint}&by=ann&reason=test"
+        );
+        let answer = reqwest::Client::new()
+            .post(g.daemon.url() + address)
+            .body(form)
+            .send()
+            .await?;
+        let answer = answer.text().await?;
+        ensure!(answer.contains(expected), "{answer}");
+    }
+
+    g.says(
+        "message retry --subscription mail --yes --json",
+        "\"messages\":3",
+    )
+    .await?;
+    g.until_listed("", &[]).await?;
+    let mut bodies: Vec<_> = receiver
+        .until(true, 3)
+        .await?
+        .into_iter()
+        .map(|call| call.body)
+        .collect();
+    bodies.sort();
+    assert_eq!(bodies, ["b", "d", "e"]);
+    Ok(())
+}
