@@ -1,6 +1,9 @@
 """A Django project in one file. Importing it configures Django."""
 
+from urllib.parse import urlsplit
+
 import django
+import pymysql
 from django.conf import settings
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
@@ -8,10 +11,11 @@ from django.db import connections, models, transaction
 from django.http import HttpResponse, StreamingHttpResponse
 from django.test import override_settings
 from django.urls import path
-from support import DIRECT_URL, PLAIN_WRITE, PROXY_URL, REQUIRED, django_database
+from support import DIRECT_URL, MARIADB_URL, PLAIN_WRITE, PROXY_URL, REQUIRED, django_database
 
 import accede
 
+pymysql.install_as_MySQLdb()
 settings.configure(
     ALLOWED_HOSTS=["*"],
     ROOT_URLCONF=__name__,
@@ -23,6 +27,13 @@ settings.configure(
         ),
         "second": django_database(PROXY_URL, options=REQUIRED, server_side_binding=True),
         "direct": django_database(DIRECT_URL),
+        "mariadb": {
+            "ENGINE": "django.db.backends.mysql",
+            "HOST": "127.0.0.1",
+            "PORT": urlsplit(MARIADB_URL).port,
+            "USER": "root",
+            "NAME": "shop",
+        },
         "sqlite": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
     },
 )

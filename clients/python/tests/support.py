@@ -20,6 +20,7 @@ import accede
 COORDINATOR = os.environ["ACCEDE_COORDINATOR"]
 PROXY_URL = os.environ["ACCEDE_TEST_PROXY_URL"]
 DIRECT_URL = os.environ["ACCEDE_TEST_DIRECT_URL"]
+MARIADB_URL = os.environ["ACCEDE_TEST_MARIADB_URL"]
 REQUIRED = "-c accede.xid=required"
 PLAIN_WRITE = "SET LOCAL accede.xid = ''"
 XID, OTHER_XID = "000c1f40a2e00001", "000c1f40a2e00002"
@@ -198,8 +199,8 @@ def asgi_server(app):
 
 
 @contextmanager
-def wsgi_server(app):
-    server = make_server("127.0.0.1", 0, app, threaded=True)
+def wsgi_server(app, port=0):
+    server = make_server("127.0.0.1", port, app, threaded=True)
     threading.Thread(target=server.serve_forever, args=(0.02,)).start()
     try:
         yield f"http://127.0.0.1:{server.port}"

@@ -9,21 +9,28 @@ from ._errors import (
     AccedeError,
     CannotBeginError,
     InvalidXidError,
+    MessageError,
     OutcomeUnknownError,
     RolledBackError,
+    VerificationError,
 )
 from ._headers import outgoing_headers
 from ._transaction import Transaction, transaction
+from ._verifier import Message, Verifier
 
 __all__ = [
     "AccedeError",
     "CannotBeginError",
     "Coordinator",
     "InvalidXidError",
+    "Message",
+    "MessageError",
     "Outcome",
     "OutcomeUnknownError",
     "RolledBackError",
     "Transaction",
+    "VerificationError",
+    "Verifier",
     "carry",
     "current_xid",
     "outgoing_headers",

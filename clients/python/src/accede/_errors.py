@@ -40,3 +40,11 @@ class OutcomeUnknownError(AccedeError):
             f"the outcome of transaction {self.xid} is unknown: {self.reason}; "
             f"it may have committed, so run `accede tx why {self.xid}` before you repeat the work"
         )
+
+
+class MessageError(AccedeError):
+    """A message was neither published nor recorded, because of its content or its transaction."""
+
+
+class VerificationError(AccedeError):
+    """A request is not provably from the coordinator, or is not a message. Respond with 401."""

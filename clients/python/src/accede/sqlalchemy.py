@@ -1,4 +1,4 @@
-"""Makes SQLAlchemy's statements part of the current transaction."""
+"""Makes SQLAlchemy's statements part of the current transaction, and handles messages."""
 
 from __future__ import annotations
 
@@ -8,11 +8,27 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.pool import ConnectionPoolEntry
 
 from ._connection import Told, execute, note_if_write
+from ._sqlalchemy_messages import (
+    publish,
+    publish_async,
+    receive,
+    receive_async,
+    record,
+    record_async,
+)
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-__all__ = ["install"]
+__all__ = [
+    "install",
+    "publish",
+    "publish_async",
+    "receive",
+    "receive_async",
+    "record",
+    "record_async",
+]
 
 _Engine = TypeVar("_Engine", bound="Engine | AsyncEngine")
 _OWN = {"accede_own": True, "stream_results": False, "yield_per": None}

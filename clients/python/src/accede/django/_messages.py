@@ -1,0 +1,52 @@
+"""Publishes and receives messages in Django's transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from uuid import UUID
+
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.http import HttpRequest
+
+from .._messages import Row, inbox_insert, inbox_row, no_transaction, outbox_insert, outbox_row
+from .._verifier import Message, Verifier
+
+
+def publish(
+    topic: str,
+    body: object,
+    *,
+    key: str | int | UUID | None = None,
+    headers: Mapping[str, str] | None = None,
+    using: str = DEFAULT_DB_ALIAS,
+) -> str:
+    """Adds a message to the enclosing `atomic()` block, and returns its id.
+
+    The body is bytes, text or a JSON value. On MySQL and MariaDB, call this after the `save()` of
+    the row that the key stands for, or the messages of that key may be reordered.
+    """
+    row = outbox_row(topic, body, key, headers)
+    _insert(using, outbox_insert, row)
+    return str(row["message_id"])
+
+
+def record(message_id: str, subscription: str, *, using: str = DEFAULT_DB_ALIAS) -> bool:
+    """Records a message in the enclosing `atomic()` block, and returns whether it is new."""
+    return _insert(using, inbox_insert, inbox_row(message_id, subscription)) == 1
+
+
+def receive(
+    verifier: Verifier, subscription: str, request: HttpRequest, *, using: str = DEFAULT_DB_ALIAS
+) -> Message | None:
+    """Verifies a request and records its message. Returns None for a duplicate."""
+    message = verifier.message(request.headers, request.body)
+    return message if record(message.id, subscription, using=using) else None
+
+
+def _insert(alias: str, statement: Callable[[str, str, Row], str], row: Row) -> int:
+    connection = connections[alias]
+    if not connection.in_atomic_block and connection.get_autocommit():
+        raise no_transaction(f"call this inside transaction.atomic(using={alias!r})")
+    with connection.cursor() as cursor:
+        cursor.execute(statement(connection.vendor, "%({})s", row), row)
+        return int(cursor.rowcount)
