@@ -1,4 +1,4 @@
-/** The base of the errors that report what became of a global transaction. */
+/** The base of the errors that report what became of a global transaction or a message. */
 export class AccedeError extends Error {}
 
 /** No transaction was begun, and the work did not run. */
@@ -43,6 +43,18 @@ export class OutcomeUnknownError extends AccedeError {
       { cause },
     );
   }
+}
+
+/** A message was neither published nor recorded, because of its content or its transaction. */
+export class MessageError extends AccedeError {
+  override readonly name = "MessageError";
+}
+
+/** A request is not provably from the coordinator, or is not a message. */
+export class VerificationError extends AccedeError {
+  override readonly name = "VerificationError";
+  /** The HTTP status to respond with. Express uses it by itself. */
+  readonly status = 401;
 }
 
 /** Describes anything that can be thrown. */
