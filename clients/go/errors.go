@@ -54,3 +54,11 @@ func (e *OutcomeUnknownError) Error() string {
 }
 
 func (e *OutcomeUnknownError) Unwrap() error { return e.Err }
+
+// VerificationError means that a request is not provably from the coordinator, or is not a message.
+// Respond with 401.
+type VerificationError struct {
+	Reason string
+}
+
+func (e *VerificationError) Error() string { return "the request was refused: " + e.Reason }
