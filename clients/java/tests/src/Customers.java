@@ -32,7 +32,7 @@ final class Customers implements AutoCloseable {
         return proxy;
     }
 
-    private static PGSimpleDataSource driver(String variable) {
+    static PGSimpleDataSource driver(String variable) {
         var url = URI.create(Support.variable(variable));
         String[] login = url.getUserInfo().split(":");
         var driver = new PGSimpleDataSource();

@@ -5,7 +5,7 @@ import java.util.HexFormat;
 import java.util.Map;
 import java.util.StringJoiner;
 
-/** As much JSON as the coordinator's calls need: all their fields can be strings, and their names are unique. */
+/** As much JSON as the coordinator's calls and a message's headers need: string fields with unique names. */
 final class Json {
     private static final String ESCAPES = "bfnrt";
     private static final String ESCAPED = "\b\f\n\r\t";

@@ -5,5 +5,7 @@
  * current thread. {@link accede.XidHttpClient} adds the XID to outgoing requests, {@link accede.XidFilter} reads it
  * from incoming ones, and {@link accede.XidDataSource} passes it to {@code accede proxy}, which records how to undo
  * each write.
+ *
+ * <p>{@link accede.Messages} sends and receives reliable messages in local transactions.
  */
 package accede;

@@ -1,0 +1,79 @@
+package accede;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Optional;
+import java.util.UUID;
+
+/**
+ * Publishes and receives reliable messages in a connection's local transaction. Each method throws
+ * {@link IllegalStateException} if the connection is in auto-commit mode.
+ */
+public final class Messages {
+    private Messages() {
+    }
+
+    /**
+     * Adds a message to the local transaction, and returns its id. On MySQL and MariaDB, call this after the write to
+     * the row that the key stands for, or the messages of that key may be reordered. With Hibernate, flush first.
+     *
+     * @throws IllegalStateException inside a global transaction
+     */
+    public static UUID publish(Connection connection, Message message) throws SQLException {
+        XidContext.current().ifPresent(xid -> {
+            throw new IllegalStateException("cannot publish inside the global transaction " + xid + ", because the"
+                    + " message would not wait for its decision; publish in a local transaction after it has"
+                    + " committed");
+        });
+        requireTransaction(connection);
+        var id = UUID.randomUUID();
+        String sql = "INSERT INTO accede_outbox (message_id, topic, ordering_key, headers, body) VALUES ("
+                + idPlaceholder(connection) + ", ?, ?, ?, ?)";
+        try (var insert = connection.prepareStatement(sql)) {
+            insert.setString(1, id.toString());
+            insert.setString(2, message.topic);
+            insert.setString(3, message.key);
+            insert.setString(4, message.headers.isEmpty() ? null : Json.write(message.headers));
+            insert.setBytes(5, message.body);
+            insert.executeUpdate();
+        }
+        return id;
+    }
+
+    /** Records a message in the handler's transaction, and returns whether it is new. */
+    public static boolean record(Connection connection, UUID id, String subscription) throws SQLException {
+        // MySQL's INSERT IGNORE would truncate a long name instead of refusing it.
+        Message.checkName("subscription name", subscription);
+        requireTransaction(connection);
+        String into = "INTO accede_inbox (message_id, subscription) VALUES (" + idPlaceholder(connection) + ", ?)";
+        boolean isMySql = connection.getMetaData().getDatabaseProductName().matches("MySQL|MariaDB");
+        String sql = isMySql ? "INSERT IGNORE " + into : "INSERT " + into + " ON CONFLICT DO NOTHING";
+        try (var insert = connection.prepareStatement(sql)) {
+            insert.setString(1, id.toString());
+            insert.setString(2, subscription);
+            return insert.executeUpdate() == 1;
+        }
+    }
+
+    /**
+     * Verifies a request and records its message. Returns nothing for a duplicate.
+     *
+     * @throws VerificationException if the request is not a message from the coordinator
+     */
+    public static Optional<Received> receive(Connection connection, Verifier verifier, String subscription,
+            SignedRequest request) throws SQLException {
+        Received message = verifier.message(request);
+        return record(connection, message.id(), subscription) ? Optional.of(message) : Optional.empty();
+    }
+
+    private static String idPlaceholder(Connection connection) throws SQLException {
+        return connection.getMetaData().getDatabaseProductName().equals("PostgreSQL") ? "CAST(? AS uuid)" : "?";
+    }
+
+    private static void requireTransaction(Connection connection) throws SQLException {
+        if (connection.getAutoCommit()) {
+            throw new IllegalStateException("the connection is not in a transaction, so the message and your changes"
+                    + " would not commit together; call setAutoCommit(false), or use your transaction's connection");
+        }
+    }
+}
