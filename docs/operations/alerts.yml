@@ -25,6 +25,22 @@ groups:
           summary: "Stuck transactions need manual repair and still hold their row locks."
           action: "accede tx list --status stuck, then accede tx why XID"
           console: /console/tx?status=stuck
+      - alert: AccedeKeepsFailing
+        expr: increase(accede_late_retries_total[2m]) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "A branch has failed more than 16 times. It is still being retried, and may hold row locks."
+          action: "accede tx list --status active,committing,rolling-back --older-than 2min, then accede tx why XID"
+          console: /console/tx
+      - alert: AccedeNotRegistered
+        expr: increase(accede_registration_failures_total[2m]) > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "The coordinator cannot register in Nacos, Eureka or etcd, so new clients may not find it."
+          action: "the coordinator's log names the registry and the reason"
+          console: /console/cluster
       - alert: AccedeNoAgent
         expr: accede_unattached_orders > 0
         for: 2m

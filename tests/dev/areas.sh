@@ -16,8 +16,8 @@ all_areas=(guide packages compat agent system brokers databases browser coordina
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='curl'
     [agent]='postgres mariadb' [system]='postgres mariadb' [demo]='postgres'
-    [compat]='postgres mariadb java go pip'
-    [packages]='postgres curl git venv node recent-go java libpq'
+    [compat]='postgres mariadb java go pip etcd'
+    [packages]='postgres mariadb curl git venv node recent-go java libpq'
     [databases]='postgres mariadb mysql galera pgbouncer'
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
     [browser]='postgres mariadb chromium prometheus'
@@ -67,7 +67,7 @@ area_agent() {
 area_system() {
     RUST_TEST_THREADS=3 suite tests/system:system --skip bouncer::
     suite tests/system:proxy --skip bouncer::
-    suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python::
+    suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python:: --skip on_etcd:: --skip on_rnacos::
 }
 
 area_cluster() {
@@ -87,7 +87,8 @@ area_demo() {
 }
 
 area_compat() {
-    suite tests/system:compat on_java:: on_go:: on_python::
+    suite tests/system:compat on_java:: on_go:: on_python:: on_etcd::
+    if $long; then suite tests/system:compat on_rnacos::; fi
     demo_run --clients seata
     demo_run --clients dtm
 }

@@ -62,7 +62,7 @@ from_conda_forge() {
     shift
     [ "$(cat "$directory/contents" 2>/dev/null)" != "$*" ] || return 0
     conda=$(command -v micromamba || command -v mamba || command -v conda) || {
-        say "error: micromamba was not found. The tests of the Helm chart need it, or mamba or conda, to install $*."
+        say "error: micromamba was not found. The tests need it, or mamba or conda, to install $*."
         say 'Install it as https://mamba.readthedocs.io describes, and put it on the PATH.'
         return 1
     }
@@ -97,6 +97,11 @@ need() {
                 ;;
             linters) install_linters ;;
             helm) from_conda_forge helm kubernetes-helm=4.2.0 ;;
+            etcd) from_conda_forge etcd etcd=3.4.16 ;;
+            rnacos)
+                [ -x "$target/rnacos/bin/rnacos" ] ||
+                    cargo install --locked --debug --root "$target/rnacos" rnacos@0.8.8 >&2
+                ;;
             api-server) from_conda_forge kubernetes kubernetes-{server,client}=1.34.3 etcd=3.4.16 ;;
         esac || return
     done

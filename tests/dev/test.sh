@@ -235,6 +235,7 @@ run_tests() {
     fi
     need_areas "${areas[@]}"
     if $long && [[ " ${areas[*]} " = *' databases '* ]]; then need oldest-mysql; fi
+    if $long && [[ " ${areas[*]} " = *' compat '* ]]; then need rnacos; fi
     if $long && [[ " ${areas[*]} " = *' guide '* ]]; then need recent-go java; fi
     if [ "${ACCEDE_TEST_LONG:-}" = 1 ] && [[ " ${areas[*]} " = *' kubernetes '* ]]; then need postgres api-server; fi
     if $all; then need linters shellcheck; fi

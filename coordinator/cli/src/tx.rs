@@ -94,7 +94,7 @@ async fn list(what: &List, mut from: Coordinator, output: Output) -> Result<(), 
     output.write(&view, &view.to_text(output))
 }
 
-async fn with_gid(name: String, from: &Coordinator) -> Result<u64, Status> {
+async fn with_gid(name: String, from: &Coordinator) -> Result<Xid, Status> {
     let unknown = format!("{name} is not known; it may have ended and been forgotten");
     let search = Search {
         name,
@@ -106,16 +106,23 @@ async fn with_gid(name: String, from: &Coordinator) -> Result<u64, Status> {
         .await?
         .into_inner();
     let summary = found.transactions.pop().and_then(|one| one.summary);
-    Ok(summary.ok_or_else(|| Status::not_found(unknown))?.xid)
+    let xid = summary.and_then(|summary| Xid::from_u64(summary.xid));
+    xid.ok_or_else(|| Status::not_found(unknown))
+}
+
+impl Named {
+    async fn xid(self, from: &Coordinator) -> Result<Xid, Failure> {
+        match self {
+            Self::Xid(xid) => Ok(xid),
+            Self::Gid(name) => with_gid(name, from)
+                .await
+                .map_err(|status| from.failure(&status)),
+        }
+    }
 }
 
 async fn detail(named: Named, from: &mut Coordinator) -> Result<TransactionDetail, Failure> {
-    let xid = match named {
-        Named::Xid(xid) => xid.as_u64(),
-        Named::Gid(name) => with_gid(name, from)
-            .await
-            .map_err(|status| from.failure(&status))?,
-    };
+    let xid = named.xid(from).await?.as_u64();
     let request = GetTransactionRequest { xid };
     let answer = from.operator.get_transaction(request).await;
     Ok(answer.map_err(|status| from.failure(&status))?.into_inner())
@@ -123,10 +130,11 @@ async fn detail(named: Named, from: &mut Coordinator) -> Result<TransactionDetai
 
 async fn repair(what: Repair, mut from: Coordinator, output: Output) -> Result<(), Failure> {
     let (scope, verb) = what.scope_and_verb()?;
-    let Scope::One(xid) = scope else {
+    let Scope::One(named) = scope else {
         return bulk_repair::run(&what, verb, &from, output).await;
     };
     let (by, reason) = what.record(verb)?;
+    let xid = named.xid(&from).await?;
     let request = RepairRequest {
         xid: xid.as_u64(),
         branch: what.branch.unwrap_or(0),

@@ -81,6 +81,8 @@ impl State {
             Command::DropMessage(c) => cx.drop_message(c),
             Command::ConfigureSubscription(c) => cx.configure_subscription(&c),
             Command::ExpectRelay(database) => cx.expect_relay(database),
+            Command::LimitBranches(most) => cx.limit_branches(most),
+            Command::StopKeyed(c) => cx.stop_keyed(c),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
         Attempt, BranchId, DatabaseId, Epoch, LockKey, ProcessId, RequestId, Resource, Timestamp,
         WallTime, WorkerId, Xid,
     },
-    keyed::{AddBranch, AmendKeyed, BeginKeyed},
+    keyed::{AddBranch, AmendKeyed, BeginKeyed, StopKeyed},
     lock_mode::RowLock,
     mode::Mode,
     named_lock::{BeginUnderLock, RenewLock, TakeLock},
@@ -122,6 +122,10 @@ pub enum Command {
     ConfigureSubscription(ConfigureSubscription),
     /// Records that a database sends messages, so that every leader notices if it has no relay.
     ExpectRelay(Resource),
+    /// Sets how many branches a transaction can have.
+    LimitBranches(u32),
+    /// Ends a decided transaction without making its remaining callbacks.
+    StopKeyed(StopKeyed),
 }
 
 impl Command {
@@ -148,6 +152,7 @@ impl Command {
             Self::BeginKeyed(c) => Some(c.xid),
             Self::AddBranch(c) => Some(c.xid),
             Self::AmendKeyed(c) => Some(c.xid),
+            Self::StopKeyed(c) => Some(c.xid),
             Self::BeginUnderLock(c) => Some(c.begin.xid),
             Self::TakeLock(c) => Some(c.xid),
             Self::RenewLock(c) => Some(c.xid),
@@ -169,6 +174,7 @@ impl Command {
             | Self::PrepareMessage(_)
             | Self::ConfigureSubscription(_)
             | Self::ExpectRelay(_)
+            | Self::LimitBranches(_)
             | Self::Expire => None,
         }
     }

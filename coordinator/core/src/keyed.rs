@@ -2,7 +2,7 @@
 //!
 //! The caller identifies the transaction by its own key, and the leader calls the branches.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{string::String, sync::Arc, vec::Vec};
 
 use crate::{
     id::{ProcessId, RequestId, Resource, Xid},
@@ -65,6 +65,17 @@ pub struct AmendKeyed {
     pub options: Payload,
     /// Ignored after the decision.
     pub in_turn: bool,
+}
+
+/// Skips all unfinished branches of a decided keyed transaction, and records that as repairs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StopKeyed {
+    /// The transaction.
+    pub xid: Xid,
+    /// Who stops it.
+    pub by: String,
+    /// Why.
+    pub reason: String,
 }
 
 /// Adds a branch to an undecided keyed transaction.

@@ -61,7 +61,7 @@ mod worker;
 pub use command::*;
 pub use effect::{Action, Effect, Effects, Order};
 pub use id::*;
-pub use keyed::{AddBranch, AmendKeyed, BeginKeyed, CalledBranch, Keyed};
+pub use keyed::{AddBranch, AmendKeyed, BeginKeyed, CalledBranch, Keyed, StopKeyed};
 pub use lock_mode::*;
 pub use mode::Mode;
 pub use named_lock::{BeginUnderLock, LOCKS, RenewLock, Sharing, TakeLock};

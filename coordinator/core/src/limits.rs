@@ -23,6 +23,11 @@ pub const MAX_ESCROW_COLUMNS: usize = 16;
 /// Maximum total size of a branch's row lock keys, in bytes. They must fit in one log entry with
 /// room for other commands.
 pub const MAX_LOCK_BYTES_PER_BRANCH: usize = 2_097_152;
+/// Maximum number of rows in a branch of a Seata client.
+pub const MAX_SEATA_LOCKS: usize = 500_000;
+/// Maximum total size of those rows' keys, each with its table name, in bytes. They must fit in one
+/// log entry, so a `segment_bytes` below 16 MiB lowers this limit.
+pub const MAX_SEATA_LOCK_BYTES: usize = 12_582_912;
 /// Largest branch payload, in bytes. Payloads are meant for the arguments of one call, not for
 /// documents.
 pub const MAX_PAYLOAD_BYTES: usize = 65_536;
@@ -91,9 +96,16 @@ pub const TOKENS_PER_MILLISECOND: u64 = 1_000;
 pub const MAX_SEQUENCES: usize = 100_000;
 /// Maximum count of numbers that one request can allocate from a sequence.
 pub const MAX_NUMBERS_AT_ONCE: u32 = 1_000_000_000;
-/// Maximum number of branches per transaction.
+/// Maximum number of branches that a transaction can begin with. It is also the limit for all its
+/// branches in logs without [`Command::LimitBranches`](crate::Command::LimitBranches).
 pub const MAX_BRANCHES: usize = 1_024;
-/// Maximum number of requests remembered per transaction, including refused and withdrawn ones.
+/// Default for `max_branches`: how many branches a transaction can have. Each autocommit statement
+/// is a branch, and takes about 500 bytes of memory.
+pub const BRANCHES: u32 = 100_000;
+/// Maximum for `max_branches`.
+pub const MAX_BRANCH_LIMIT: u32 = 1_000_000;
+/// Maximum number of requests remembered for each [`MAX_BRANCHES`] branches that a transaction can
+/// have, including refused and withdrawn requests.
 pub const MAX_REQUESTS: usize = 4_096;
 /// Maximum number of open transactions. At about 1 KiB each, they use 1 GiB.
 pub const MAX_OPEN_TRANSACTIONS: usize = 1_048_576;

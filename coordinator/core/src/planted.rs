@@ -238,6 +238,10 @@ pub fn is(bug: Bug) -> bool {
     PLANTED.load(Relaxed) == bug as u8
 }
 
+pub(crate) fn any() -> bool {
+    PLANTED.load(Relaxed) != 0
+}
+
 /// Whether branches of this mode that have not reported are forgotten in a rollback.
 pub(crate) fn forgets(mode: Mode) -> bool {
     is(match mode {

@@ -37,7 +37,7 @@ use crate::{
 /// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
 /// 7 timelines and traces, 8 the keys of transactions, 9 named locks, claimed keys and sequences,
 /// 10 the level and the applications of branches, 11 the settings and outages of subscriptions,
-/// and the databases that need a relay.
+/// the databases that need a relay, and the limit of branches.
 const SNAPSHOT_VERSION: u8 = 11;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
@@ -55,6 +55,7 @@ const WITH_LEVEL: u8 = 10;
 const WITH_APPLICATIONS: u8 = 10;
 const WITH_DELIVERY_SETTINGS: u8 = 11;
 const WITH_RELAYS: u8 = 11;
+const WITH_BRANCH_LIMIT: u8 = 11;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -81,6 +82,7 @@ impl State {
         w.varint(self.grace_until.0);
         put_retention(&mut w, self.retention);
         w.varint(self.level.into());
+        w.option(self.max_branches, |w, most| w.varint(most.into()));
         w.list(&self.workers, |w, (id, worker)| {
             w.varint(id.0.into());
             put_worker_record(w, worker);
@@ -137,6 +139,10 @@ impl State {
             level: match version {
                 WITH_LEVEL.. => r.small("level")?,
                 _ => 0,
+            },
+            max_branches: match version {
+                WITH_BRANCH_LIMIT.. => r.option(|r| r.small("limit of branches"))?,
+                _ => None,
             },
             ..Self::default()
         };

@@ -35,6 +35,8 @@ pub struct State {
     /// Nothing expires before.
     pub(crate) grace_until: Timestamp,
     pub(crate) retention: Retention,
+    /// `None` in logs of level 6 and before.
+    pub(crate) max_branches: Option<u32>,
     pub(crate) workers: BTreeMap<WorkerId, Worker>,
     /// The worker ids under lease, by their holders.
     pub(crate) leased: BTreeMap<ProcessId, WorkerId>,

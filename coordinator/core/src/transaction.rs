@@ -1,10 +1,12 @@
 //! The state of one transaction.
 
 mod branch;
+mod requests;
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 
 pub use self::branch::Branch;
+pub(crate) use self::requests::{Answer, Request, Requests};
 use crate::{
     command::RepairVerb,
     effect::Order,
@@ -13,8 +15,7 @@ use crate::{
     mode::Mode,
     named_lock::NamedLock,
     once::Once,
-    reply::{Decision, Rejection, RollBackReason},
-    row_lock::TicketId,
+    reply::{Decision, RollBackReason},
     saga::Saga,
     status::{BranchStatus, Event, Status},
     timeline::{After, TraceParent},
@@ -42,7 +43,8 @@ pub struct Transaction {
     pub(crate) lease_ended: bool,
     pub(crate) ended_at: Option<Timestamp>,
     pub(crate) branches: Vec<Branch>,
-    pub(crate) requests: Vec<Request>,
+    pub(crate) skipped: Skipped,
+    pub(crate) requests: Requests,
     pub(crate) repairs: Vec<RepairRecord>,
     pub(crate) saga: Option<Box<Saga>>,
     /// Of a message, if it has one.
@@ -56,28 +58,19 @@ pub struct Transaction {
     pub(crate) once: Option<Box<Once>>,
 }
 
-/// What became of a register or check, kept so that a repeat gets the same answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Request {
-    pub(crate) id: RequestId,
-    /// Digest of what was asked.
-    pub(crate) content: u64,
-    pub(crate) answer: Answer,
+/// How many of the oldest and of the newest branches are known to be over, so that scans can skip
+/// them. It may lag, and is not part of the state.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+pub(crate) struct Skipped {
+    oldest: u32,
+    /// 0 while branches can still join.
+    newest: u32,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    Waiting(TicketId),
-    Registered {
-        branch: BranchId,
-        /// As it was when it was first given: an answer does not change.
-        give_up_ms: u32,
-        keep_open: bool,
-    },
-    LocksFree,
-    Refused(Rejection),
-    /// Taken back; the content may never have been seen.
-    Withdrawn,
+impl PartialEq for Skipped {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// An operator's repair of a branch, kept until the transaction is forgotten.
@@ -112,7 +105,8 @@ impl Transaction {
             lease_ended: false,
             ended_at: None,
             branches: Vec::new(),
-            requests: Vec::new(),
+            skipped: Skipped::default(),
+            requests: Requests::default(),
             repairs: Vec::new(),
             saga: None,
             message_key: None,
@@ -233,14 +227,14 @@ impl Transaction {
 
     /// Of a message: the branch that delivers it to a subscription, unless that is over.
     pub(crate) fn delivery_to(&self, subscription: &Resource) -> Option<BranchId> {
-        let mut open = self.branches.iter().filter(|b| !b.status.is_over());
+        let mut open = self.unfinished();
         open.find(|b| b.resource == *subscription).map(|b| b.id)
     }
 
     /// Returns the resources still needed, with one item for each unfinished branch and each step
     /// that may start.
     pub fn open_places(&self) -> impl Iterator<Item = &Resource> {
-        let open = self.branches.iter().filter(|b| !b.status.is_over());
+        let open = self.unfinished();
         let undecided = self.saga().filter(|_| self.decision().is_none());
         let steps = undecided.into_iter().flat_map(Saga::steps);
         let unstarted = steps.filter(|step| step.branch.is_none() && !step.plan.callback);
@@ -284,15 +278,13 @@ impl Transaction {
     /// A branch that joins now may keep its local transaction open: it has no other one, and none
     /// is known to follow.
     pub(crate) fn can_begin_open(&self) -> bool {
-        !self.commit_asked()
-            && self.saga.is_none()
-            && self.branches.iter().all(|b| b.status.is_over())
+        !self.commit_asked() && self.saga.is_none() && self.unfinished().next().is_none()
     }
 
     /// Its only live branch, if that one is kept open and was not told to prepare: it can commit in
     /// one phase.
     pub(crate) fn only_kept_open(&self) -> Option<BranchId> {
-        let mut live = self.branches.iter().filter(|b| !b.status.is_over());
+        let mut live = self.unfinished();
         match (live.next(), live.next()) {
             (Some(branch), None) if branch.is_kept_open() => Some(branch.id),
             _ => None,
@@ -304,7 +296,27 @@ impl Transaction {
         self.branches.iter().any(Branch::is_preparing)
     }
 
-    pub(crate) fn branch(&self, id: BranchId) -> Option<&Branch> {
+    /// Returns the branches that are not over, oldest first.
+    pub fn unfinished(&self) -> impl DoubleEndedIterator<Item = &Branch> {
+        let end = self.branches.len() - self.skipped.newest as usize;
+        let rest = self.branches[self.skipped.oldest as usize..end].iter();
+        rest.filter(|branch| !branch.status.is_over())
+    }
+
+    /// Narrows later scans of [`Self::unfinished`]. Takes constant time on average.
+    pub(crate) fn skip_finished(&mut self) {
+        let all = self.branches.len() as u32;
+        let first = self.unfinished().next().map(|branch| branch.id.0);
+        let last = self.decision().and(self.unfinished().next_back());
+        self.skipped = Skipped {
+            oldest: first.map_or(all, |first| first - 1),
+            newest: last.map_or(0, |last| all - last.id.0),
+        };
+    }
+
+    /// Returns the branch with this number.
+    #[must_use]
+    pub fn branch(&self, id: BranchId) -> Option<&Branch> {
         self.branches.get(id.0.checked_sub(1)? as usize)
     }
 
@@ -313,11 +325,11 @@ impl Transaction {
     }
 
     pub(crate) fn request(&self, id: RequestId) -> Option<&Request> {
-        self.requests.iter().find(|r| r.id == id)
+        self.requests.by_id(id)
     }
 
     pub(crate) fn request_mut(&mut self, id: RequestId) -> Option<&mut Request> {
-        self.requests.iter_mut().find(|r| r.id == id)
+        self.requests.by_id_mut(id)
     }
 
     /// Changes the status; panics where the transition does not exist, which is a bug.
@@ -337,5 +349,12 @@ impl Transaction {
             .iter()
             .find(|b| !matches!(b.status, BranchStatus::Done | BranchStatus::Withdrawn))
             .map(|b| b.id)
+    }
+}
+
+/// Room for one more in a list that mostly stays short: ended transactions keep theirs for long.
+pub(crate) fn make_room<T>(list: &mut Vec<T>) {
+    if list.len() == list.capacity() {
+        list.reserve_exact(list.len().max(2));
     }
 }

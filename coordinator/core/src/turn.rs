@@ -45,7 +45,7 @@ impl Transaction {
     /// The unfinished branches whose turn it is: one of each direction at most.
     pub(crate) fn next_in_turn(&self, calls_in_turn: bool) -> [Option<BranchId>; 2] {
         let of = |turn| {
-            let unfinished = self.branches.iter().filter(|b| !b.status.is_over());
+            let unfinished = self.unfinished();
             unfinished.filter(move |b| self.turn_of(b, calls_in_turn) == Some(turn))
         };
         let (oldest, newest) = (
@@ -53,5 +53,17 @@ impl Transaction {
             of(Turn::NewestFirst).next_back(),
         );
         [oldest, newest].map(|branch| branch.map(Branch::id))
+    }
+
+    /// The unfinished branch whose turn comes after that of `over`.
+    pub(crate) fn in_turn_after(&self, over: &Branch, calls_in_turn: bool) -> Option<&Branch> {
+        let turn = self.turn_of(over, calls_in_turn)?;
+        let (older, newer) = self.branches.split_at(over.id.0 as usize);
+        let follows =
+            |b: &&Branch| !b.status.is_over() && self.turn_of(b, calls_in_turn) == Some(turn);
+        match turn {
+            Turn::OldestFirst => newer.iter().find(follows),
+            Turn::NewestFirst => older.iter().rfind(follows),
+        }
     }
 }

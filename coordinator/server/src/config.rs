@@ -347,6 +347,7 @@ impl Settings {
 
     fn assign(&mut self, key: &str, value: &str) -> Result<(), String> {
         let number = || value.parse::<u64>().map_err(|e| e.to_string());
+        let duration = || accede_explain::text::parse_duration(value);
         let items = || value.split_whitespace().map(str::to_owned).collect();
         let given = Some(value).filter(|value| !value.is_empty());
         let address = |text: &str| text.parse().map_err(|_| "is not an IP address and port");
@@ -357,14 +358,21 @@ impl Settings {
             "dtm_listen" => server.dtm_listen = given.map(address).transpose()?,
             "dtm_grpc_listen" => server.dtm_grpc_listen = given.map(address).transpose()?,
             "seata_listen" => server.seata_listen = given.map(address).transpose()?,
+            "seata_registry" => server.seata_registry = items(),
+            "seata_plain_xids" => server.seata_plain_xids = automatic(value)?,
+            "seata_xa_strict" => server.seata_xa_strict = value == "true",
+            "dtm_registry" => server.dtm_registry = items(),
+            "dtm_services" => server.dtm_services = items(),
+            "dtm_request_timeout" => server.dtm.request_timeout = duration()?,
+            "dtm_timeout_to_fail" => server.dtm.timeout_to_fail = duration()?,
+            "dtm_retry_interval" => server.dtm.retry_interval = duration()?,
+            "max_branches" => server.max_branches = number()? as u32,
             "members" => {
                 let names = value.split([' ', ',']).filter(|name| !name.is_empty());
                 server.members = names.map(str::to_owned).collect();
             }
             "advertise" => server.advertise = given.map(Into::into),
-            "election_timeout" => {
-                server.election_timeout = accede_explain::text::parse_duration(value)?;
-            }
+            "election_timeout" => server.election_timeout = duration()?,
             "tls_certificate" => server.tls_certificate = given.map(Into::into),
             "tls_key" => server.tls_key = given.map(Into::into),
             "tls_ca" => server.tls_ca = given.map(Into::into),
@@ -382,9 +390,7 @@ impl Settings {
             "segment_bytes" => server.segment_bytes = number()?,
             "snapshot_entries" => server.snapshot_entries = number()?,
             "snapshot_bytes" => server.snapshot_bytes = number()?,
-            "retention" => {
-                server.retention = accede_explain::text::parse_duration(value)?;
-            }
+            "retention" => server.retention = duration()?,
             "retention_transactions" => server.retention_transactions = number()?,
             "archive" => server.archive = given.map(Into::into),
             "archive_bytes" => server.archive_bytes = number()?,
@@ -392,14 +398,7 @@ impl Settings {
             "saga_callbacks_strict" => server.saga_callbacks_strict = items(),
             "saga_callback_ca" => server.saga_callback_ca = given.map(Into::into),
             "callback_credentials" => server.callback_credentials = given.map(Into::into),
-            "console" => {
-                server.console = match value {
-                    "auto" => None,
-                    "on" => Some(true),
-                    "off" => Some(false),
-                    _ => return Err("is not recognized".to_owned()),
-                }
-            }
+            "console" => server.console = automatic(value)?,
             "trace_endpoint" => server.trace_endpoint = given.map(Into::into),
             "trace_url" => server.trace_url = given.map(Into::into),
             "worker_threads" => self.worker_threads = number()? as usize,
@@ -463,6 +462,16 @@ impl Settings {
     }
 }
 
+/// `None` stands for `auto`.
+fn automatic(value: &str) -> Result<Option<bool>, String> {
+    match value {
+        "auto" => Ok(None),
+        "on" => Ok(Some(true)),
+        "off" => Ok(Some(false)),
+        _ => Err("is not recognized".to_owned()),
+    }
+}
+
 fn default_of(key: &str, server: &ServerConfig) -> String {
     match key {
         "listen" => server.listen.to_string(),
@@ -477,7 +486,12 @@ fn default_of(key: &str, server: &ServerConfig) -> String {
         "retention_transactions" => server.retention_transactions.to_string(),
         "archive_bytes" => server.archive_bytes.to_string(),
         "worker_threads" => limits::WORKER_THREADS.to_string(),
-        "console" => "auto".to_owned(),
+        "max_branches" => server.max_branches.to_string(),
+        "seata_xa_strict" => server.seata_xa_strict.to_string(),
+        "dtm_request_timeout" => table::show_duration(server.dtm.request_timeout),
+        "dtm_timeout_to_fail" => table::show_duration(server.dtm.timeout_to_fail),
+        "dtm_retry_interval" => table::show_duration(server.dtm.retry_interval),
+        "console" | "seata_plain_xids" => "auto".to_owned(),
         "log_format" => "text".to_owned(),
         "log_filter" => DEFAULT_LOG_FILTER.to_owned(),
         _ => String::new(),

@@ -21,6 +21,7 @@ use crate::{
     access::Access,
     clock::{self, Clock},
     cluster,
+    compat::{dtm::services::Services, registries::Registries, seata::GoApplications},
     dispatch::{callbacks::Callbacks, orders::Orders},
     pipeline::{
         endings::Endings,
@@ -64,6 +65,9 @@ pub(crate) struct ServerContext {
     pub(crate) orders: Arc<Orders>,
     pub(crate) callbacks: Callbacks,
     pub(crate) endings: Endings,
+    pub(crate) seata_go: GoApplications,
+    pub(crate) dtm_services: Services,
+    pub(crate) registries: Registries,
     pub(crate) registry: Arc<Registry>,
     pub(crate) outboxes: Outboxes,
     pub(crate) archive: Option<Archive>,
@@ -100,6 +104,8 @@ impl ServerContext {
             .map(|archive| Archive::start(&archive, Arc::clone(&state), Arc::clone(&metrics)))
             .transpose()?;
         Ok(Self {
+            dtm_services: config.dtm_services()?,
+            registries: Registries::read(&config)?,
             config,
             cluster: Bytes::copy_from_slice(&log.cluster_id().0.to_be_bytes()),
             log,
@@ -111,6 +117,7 @@ impl ServerContext {
             orders: Orders::new(),
             callbacks,
             endings: Endings::default(),
+            seata_go: Default::default(),
             registry: Arc::default(),
             outboxes: Outboxes::default(),
             metrics,

@@ -99,10 +99,23 @@ pub const TRACE_OPEN: Duration = Duration::from_secs(60);
 /// How long a Seata client's request waits for row locks. The client retries about 30 times, and
 /// holds its database row locks in the meantime.
 pub const SEATA_LOCK_WAIT: Duration = Duration::from_millis(20);
-/// How long the response to a Seata commit or rollback waits for phase two.
-pub const SEATA_END_WAIT: Duration = Duration::from_secs(10);
+/// How long the response to a Seata commit or rollback waits for a slow phase two. Java clients time
+/// out after 30 s.
+pub const SEATA_END_WAIT: Duration = Duration::from_secs(25);
+/// The same for `seata-go`, which times out after 20 s.
+pub const SEATA_GO_END_WAIT: Duration = Duration::from_secs(15);
 /// How much earlier than the coordinator a Seata client may have started counting a timeout.
 pub const SEATA_CLOCK_LEAD: Duration = Duration::from_secs(30);
+/// The same for `seata-go`. It is short because that client takes 100 s to see an error.
+pub const SEATA_GO_CLOCK_LEAD: Duration = Duration::from_secs(3);
+/// How often a response that waits for phase two checks whether an attempt has failed.
+pub const SEATA_END_POLL: Duration = Duration::from_millis(25);
+/// How long a Seata connection may stay open without registering.
+pub const SEATA_HELLO: Duration = Duration::from_secs(3);
+/// A Java client is sent a heartbeat after this long without a frame. It disconnects after 15 s.
+pub const SEATA_KEEPALIVE: Duration = Duration::from_secs(5);
+/// Maximum size of a Seata client's frame, in bytes. This is Seata's own limit.
+pub const SEATA_FRAME_BYTES: usize = 8_388_608;
 /// How long a Seata client may go without sending, reading or responding to an order.
 pub const SEATA_SILENCE: Duration = Duration::from_secs(30);
 /// How long a Seata client's database must report an XA branch as unknown before the branch counts
@@ -114,6 +127,12 @@ pub const SEATA_REQUESTS: usize = 4_096;
 pub const SEATA_ORDERS: usize = 256;
 /// Maximum number of databases and actions per Seata connection.
 pub const SEATA_RESOURCES: usize = 1_024;
+/// Interval between heartbeats to a service registry.
+pub const REGISTRY_HEARTBEAT: Duration = Duration::from_secs(5);
+/// Timeout of one request to a service registry.
+pub const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the addresses of a service are cached. They are kept for longer while etcd is down.
+pub const REGISTRY_CACHE: Duration = Duration::from_secs(1);
 /// Maximum size of a DTM client's request or a DTM service's response, in bytes.
 pub const DTM_BYTES: usize = 2_097_152;
 /// How long `wait_result` waits, in addition to the request timeouts of the transaction's branches.

@@ -22,7 +22,7 @@ use crate::{
     access::Access,
     api::{http, own_worker::OwnWorker},
     cluster,
-    compat::port::Port,
+    compat::{port::Port, registries::Registration},
     context::ServerContext,
     limits::{BEFORE_HANDOVER, DRAIN, LEADER_LOOK, TAKE_OFFICE},
     net::listen::{self, Ending},
@@ -45,6 +45,7 @@ pub struct Server {
     idle: watch::Receiver<bool>,
     driver: JoinHandle<()>,
     acceptor: JoinHandle<()>,
+    registration: Registration,
 }
 
 /// The work that remains for the next start after a shutdown.
@@ -159,6 +160,7 @@ impl Server {
                 driver.run(stop).await;
             }),
             acceptor: tokio::spawn(listen::accept(listener, routes, access, ending.clone())),
+            registration: hub.registries.register(&hub.metrics),
             hub,
             addr,
             broken,
@@ -251,6 +253,7 @@ impl Server {
     pub async fn shutdown(mut self) -> Result<Left, Error> {
         tracing::info!("shutting down");
         http::set_serving(&self.health, false).await;
+        self.registration.end().await;
         self.hand_over().await;
         self.hub.intake.narrow(Gate::Finishing);
         let drained = timeout(DRAIN, self.idle.wait_for(|idle| *idle));

@@ -38,6 +38,27 @@ const NOT_PASSED_ON: [&str; 10] = [
     "upgrade",
 ];
 
+/// The server-wide values for the options that a request leaves out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Defaults {
+    /// DTM's `RequestTimeout`.
+    pub request_timeout: Duration,
+    /// DTM's `TimeoutToFail`.
+    pub timeout_to_fail: Duration,
+    /// DTM's `RetryInterval`. Zero leaves the delays to the backoff.
+    pub retry_interval: Duration,
+}
+
+impl Default for Defaults {
+    fn default() -> Self {
+        Self {
+            request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
+            timeout_to_fail: Duration::from_millis(TIMEOUT_MS),
+            retry_interval: Duration::ZERO,
+        }
+    }
+}
+
 /// A validated request with defaults applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Global {
@@ -61,6 +82,8 @@ pub struct Global {
     pub rollback_reason: String,
     /// For a finished workflow: its result or its error.
     pub ending: Option<Result<Vec<u8>, String>>,
+    /// Whether the request sets the time after which it is rolled back, checked or resumed.
+    pub sets_timeout: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -132,7 +155,30 @@ impl Global {
             wait_result: given.wait_result,
             rollback_reason: wire.rollback_reason,
             ending: ending(wire.req_extra)?,
+            sets_timeout: if kind == Kind::Workflow {
+                interval
+            } else {
+                timeout
+            }
+            .is_some(),
         })
+    }
+
+    /// Replaces DTM's default timeouts with the server's.
+    #[must_use]
+    pub fn with_defaults(mut self, defaults: &Defaults) -> Self {
+        let [to_fail, interval] =
+            [defaults.timeout_to_fail, defaults.retry_interval].map(|time| time.as_millis() as u64);
+        match self.kind {
+            _ if self.sets_timeout => {}
+            Kind::Tcc | Kind::Xa => self.timeout_ms = Some(to_fail),
+            Kind::Message => self.options.ask_after_ms = to_fail,
+            Kind::Workflow if interval > 0 => {
+                (self.options.ask_after_ms, self.options.retry_interval_ms) = (interval, interval);
+            }
+            Kind::Workflow | Kind::Saga => {}
+        }
+        self
     }
 
     /// Returns a digest that is equal for requests with the same steps.
@@ -143,6 +189,20 @@ impl Global {
 }
 
 impl Options {
+    /// Fills in the call options that no request has set.
+    #[must_use]
+    pub fn with_defaults(self, defaults: &Defaults) -> Self {
+        let or = |given, default: Duration| match given {
+            0 => default.as_millis() as u64,
+            given => given,
+        };
+        Self {
+            request_timeout_ms: or(self.request_timeout_ms, defaults.request_timeout),
+            retry_interval_ms: or(self.retry_interval_ms, defaults.retry_interval),
+            ..self
+        }
+    }
+
     /// Returns the timeout for one call.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {

@@ -6,15 +6,17 @@ mod json;
 mod kind;
 mod registration;
 mod result;
+mod service;
 mod steps;
 mod target;
 #[cfg(test)]
 mod tests;
 
-pub use global::{Global, QUESTION, gid};
+pub use global::{Defaults, Global, QUESTION, gid};
 pub use kind::Kind;
 pub use registration::Registration;
 pub use result::{Error, Verdict};
+pub use service::Service;
 pub use steps::{Step, digest};
 pub use target::{TOPIC, Target};
 

@@ -1,6 +1,8 @@
 //! Parses the URL of a branch.
 
 use crate::Error;
+#[cfg(doc)]
+use crate::Service;
 
 /// An action with this prefix addresses all subscribers of a topic.
 pub const TOPIC: &str = "topic://";
@@ -15,9 +17,9 @@ pub enum Target<'a> {
         /// The query, which may contain a secret and is never displayed.
         query: Option<&'a str>,
     },
-    /// `host:port/package.Service/Method`.
+    /// `host:port/package.Service/Method`, or a service name followed by the method.
     Grpc {
-        /// Host and port.
+        /// Host and port, or a name that [`Service::of`] parses.
         place: &'a str,
         /// The method, including its leading slash.
         method: &'a str,
@@ -47,17 +49,21 @@ impl<'a> Target<'a> {
                     .bytes()
                     .all(|b| b.is_ascii_alphanumeric() || b"._".contains(&b))
         };
-        match url.splitn(4, '/').collect::<Vec<_>>()[..] {
-            [place, service, method] if query.is_none() && is_name(service) && is_name(method) => {
+        // go-zero appends the method to the whole name, which may end in a query.
+        match url.rsplitn(3, '/').collect::<Vec<_>>()[..] {
+            [method, service, place]
+                if is_name(service)
+                    && is_name(method)
+                    && (place.contains("://") || !place.contains(['/', '?'])) =>
+            {
                 Ok(Self::Grpc {
                     place,
                     method: &url[place.len()..],
                 })
             }
             _ => Err(Error::Invalid(format!(
-                "'{base:.200}' cannot be called; use http://HOST/PATH or \
-                 HOST:PORT/package.Service/Method, with a DNS host name instead of a name in a \
-                 registry"
+                "'{base:.200}' cannot be called; use http://HOST/PATH, \
+                 HOST:PORT/package.Service/Method or SCHEME://NAME/package.Service/Method"
             ))),
         }
     }

@@ -34,11 +34,24 @@ impl Client {
         self.is_java_from((1, 5))
     }
 
-    /// Version 1.6 rolls back instead of committing when it detects a timeout, and reports success
-    /// to the application unless that rollback fails.
+    /// Java's version 1.6 and Go roll back instead of committing when they detect a timeout, and
+    /// report success to the application unless that rollback fails.
     #[must_use]
     pub fn hides_time_outs(self) -> bool {
-        self == Self::Java(1, 6)
+        matches!(self, Self::Java(1, 6) | Self::Go)
+    }
+
+    /// Whether `seata-go` claims this version when it announces a resource.
+    #[must_use]
+    pub fn may_be_go(self) -> bool {
+        matches!(self, Self::Java(1, 1 | 5))
+    }
+
+    /// These versions prepare an XA branch when its connection is closed, where frameworks swallow
+    /// errors, and report a failed prepare in the same way as a local rollback.
+    #[must_use]
+    pub fn may_hide_failed_prepare(self) -> bool {
+        matches!(self, Self::Java(2, 4..=6))
     }
 
     /// Returns the code for a conflict that cannot be resolved by waiting while holding local

@@ -2,7 +2,7 @@
 
 use bytes::Buf as _;
 
-use crate::{Client, Unreadable};
+use crate::{Client, GlobalStatus, Unreadable};
 
 /// The message of one frame.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub struct Hello {
     pub client: Client,
     /// The name of the application.
     pub application: String,
+    /// Its transaction service group.
+    pub group: String,
     /// Comma-separated database URLs and action names. `None` for a transaction manager.
     pub resources: Option<String>,
 }
@@ -42,7 +44,7 @@ pub enum Request {
     GlobalRollback(String),
     GlobalStatus(String),
     /// Sent only by Seata's state machine engine.
-    GlobalReport,
+    GlobalReport(String, GlobalStatus),
     BranchRegister(Branch),
     GlobalLockQuery(Branch),
     BranchReport {
@@ -82,8 +84,14 @@ pub enum BranchType {
 /// The branch status that a client reports, reduced to the cases that matter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BranchStatus {
-    /// Phase one failed, or its outcome is unknown to the client.
+    /// Phase one failed or was rolled back locally. In AT, its outcome may be unknown to the client.
     PhaseOneFailed,
+    /// Phase one timed out.
+    PhaseOneTimedOut,
+    /// The commit failed and can be retried. A state machine asks for forward recovery with this.
+    RetryCommit,
+    /// The rollback failed and can be retried. A state machine asks for compensation with this.
+    RetryRollback,
     /// XA only: the database has nothing to commit.
     ReadOnly,
     /// It is committed.
@@ -121,7 +129,7 @@ impl Incoming {
         Ok(match fields.0.try_get_u16()? {
             code @ (101 | 103) => {
                 let (version, application) = (fields.text()?, fields.text()?);
-                let (_group, _extra) = (fields.text()?, fields.text()?);
+                let (group, _extra) = (fields.text()?, fields.text()?);
                 Self::Hello(Hello {
                     client: if code == 101 && is_one_way {
                         Client::Go
@@ -129,6 +137,7 @@ impl Incoming {
                         Client::java(&version)
                     },
                     application,
+                    group,
                     resources: (code == 103).then(|| fields.long_text()).transpose()?,
                 })
             }
@@ -178,10 +187,7 @@ impl Fields<'_> {
             7 => Request::GlobalCommit(self.xid()?),
             9 => Request::GlobalRollback(self.xid()?),
             15 => Request::GlobalStatus(self.xid()?),
-            17 => {
-                let (_xid, _status) = (self.xid()?, self.0.try_get_u8()?);
-                Request::GlobalReport
-            }
+            17 => Request::GlobalReport(self.xid()?, GlobalStatus::reported(self.0.try_get_u8()?)),
             11 => Request::BranchRegister(self.branch()?),
             21 => Request::GlobalLockQuery(self.branch()?),
             13 => {
@@ -222,7 +228,10 @@ impl Fields<'_> {
     fn status(&mut self) -> Read<BranchStatus> {
         Ok(match self.0.try_get_u8()? {
             1 | 2 => BranchStatus::PhaseOneOk,
-            3 | 4 => BranchStatus::PhaseOneFailed,
+            3 => BranchStatus::PhaseOneFailed,
+            4 => BranchStatus::PhaseOneTimedOut,
+            6 => BranchStatus::RetryCommit,
+            9 => BranchStatus::RetryRollback,
             5 => BranchStatus::Committed,
             8 => BranchStatus::RolledBack,
             7 | 10 => BranchStatus::Never,

@@ -6,8 +6,10 @@ mod frame;
 mod incoming;
 pub mod names;
 mod outgoing;
+mod stored;
 
 pub use client::Client;
 pub use frame::{Frames, Unreadable};
 pub use incoming::{Branch, BranchStatus, BranchType, Finished, Hello, Incoming, Request};
 pub use outgoing::{Failure, FailureCode, GlobalStatus, Order, Outgoing, Reply};
+pub use stored::Stored;

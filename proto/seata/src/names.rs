@@ -7,19 +7,35 @@ use sha2::{Digest as _, Sha256};
 pub const PREFIX: &str = "seata:";
 
 const NUMBER_BITS: u32 = 11;
+/// Java's ids are signed.
+const POSITIVE: u64 = i64::MAX.unsigned_abs();
 
 /// Returns Seata's id for a branch. Applications use it as a key on its own, so it differs between
-/// transactions. An id recurs after 12 days at the earliest.
+/// transactions. The id of one of the first 2,047 branches recurs after 12 days at the earliest.
 #[must_use]
 pub fn branch_id(xid: u64, number: u32) -> u64 {
-    (xid << NUMBER_BITS | u64::from(number)) & i64::MAX.unsigned_abs()
+    let base = match number >> NUMBER_BITS {
+        0 => xid << NUMBER_BITS,
+        _ => scattered(xid),
+    };
+    base.wrapping_add(number.into()) & POSITIVE
 }
 
 /// Returns a branch's number within its transaction, or `None` if the id belongs to another
 /// transaction.
 #[must_use]
 pub fn branch_number(xid: u64, id: u64) -> Option<u32> {
-    Some(id as u32 % (1 << NUMBER_BITS)).filter(|number| branch_id(xid, *number) == id)
+    let from = |base: u64| {
+        let number = u32::try_from(id.wrapping_sub(base) & POSITIVE).ok()?;
+        (branch_id(xid, number) == id).then_some(number)
+    };
+    from(xid << NUMBER_BITS).or_else(|| from(scattered(xid)))
+}
+
+/// Where the ids of further branches start: far from those of the neighboring XIDs.
+fn scattered(xid: u64) -> u64 {
+    let hash = Sha256::digest(xid.to_be_bytes());
+    hash.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
 /// A database or an action.
@@ -175,11 +191,13 @@ mod tests {
     #[test]
     fn a_branch_id_is_positive_and_belongs_to_its_transaction() {
         let xid = u64::MAX >> 1;
-        let id = branch_id(xid, 1024);
-        assert!(id.cast_signed() > 0);
-        assert_eq!(
-            (branch_number(xid, id), branch_number(xid - 1, id)),
-            (Some(1024), None)
-        );
+        for number in [1, 2_047, 2_048, 1_000_000] {
+            let id = branch_id(xid, number);
+            assert!(id.cast_signed() > 0);
+            let found = [xid, xid - 1].map(|xid| branch_number(xid, id));
+            assert_eq!(found, [Some(number), None]);
+        }
+        // Undo records contain these.
+        assert_eq!(branch_id(5, 3), 10_243);
     }
 }

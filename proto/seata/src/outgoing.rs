@@ -30,6 +30,7 @@ pub enum Reply {
     GlobalCommit(GlobalStatus),
     GlobalRollback(GlobalStatus),
     GlobalStatus(GlobalStatus),
+    GlobalReport(GlobalStatus),
     BranchRegister(Result<u64, Failure>),
     BranchReport(Result<(), Failure>),
     GlobalLockQuery(Result<bool, Failure>),
@@ -58,16 +59,33 @@ pub enum FailureCode {
 pub enum GlobalStatus {
     Begin = 1,
     Committing = 2,
+    CommitRetrying = 3,
     Rollbacking = 4,
+    RollbackRetrying = 5,
     TimeoutRollbacking = 6,
+    TimeoutRollbackRetrying = 7,
     Committed = 9,
     CommitFailed = 10,
     Rollbacked = 11,
     RollbackFailed = 12,
     TimeoutRollbacked = 13,
     TimeoutRollbackFailed = 14,
-    /// The transaction is unknown.
+    /// The transaction is unknown. From a state machine: it failed and has nothing to compensate.
     Finished = 15,
+}
+
+impl GlobalStatus {
+    /// Interprets the status that a state machine reports. As in Seata, one whose outcome is unknown
+    /// is compensated.
+    #[must_use]
+    pub fn reported(number: u8) -> Self {
+        use GlobalStatus::*;
+        let known = [Begin, CommitRetrying, TimeoutRollbackRetrying];
+        let mut known = known.into_iter().chain([Committed, Rollbacked, Finished]);
+        known
+            .find(|status| *status as u8 == number)
+            .unwrap_or(RollbackRetrying)
+    }
 }
 
 /// An order to finish a branch. All strings must match those that the branch registered with.
@@ -122,6 +140,7 @@ impl Reply {
             Self::GlobalCommit(status) => head(bytes, 8, &Ok(())).put_u8(*status as u8),
             Self::GlobalRollback(status) => head(bytes, 10, &Ok(())).put_u8(*status as u8),
             Self::GlobalStatus(status) => head(bytes, 16, &Ok(())).put_u8(*status as u8),
+            Self::GlobalReport(status) => head(bytes, 18, &Ok(())).put_u8(*status as u8),
             Self::BranchRegister(id) => head(bytes, 12, id).put_u64(*id.as_ref().unwrap_or(&0)),
             Self::BranchReport(result) => _ = head(bytes, 14, result),
             Self::GlobalLockQuery(free) => {

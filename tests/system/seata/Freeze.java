@@ -28,6 +28,8 @@ public class Freeze implements FreezeAction {
     static boolean finish(String how, BusinessActionContext context) throws SQLException {
         // Long enough to be overtaken, if phase two ran side by side.
         if ("slow".equals(context.getActionContext("amount"))) LockSupport.parkNanos(300_000_000);
+        // Longer than a client waits for a frame before it disconnects.
+        if ("idle".equals(context.getActionContext("amount"))) LockSupport.parkNanos(17_000_000_000L);
         Service.note(how + " " + context.getActionContext("amount") + " " + context.getActionContext("receipt"));
         return true;
     }

@@ -19,6 +19,15 @@
     <profile><id>dubbo</id><dependencies>
       <dependency><groupId>org.apache.dubbo</groupId><artifactId>dubbo</artifactId><version>2.7.23</version></dependency>
     </dependencies></profile>
+    <profile><id>saga</id><dependencies>
+      <dependency><groupId>com.alibaba</groupId><artifactId>fastjson</artifactId><version>1.2.83</version></dependency>
+    </dependencies></profile>
+    <profile><id>registry</id><dependencies>
+      <dependency><groupId>com.alibaba.nacos</groupId><artifactId>nacos-client</artifactId><version>1.4.6</version></dependency>
+      <dependency><groupId>com.netflix.eureka</groupId><artifactId>eureka-client</artifactId><version>1.10.18</version></dependency>
+      <dependency><groupId>com.netflix.archaius</groupId><artifactId>archaius-core</artifactId><version>0.7.6</version></dependency>
+      <dependency><groupId>javax.inject</groupId><artifactId>javax.inject</artifactId><version>1</version></dependency>
+    </dependencies></profile>
     <profile><id>starter</id><dependencies>
       <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-aop</artifactId><version>3.3.5</version></dependency>
       <dependency><groupId>org.springframework</groupId><artifactId>spring-context</artifactId><version>6.1.14</version></dependency>

@@ -7,6 +7,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 pub const ASK: u8 = 0;
 /// The kind of its answer.
 pub const ANSWER: u8 = 1;
+/// The kind of the server's heartbeats.
+const PONG: u8 = 4;
 /// With the type of the message.
 const HEAD: usize = 18;
 
@@ -62,13 +64,17 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Reads the next one.
+    /// Reads the next one that is not a heartbeat.
     ///
     /// # Errors
     /// If the connection ends.
     pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Self> {
         let mut head = [0; HEAD];
-        from.read_exact(&mut head).await?;
+        head[9] = PONG;
+        while head[9] == PONG {
+            from.read_exact(&mut head[..HEAD - 2]).await?;
+        }
+        from.read_exact(&mut head[HEAD - 2..]).await?;
         let length = (u32::from_be_bytes(head[3..7].try_into()?) as usize).checked_sub(HEAD);
         let mut fields = vec![0; length.context("a frame has no message")?];
         from.read_exact(&mut fields).await?;

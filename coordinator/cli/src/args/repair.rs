@@ -1,10 +1,10 @@
 //! Defines the arguments of `accede tx repair`.
 
-use accede_proto::{Xid, v1::RepairVerb};
+use accede_proto::v1::RepairVerb;
 use clap::{Args, ValueEnum, builder::NonEmptyStringValueParser};
 
 use super::{not_blank, user};
-use crate::failure::Failure;
+use crate::{failure::Failure, tx::Named};
 
 /// `tx repair`.
 #[derive(Debug, Args)]
@@ -24,7 +24,7 @@ Examples:
   accede tx repair --status stuck --resource stock-db retry"
 )]
 pub(crate) struct Repair {
-    /// The transaction id: 16 hex digits. Omit it with --status.
+    /// The transaction id: 16 hex digits, or dtm: followed by its gid. Omit it with --status.
     #[arg(value_name = "XID", value_parser = first_word)]
     first: FirstWord,
     /// The repair to perform.
@@ -53,9 +53,9 @@ pub(crate) struct Repair {
 }
 
 /// Which transactions are repaired.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Scope {
-    One(Xid),
+    One(Named),
     AllStuck,
 }
 
@@ -63,7 +63,7 @@ impl Repair {
     /// # Errors
     /// Unless there is either an XID or `--status`.
     pub(crate) fn scope_and_verb(&self) -> Result<(Scope, RepairVerb), Failure> {
-        match (self.first, self.verb, &self.status) {
+        match (self.first.clone(), self.verb, &self.status) {
             (FirstWord::Xid(xid), Some(verb), None) => Ok((Scope::One(xid), verb.into())),
             (FirstWord::Verb(verb), None, Some(_)) => Ok((Scope::AllStuck, verb.into())),
             _ => Err(Failure::usage(
@@ -88,15 +88,15 @@ impl Repair {
 }
 
 /// clap can skip a positional argument only if no flag stands between it and the next one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum FirstWord {
-    Xid(Xid),
+    Xid(Named),
     Verb(VerbArg),
 }
 
 fn first_word(text: &str) -> Result<FirstWord, String> {
     let verb = VerbArg::from_str(text, false).map(FirstWord::Verb);
-    verb.or_else(|_| text.parse::<Xid>().map(FirstWord::Xid))
+    verb.or_else(|_| text.parse::<Named>().map(FirstWord::Xid))
         .map_err(|error| format!("{error}; with --status, give retry, apply, accept or skip"))
 }
 

@@ -19,7 +19,7 @@ const LISTED: &[(&str, &str, &str)] = &[
     (
         "Transactions",
         CORE,
-        "MAX_OPEN_TRANSACTIONS MAX_BRANCHES MAX_NAME_BYTES MAX_TEXT_BYTES",
+        "MAX_OPEN_TRANSACTIONS BRANCHES MAX_NAME_BYTES MAX_TEXT_BYTES",
     ),
     (
         "Retention and retries",
@@ -34,7 +34,7 @@ const LISTED: &[(&str, &str, &str)] = &[
     (
         "AT and XA",
         CORE,
-        "MAX_LOCKS_PER_BRANCH MAX_LOCK_BYTES_PER_BRANCH MAX_LOCK_WAIT_MS MAX_ESCROW_COLUMNS",
+        "MAX_LOCKS_PER_BRANCH MAX_LOCK_BYTES_PER_BRANCH MAX_SEATA_LOCKS MAX_SEATA_LOCK_BYTES MAX_LOCK_WAIT_MS MAX_ESCROW_COLUMNS",
     ),
     (
         "Agents",
@@ -79,7 +79,7 @@ const LISTED: &[(&str, &str, &str)] = &[
     (
         "Server and cluster",
         SERVER,
-        "CONNECTIONS FIRST_BYTES WHOLE_BODY MESSAGE_BYTES LIST_MOST SEATA_LOCK_WAIT SEATA_END_WAIT DTM_BYTES DTM_END_WAIT",
+        "CONNECTIONS FIRST_BYTES WHOLE_BODY MESSAGE_BYTES LIST_MOST SEATA_LOCK_WAIT SEATA_END_WAIT SEATA_FRAME_BYTES DTM_BYTES DTM_END_WAIT",
     ),
     (
         "Server and cluster",

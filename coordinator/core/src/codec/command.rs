@@ -26,7 +26,7 @@ use crate::{
         TakeOffice, Trace, WithdrawBranch,
     },
     id::{Attempt, BranchId, Epoch, Xid},
-    keyed::{AddBranch, AmendKeyed, BeginKeyed},
+    keyed::{AddBranch, AmendKeyed, BeginKeyed, StopKeyed},
     mode::Mode,
     named_lock::{BeginUnderLock, RenewLock, TakeLock},
     once::{ClaimKey, CommitWithResult},
@@ -231,6 +231,16 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.str(&configure.name);
             put_delivery_settings(w, configure.settings);
         }
+        Command::LimitBranches(most) => {
+            w.u8(tag::LIMIT_BRANCHES);
+            w.varint((*most).into());
+        }
+        Command::StopKeyed(stop) => {
+            w.u8(tag::STOP_KEYED);
+            put_xid(w, stop.xid);
+            w.str(&stop.by);
+            w.str(&stop.reason);
+        }
         Command::ExpectRelay(database) => {
             w.u8(tag::EXPECT_RELAY);
             w.str(database);
@@ -292,6 +302,12 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
         tag::CONFIGURE_SUBSCRIPTION => Command::ConfigureSubscription(ConfigureSubscription {
             name: r.shared_str()?,
             settings: get_delivery_settings(r)?,
+        }),
+        tag::LIMIT_BRANCHES => Command::LimitBranches(r.small("limit of branches")?),
+        tag::STOP_KEYED => Command::StopKeyed(StopKeyed {
+            xid: get_xid(r)?,
+            by: r.str()?.into(),
+            reason: r.str()?.into(),
         }),
         tag::EXPECT_RELAY => Command::ExpectRelay(r.shared_str()?),
         tag::ADD_BRANCH => Command::AddBranch(AddBranch::get(r)?),

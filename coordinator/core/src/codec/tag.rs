@@ -43,3 +43,5 @@ pub(super) const REGISTER_OWNED: u8 = 39;
 pub(super) const AMEND_KEYED: u8 = 40;
 pub(super) const CONFIGURE_SUBSCRIPTION: u8 = 41;
 pub(super) const EXPECT_RELAY: u8 = 42;
+pub(super) const LIMIT_BRANCHES: u8 = 43;
+pub(super) const STOP_KEYED: u8 = 44;

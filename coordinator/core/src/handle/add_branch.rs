@@ -2,18 +2,17 @@
 
 use core::hash::Hasher as _;
 
-use super::{request::make_room, size};
+use super::size;
 use crate::{
     handle::Context,
     hash::Folded,
     id::{BranchId, Xid},
     keyed::{AddBranch, CalledBranch},
-    limits::{MAX_BRANCHES, MAX_PAYLOAD_BYTES, MAX_URL_BYTES},
+    limits::{MAX_PAYLOAD_BYTES, MAX_URL_BYTES},
     mode::Mode,
     reply::{Rejection, Reply},
-    saga::Saga,
     status::BranchEvent,
-    transaction::{Answer, Branch, Request},
+    transaction::{Answer, Branch, Request, make_room},
 };
 
 impl Context<'_> {
@@ -37,6 +36,7 @@ impl Context<'_> {
             hash.finish(),
             self.state.has_room_for(branch.payload.len() as u64),
         );
+        let limit = self.state.branch_limit();
         let transaction = self.known(xid)?;
         if transaction.keyed.is_none() {
             return Err(Rejection::Malformed(
@@ -55,22 +55,14 @@ impl Context<'_> {
                 .then_some(())
                 .ok_or(Rejection::DifferentContent);
         }
-        if transaction.branches.len() + transaction.saga().map_or(0, Saga::unstarted)
-            >= MAX_BRANCHES
-        {
-            return Err(Rejection::TooManyBranches {
-                limit: MAX_BRANCHES as u64,
-            });
-        }
+        limit.admits(transaction, 1)?;
         has_room?;
         let answer = Answer::Registered {
             branch: self.push_called(xid, branch),
             give_up_ms: 0,
             keep_open: false,
         };
-        let requests = &mut self.indexed(xid).requests;
-        make_room(requests);
-        requests.push(Request {
+        self.indexed(xid).requests.push(Request {
             id: request,
             content,
             answer,

@@ -12,8 +12,9 @@ impl Context<'_> {
     pub(crate) fn check_locks(&mut self, command: CheckLocks) -> Reply {
         let locks = command.locks.iter();
         let locks = locks.map(|key| (key, &LockMode::Exclusive));
-        let checked =
-            size::name("a resource's name", &command.resource).and_then(|()| size::locks(locks));
+        // The listener has applied the lower limits of agents.
+        let checked = size::name("a resource's name", &command.resource)
+            .and_then(|()| size::locks(locks, size::OF_SEATA));
         if let Err(rejection) = checked {
             return Reply::Refused(rejection);
         }

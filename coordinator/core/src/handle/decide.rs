@@ -40,9 +40,12 @@ impl Context<'_> {
                 &reply,
             );
         }
-        let mut freed = BTreeSet::new();
+        let (mut freed, mut turns_began) = (BTreeSet::new(), false);
+        // Newest first, so that each hold is the transaction's last in its row's list.
+        for (id, _) in done.iter().rev() {
+            freed.extend(self.take_locks_of(xid, *id));
+        }
         for (id, pre_commits) in done {
-            freed.extend(self.take_locks_of(xid, id));
             let calls_in_turn = self.state.calls_in_turn();
             let transaction = self.indexed(xid);
             let is_step = transaction.is_step(id);
@@ -53,6 +56,7 @@ impl Context<'_> {
                 true => self.order_pre_commit(xid, id),
                 // Its effect is already committed.
                 false if is_step => self.close_branch(xid, id, BranchEvent::Finish),
+                false if in_turn && core::mem::replace(&mut turns_began, true) => {}
                 false if in_turn => self.commit_next_in_turn(xid),
                 false => self.order(xid, id),
             }

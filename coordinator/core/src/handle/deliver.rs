@@ -12,7 +12,8 @@ use crate::{
 
 impl Context<'_> {
     /// An attempt has failed. Returns the retry budget that it counts against, or `None` if the
-    /// branch delivers a message to a subscriber that has an outage.
+    /// branch is a keyed transaction's callback, or delivers a message to a subscriber that has an
+    /// outage.
     ///
     /// A message's first failure counts, and may be the start of an outage. Its later ones count
     /// only once another message has been delivered, which shows that the subscriber works.
@@ -21,6 +22,10 @@ impl Context<'_> {
         let tolerates_outages = state.tolerates_outages();
         let transaction = state.transactions.get(xid)?;
         let branch = transaction.branch(id)?;
+        // DTM's services count on being called until they succeed.
+        if tolerates_outages && transaction.keyed.is_some() && branch.agent.0 == 0 {
+            return None;
+        }
         let subscription = state
             .subscriptions
             .get_mut(&transaction.name, &branch.resource);

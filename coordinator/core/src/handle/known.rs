@@ -5,7 +5,7 @@ use crate::{
     id::Xid,
     reply::{Rejection, Whereabouts},
     status::{BranchStatus, Event, Status},
-    transaction::Transaction,
+    transaction::{Branch, Transaction},
 };
 
 impl Context<'_> {
@@ -39,11 +39,9 @@ impl Context<'_> {
     /// A stuck transaction none of whose branches is stuck any more goes on.
     pub(super) fn unstick(&mut self, xid: Xid) {
         let transaction = self.indexed(xid);
-        let stuck = transaction
-            .branches
-            .iter()
-            .any(|b| b.status == BranchStatus::Stuck);
-        if matches!(transaction.status, Status::Stuck(_)) && !stuck {
+        let is_stuck = |b: &Branch| b.status == BranchStatus::Stuck;
+        if matches!(transaction.status, Status::Stuck(_)) && !transaction.unfinished().any(is_stuck)
+        {
             self.turn(xid, Event::Repaired);
         }
     }

@@ -37,8 +37,11 @@ impl Context<'_> {
 
     /// Another branch has joined: the one that is kept open must be able to wait for it.
     pub(super) fn prepare_what_is_open(&mut self, xid: Xid) {
-        let open = self.indexed(xid).branches.iter();
-        let open = open.filter(|b| b.is_kept_open()).map(|b| b.id).next();
+        // A branch is kept open only if all before it are over.
+        let transaction = self.indexed(xid);
+        transaction.skip_finished();
+        let first = transaction.unfinished().next();
+        let open = first.filter(|b| b.is_kept_open()).map(|b| b.id);
         if let Some(id) = open {
             self.order_as(xid, id, Action::Prepare);
             #[cfg(feature = "planted-bugs")]

@@ -14,7 +14,7 @@ use crate::{
     row_lock::TicketId,
     saga::Saga,
     status::{BranchEvent, BranchStatus, Event},
-    transaction::Branch,
+    transaction::{Branch, Transaction},
 };
 
 /// Branches that are undone one after the other.
@@ -32,6 +32,52 @@ impl<'a> Line<'a> {
             Undoing::LastOfModeFirst => Some(Self::Of(branch.mode)),
             Undoing::AtOnce => None,
         }
+    }
+}
+
+/// Whether a branch of a rollback has not been ordered yet.
+fn waits(branch: &Branch) -> bool {
+    matches!(
+        branch.status,
+        BranchStatus::Registered | BranchStatus::KeptOpen | BranchStatus::Done
+    )
+}
+
+impl Transaction {
+    /// The unfinished branch that comes after `over` in its line.
+    fn in_line_after(&self, over: &Branch) -> Option<&Branch> {
+        let line = Line::of(over)?;
+        let mut older = self.branches[..over.id.0 as usize].iter();
+        older.rfind(|b| !b.status.is_over() && Line::of(b).is_some_and(|other| other == line))
+    }
+
+    /// The branches of a rollback that were only waiting for `over`. Looking at its successors alone
+    /// keeps phase two linear in the number of branches.
+    fn undone_after(&self, over: &Branch, calls_in_turn: bool) -> [Option<BranchId>; 2] {
+        let in_turn = self.in_turn_after(over, calls_in_turn);
+        let in_line = self.in_line_after(over);
+        let has_turn = |branch: &&Branch| match self.turn_of(branch, calls_in_turn) {
+            None => true,
+            same if same == self.turn_of(over, calls_in_turn) => {
+                in_turn.is_some_and(|next| next.id == branch.id)
+            }
+            _ => self.next_in_turn(calls_in_turn).contains(&Some(branch.id)),
+        };
+        let is_first = |branch: &&Branch| {
+            let is_in_line = in_line.is_some_and(|first| first.id == branch.id);
+            !is_in_line && !self.is_behind_in_line(branch)
+        };
+        let next = [in_line.filter(has_turn), in_turn.filter(is_first)];
+        let mut next = next.map(|branch| branch.filter(|b| waits(b)).map(Branch::id));
+        next.sort_unstable_by(|a, b| b.cmp(a));
+        next
+    }
+
+    /// Whether a newer branch in the same line is unfinished.
+    fn is_behind_in_line(&self, branch: &Branch) -> bool {
+        let line = Line::of(branch);
+        let mut newer = self.unfinished().rev().take_while(|b| b.id > branch.id);
+        line.is_some() && newer.any(|b| Line::of(b) == line)
     }
 }
 
@@ -87,9 +133,45 @@ impl Context<'_> {
         }
     }
 
-    /// Does what is next after a branch is over: in a rollback those are undone that wait for no
-    /// other; a transaction without unfinished branches ends.
+    /// Orders the branches that wait for no other. A transaction without unfinished branches ends.
     pub(super) fn go_on(&mut self, xid: Xid) {
+        self.order_all_that_are_due(xid);
+        self.end_if_over(xid);
+    }
+
+    /// The same when one branch that was ordered is over.
+    fn go_on_after(&mut self, xid: Xid, id: BranchId) {
+        #[cfg(feature = "planted-bugs")]
+        if planted::any() {
+            return self.go_on(xid);
+        }
+        let calls_in_turn = self.state.calls_in_turn();
+        let transaction = self.indexed(xid);
+        transaction.skip_finished();
+        let next = match (transaction.decision(), transaction.branch(id)) {
+            (Some(Decision::RollBack), Some(over)) if transaction.lock.is_none() => {
+                transaction.undone_after(over, calls_in_turn)
+            }
+            (Some(Decision::Commit), Some(over)) => {
+                let next = transaction.in_turn_after(over, calls_in_turn);
+                let next = next.filter(|branch| branch.status == BranchStatus::Done);
+                [next.map(Branch::id), None]
+            }
+            _ => [None; 2],
+        };
+        let is_checked = cfg!(debug_assertions) && transaction.branches.len() < 100;
+        next.into_iter()
+            .flatten()
+            .for_each(|id| self.order(xid, id));
+        if is_checked {
+            let effects = self.effects.len();
+            self.order_all_that_are_due(xid);
+            assert_eq!(effects, self.effects.len(), "a successor was missed");
+        }
+        self.end_if_over(xid);
+    }
+
+    fn order_all_that_are_due(&mut self, xid: Xid) {
         let calls_in_turn = self.state.calls_in_turn();
         let transaction = &*self.indexed(xid);
         if transaction.decision() == Some(Decision::RollBack) && transaction.lock.is_none() {
@@ -98,8 +180,7 @@ impl Context<'_> {
             let mut next = Vec::new();
             #[cfg(feature = "planted-bugs")]
             let mut forgotten = Vec::new();
-            let unfinished = transaction.branches.iter().filter(|b| !b.status.is_over());
-            let last_first = unfinished.rev();
+            let last_first = transaction.unfinished().rev();
             #[cfg(feature = "planted-bugs")]
             let last_first = {
                 let mut branches: Vec<_> = last_first.collect();
@@ -112,10 +193,7 @@ impl Context<'_> {
             };
             for branch in last_first {
                 let first_in_line = Line::of(branch).is_none_or(|line| seen.insert(line));
-                let waits = matches!(
-                    branch.status,
-                    BranchStatus::Registered | BranchStatus::KeptOpen | BranchStatus::Done
-                );
+                let waits = waits(branch);
                 #[cfg(feature = "planted-bugs")]
                 if waits && !branch.was_done && planted::forgets(branch.mode) {
                     forgotten.push(branch.id);
@@ -146,7 +224,6 @@ impl Context<'_> {
         } else if transaction.decision() == Some(Decision::Commit) {
             self.commit_next_in_turn(xid);
         }
-        self.end_if_over(xid);
     }
 
     pub(super) fn commit_next_in_turn(&mut self, xid: Xid) {
@@ -191,7 +268,7 @@ impl Context<'_> {
         self.unstick(xid);
         self.release_branch(xid, id);
         self.commit_if_pre_committed(xid);
-        self.go_on(xid);
+        self.go_on_after(xid, id);
     }
 
     /// No order will need it: ended transactions stay known for long.
@@ -228,7 +305,7 @@ impl Context<'_> {
         };
         let is_over = match transaction.lock {
             Some(_) => self.pass_lock_on(xid),
-            None => transaction.branches.iter().all(|b| b.status.is_over()),
+            None => transaction.unfinished().next().is_none(),
         };
         if is_over {
             let under = self.indexed(xid).under.take();

@@ -86,7 +86,7 @@ impl Context<'_> {
         if planted::is(Bug::PreCommitNotAwaited) {
             return self.end_pre_commit(xid);
         }
-        if !transaction.branches.iter().any(must_hear) {
+        if transaction.status == Status::PreCommitted && !transaction.unfinished().any(must_hear) {
             self.end_pre_commit(xid);
         }
     }

@@ -29,7 +29,8 @@ fn check(command: &RegisterBranch, application: Option<&str>) -> Result<(), Reje
     size::name("an application's name", application.unwrap_or_default())?;
     size::name("a resource's name", &command.resource)?;
     let locks = command.locks.iter();
-    size::locks(locks.map(|lock| (&lock.key, &lock.mode)))?;
+    let limits = application.map_or(size::OF_AGENTS, |_| size::OF_SEATA);
+    size::locks(locks.map(|lock| (&lock.key, &lock.mode)), limits)?;
     let payload = command.payload.len();
     size::check("a branch's payload", payload, MAX_PAYLOAD_BYTES)?;
     if !command.mode.is_registered() {
@@ -43,7 +44,8 @@ fn check(command: &RegisterBranch, application: Option<&str>) -> Result<(), Reje
             "only AT and XA branches can take row locks",
         ));
     }
-    if !command.payload.is_empty() && !command.mode.takes_payload() {
+    // The Seata listener stores what it needs to address the client.
+    if !command.payload.is_empty() && !command.mode.takes_payload() && application.is_none() {
         return Err(Rejection::Malformed("AT branches cannot have a payload"));
     }
     if command.can_keep_open && command.mode != Mode::Xa {

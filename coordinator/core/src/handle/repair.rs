@@ -82,7 +82,7 @@ impl Context<'_> {
         self.note_repaired(command.xid);
     }
 
-    fn resolve(&mut self, xid: Xid, id: BranchId, verb: RepairVerb) {
+    pub(super) fn resolve(&mut self, xid: Xid, id: BranchId, verb: RepairVerb) {
         let Some(branch) = self.indexed(xid).branch_mut(id) else {
             return;
         };

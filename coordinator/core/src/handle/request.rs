@@ -11,18 +11,14 @@ use crate::{
     effect::Effect,
     handle::Context,
     id::{BranchId, RequestId, Timestamp, Xid},
-    limits::{
-        MAX_BRANCHES, MAX_LOCK_WAIT_MS, MAX_PARKED_REQUESTS, MAX_REQUESTS, MAX_WAITING_REQUESTS,
-        PARK_MS,
-    },
+    limits::{MAX_LOCK_WAIT_MS, MAX_PARKED_REQUESTS, MAX_WAITING_REQUESTS, PARK_MS},
     mode::{Mode, Place},
     named_lock::TakeLock,
     reply::{Rejection, Reply, Waiter, Whereabouts},
     row_lock::{Dequeued, Ticket, TicketId, Wanted},
-    saga::Saga,
     state::Parked,
     status::Status,
-    transaction::{Answer, Branch, Request, Transaction},
+    transaction::{Answer, Branch, Request, Transaction, make_room},
 };
 
 pub(super) const IS_A_LOCK: Rejection = Rejection::Malformed(
@@ -52,9 +48,7 @@ impl Context<'_> {
             Err(Shed::Recorded(rejection)) => Answer::Refused(rejection),
         };
         let reply = self.reply_for(xid, request, &answer);
-        let requests = &mut self.indexed(xid).requests;
-        make_room(requests);
-        requests.push(Request {
+        self.indexed(xid).requests.push(Request {
             id: request,
             content,
             answer,
@@ -178,12 +172,10 @@ impl Context<'_> {
     fn admit(&mut self, wanted: &Wanted) -> Result<(), Shed> {
         let fits = self.state.fits(wanted);
         let has_room = self.state.has_room_for(wanted.payload_bytes());
+        let limit = self.state.branch_limit();
         let transaction = self.known(wanted.xid()).map_err(Shed::Unrecorded)?;
-        // Steps of a plan that are still to be started have their places.
-        let unstarted = transaction.saga().map_or(0, Saga::unstarted);
-        let branches = transaction.branches.len() + unstarted;
-        if transaction.requests.len() >= MAX_REQUESTS || branches >= MAX_BRANCHES {
-            let limit = MAX_BRANCHES as u64;
+        limit.admits(transaction, 1).map_err(Shed::Unrecorded)?;
+        if let Some(limit) = limit.requests_reached(transaction) {
             return Err(Shed::Unrecorded(Rejection::TooManyBranches { limit }));
         }
         if let Some(decision) = transaction.decision() {
@@ -482,13 +474,6 @@ impl Context<'_> {
 
     pub(super) fn now(&self) -> Timestamp {
         self.state.now
-    }
-}
-
-/// Room for one more in a list that mostly stays short: ended transactions keep theirs for long.
-pub(super) fn make_room<T>(list: &mut Vec<T>) {
-    if list.len() == list.capacity() {
-        list.reserve_exact(list.len().max(2));
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
     id::LockKey,
     limits::{
         MAX_ESCROW_COLUMNS, MAX_LOCK_BYTES_PER_BRANCH, MAX_LOCK_KEY_BYTES, MAX_LOCKS_PER_BRANCH,
-        MAX_NAME_BYTES, MAX_TEXT_BYTES,
+        MAX_NAME_BYTES, MAX_SEATA_LOCK_BYTES, MAX_SEATA_LOCKS, MAX_TEXT_BYTES,
     },
     lock_mode::{ColumnDelta, LockMode},
     reply::Rejection,
@@ -36,11 +36,17 @@ pub(super) fn on_record(by: &str, reason: &str, missing: &'static str) -> Result
     Ok(())
 }
 
+/// The maximum number of row locks in a request, and of bytes in their keys.
+pub(super) type LockLimits = (usize, usize);
+pub(super) const OF_AGENTS: LockLimits = (MAX_LOCKS_PER_BRANCH, MAX_LOCK_BYTES_PER_BRANCH);
+pub(super) const OF_SEATA: LockLimits = (MAX_SEATA_LOCKS, MAX_SEATA_LOCK_BYTES);
+
 /// Keys must be sorted without repeats: a request then has one form only.
 pub(super) fn locks<'a>(
     locks: impl ExactSizeIterator<Item = (&'a LockKey, &'a LockMode)>,
+    (most, most_bytes): LockLimits,
 ) -> Result<(), Rejection> {
-    check("the number of row locks", locks.len(), MAX_LOCKS_PER_BRANCH)?;
+    check("the number of row locks", locks.len(), most)?;
     let (mut bytes, mut sorted, mut last) = (0, true, None);
     for (key, mode) in locks {
         check("a row lock key", key.len(), MAX_LOCK_KEY_BYTES)?;
@@ -50,11 +56,7 @@ pub(super) fn locks<'a>(
         }
         sorted &= last.replace(key).is_none_or(|last| last < key);
     }
-    check(
-        "the total size of the row lock keys",
-        bytes,
-        MAX_LOCK_BYTES_PER_BRANCH,
-    )?;
+    check("the total size of the row lock keys", bytes, most_bytes)?;
     if !sorted {
         return Err(Rejection::Malformed(
             "row lock keys must be sorted and unique",

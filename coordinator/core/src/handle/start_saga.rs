@@ -9,8 +9,8 @@ use crate::{
     handle::Context,
     hash::Folded,
     limits::{
-        MAX_BRANCHES, MAX_PAYLOAD_BYTES, MAX_PLAN_BYTES, MAX_STEP_ATTEMPTS, MAX_STEPS,
-        MAX_TIMEOUT_MS, MAX_URL_BYTES,
+        MAX_PAYLOAD_BYTES, MAX_PLAN_BYTES, MAX_STEP_ATTEMPTS, MAX_STEPS, MAX_TIMEOUT_MS,
+        MAX_URL_BYTES,
     },
     reply::{Decision, Rejection, Reply, Waiter, Whereabouts},
     saga::{OnTrouble, Saga, Step, StepPlan},
@@ -62,6 +62,7 @@ impl Context<'_> {
         let unknown = unknown.map(|step| step.resource.clone());
         let payloads = command.steps.iter().map(|step| step.input.len() as u64);
         let has_room = self.state.has_room_for(payloads.sum());
+        let limit = self.state.branch_limit();
         let transaction = self.known(command.xid)?;
         if let Some(known) = transaction.request(command.request) {
             return Err(match known.answer {
@@ -84,10 +85,7 @@ impl Context<'_> {
         if let Some(action) = unknown {
             return Err(Rejection::ActionUnknown { action });
         }
-        if transaction.branches.len() + command.steps.len() > MAX_BRANCHES {
-            let limit = MAX_BRANCHES as u64;
-            return Err(Rejection::TooManyBranches { limit });
-        }
+        limit.admits(transaction, command.steps.len())?;
         has_room
     }
 }

@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, format, vec::Vec};
 
-use super::{finish_branch::cut, request::make_room, size};
+use super::{finish_branch::cut, size};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
     reply::{Decision, Rejection, Reply, RollBackReason, Waiter},
     saga::{OnTrouble, StepOver},
     status::{BranchEvent, BranchStatus},
-    transaction::Branch,
+    transaction::{Branch, make_room},
 };
 
 impl Context<'_> {

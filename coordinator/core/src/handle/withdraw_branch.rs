@@ -5,7 +5,6 @@ use crate::{
     effect::Effect,
     handle::Context,
     id::BranchId,
-    limits::MAX_REQUESTS,
     reply::{Rejection, Reply, Whereabouts},
     status::{BranchEvent, BranchStatus, Status},
     transaction::{Answer, Request},
@@ -49,13 +48,13 @@ impl Context<'_> {
     }
 
     fn withdraw_unseen(&mut self, command: &WithdrawBranch) -> Reply {
+        let limit = self.state.branch_limit();
         let transaction = self.indexed(command.xid);
         // Once decided nothing can join, so there is nothing to bar.
         if transaction.decision().is_some() {
             return Reply::Ok;
         }
-        if transaction.requests.len() >= MAX_REQUESTS {
-            let limit = MAX_REQUESTS as u64;
+        if let Some(limit) = limit.requests_reached(transaction) {
             return Reply::Refused(Rejection::TooManyBranches { limit });
         }
         transaction.requests.push(Request {

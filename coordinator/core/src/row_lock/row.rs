@@ -51,6 +51,20 @@ impl Row {
         exclusive.chain(self.together().iter().map(|hold| (hold.xid, &hold.mode)))
     }
 
+    /// The same without visiting the holds of `xid`, which may have one for each of many branches.
+    fn holds_of_others(&self, xid: Xid) -> impl Iterator<Item = (Xid, &LockMode)> {
+        let exclusive = self.exclusive.iter().filter(move |h| h.xid != xid);
+        let together = self.together();
+        let before = &together[..together.partition_point(|hold| hold.xid < xid)];
+        let after = &together[together.partition_point(|hold| hold.xid <= xid)..];
+        exclusive.map(|h| (h.xid, &LockMode::Exclusive)).chain(
+            before
+                .iter()
+                .chain(after)
+                .map(|hold| (hold.xid, &hold.mode)),
+        )
+    }
+
     /// The same with each branch of the exclusive holder.
     #[cfg(test)]
     pub(super) fn each_hold(&self) -> impl Iterator<Item = (Xid, &LockMode)> {
@@ -94,7 +108,7 @@ impl Row {
         mode: &'a LockMode,
     ) -> impl Iterator<Item = Xid> + 'a {
         let crowded = self.crowded_columns(xid, mode);
-        let others = self.holds().filter(move |(holder, _)| *holder != xid);
+        let others = self.holds_of_others(xid);
         let hinders = move |theirs: &LockMode| match (mode, theirs) {
             (LockMode::Shared, LockMode::Shared) => false,
             #[cfg(feature = "planted-bugs")]
@@ -129,7 +143,7 @@ impl Row {
 
     /// True if a hold of another transaction can never stand beside one of `xid` in this mode.
     pub(super) fn excludes(&self, xid: Xid, mode: &LockMode) -> bool {
-        let mut others = self.holds().filter(|(holder, _)| *holder != xid);
+        let mut others = self.holds_of_others(xid);
         others.any(|(_, theirs)| {
             !matches!(
                 (mode, theirs),
@@ -173,9 +187,8 @@ impl Row {
         let Some(together) = &mut self.together else {
             return false;
         };
-        let before = together.len();
-        together.retain(|hold| (hold.xid, hold.branch) != (xid, branch));
-        let held = together.len() < before;
+        let place = together.binary_search_by_key(&(xid, branch), |hold| (hold.xid, hold.branch));
+        let held = place.map(|place| together.remove(place)).is_ok();
         if together.is_empty() {
             self.together = None;
         }

@@ -74,7 +74,7 @@ pub(super) fn put_transaction(w: &mut Writer, t: &Transaction) {
     w.bool(t.lease_ended);
     w.option(t.ended_at, |w, at| w.varint(at.0));
     w.list(&t.branches, put_branch);
-    w.list(&t.requests, put_request_record);
+    w.list(t.requests.iter(), put_request_record);
     w.list(&t.repairs, put_repair);
     w.option(t.saga(), put_saga);
     w.option(t.message_key(), Writer::str);
@@ -104,7 +104,8 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
         once: None,
         ended_at: r.option(|r| r.varint().map(Timestamp))?,
         branches: r.list(|r| get_branch(r, version))?,
-        requests: r.list(get_request_record)?,
+        skipped: Default::default(),
+        requests: r.list(get_request_record)?.into(),
         repairs: r.list(get_repair)?,
         saga: match version {
             WITH_SAGAS.. => r.option(get_saga)?.map(Box::new),

@@ -9,6 +9,7 @@ mod half_messages;
 mod ids;
 pub(crate) mod keyed;
 mod locks;
+mod many_branches;
 mod messages;
 mod modes;
 mod named_locks;

@@ -30,6 +30,10 @@ pub(super) fn name(branch: &BranchDetail) -> String {
     format!("branch {}{mode} on {}", branch.branch, branch.resource)
 }
 
+pub(super) fn is_of_seata(branch: &BranchDetail) -> bool {
+    branch.resource.starts_with("seata:")
+}
+
 /// The coordinator calls it itself, so it has no agent. DTM's branches end in `#` and their id.
 pub(super) fn is_called(branch: &BranchDetail) -> bool {
     let is_url = |name: &str| {
@@ -40,7 +44,7 @@ pub(super) fn is_called(branch: &BranchDetail) -> bool {
     };
     match branch.mode() {
         Mode::Saga | Mode::Tcc | Mode::Xa => {
-            is_url(&branch.resource) || branch.resource.contains('#')
+            is_url(&branch.resource) || branch.resource.contains('#') && !is_of_seata(branch)
         }
         Mode::Message => is_url(&branch.agent),
         _ => false,
@@ -124,6 +128,8 @@ impl Why {
             }
         } else if branch.mode() == Mode::Message && has_order(branch) && branch.agent.is_empty() {
             "is waiting for its subscriber to finish earlier messages".to_owned()
+        } else if is_of_seata(branch) && branch.direction == "run" && branch.agent.is_empty() {
+            "is running in the application, whose engine will report the outcome".to_owned()
         } else if has_order(branch) {
             attempt(branch)
         } else if !branch.step.is_empty() && summary.decision() == Decision::RollBack {

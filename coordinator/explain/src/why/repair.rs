@@ -2,7 +2,7 @@
 
 use accede_proto::v1::{BranchDetail, Decision, Mode, RepairVerb, TransactionSummary};
 
-use super::branch::is_called;
+use super::branch::{is_called, is_of_seata};
 use crate::words;
 
 /// Returns the repairs that an operator can apply to a branch, each with a description of its
@@ -20,6 +20,8 @@ pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(Repa
                     branch.resource
                 ),
             );
+        } else if is_of_seata(branch) && branch.status == "finishing" && branch.problem.is_some() {
+            offer(RepairVerb::Skip, skipping(branch));
         }
         return all;
     }
@@ -28,7 +30,7 @@ pub fn repairs(summary: &TransactionSummary, branch: &BranchDetail) -> Vec<(Repa
         "Retries the branch with a fresh retry budget. Use this after you have fixed the cause.",
     );
     // Only AT compares rows with what it left, and so has something to do in spite of it.
-    if summary.decision() == Decision::RollBack && has_rows(branch) {
+    if summary.decision() == Decision::RollBack && has_rows(branch) && !is_of_seata(branch) {
         offer(
             RepairVerb::Apply,
             "Undoes the branch regardless of what its rows contain now. Later changes to \

@@ -80,11 +80,9 @@ impl Caller {
             return Ok(());
         }
         let state = state.read();
-        let mut branches = state
+        let found = state
             .transaction(xid)
-            .into_iter()
-            .flat_map(|known| known.branches());
-        let found = branches.find(|known| known.id() == branch);
+            .and_then(|known| known.branch(branch));
         found.map_or(Ok(()), |known| self.serves(known.resource()))
     }
 }

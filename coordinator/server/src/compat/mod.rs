@@ -2,5 +2,6 @@
 
 pub(crate) mod dtm;
 pub(crate) mod port;
+pub(crate) mod registries;
 pub(crate) mod seata;
 pub(crate) mod side_thread;

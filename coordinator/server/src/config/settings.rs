@@ -15,7 +15,7 @@ use accede_proto::v1::EffectiveSettings;
 use crate::{
     Error,
     access::Access,
-    compat::port::Protocol,
+    compat::{dtm::services::Services, port::Protocol, registries::Registries},
     dispatch::callbacks::{Allowed, Trust},
     limits,
     telemetry::{archive::ArchiveConfig, traces::Collector},
@@ -70,6 +70,8 @@ pub struct ServerConfig {
     pub retention: Duration,
     /// The maximum number of ended transactions to retain. The oldest are forgotten first.
     pub retention_transactions: u64,
+    /// The maximum number of branches per transaction.
+    pub max_branches: u32,
     /// The directory for the archive of ended transactions. `None` disables the archive.
     pub archive: Option<PathBuf>,
     /// The maximum size of the archive in bytes. The oldest file is deleted first.
@@ -86,11 +88,23 @@ pub struct ServerConfig {
     pub callback_credentials: Option<PathBuf>,
     /// The address for Seata clients. `None` disables the listener.
     pub seata_listen: Option<SocketAddr>,
+    /// The URLs of the Nacos and Eureka servers in which the Seata listener registers.
+    pub seata_registry: Vec<String>,
+    /// Whether the XIDs of Seata clients have no address. `None`: only in a cluster.
+    pub seata_plain_xids: Option<bool>,
+    /// Whether an XA branch that a Seata client rolls back locally rolls back its transaction.
+    pub seata_xa_strict: bool,
     /// The address for DTM SDKs that use HTTP. `None` disables the listener. Combine it with a long
     /// `retention`.
     pub dtm_listen: Option<SocketAddr>,
     /// The address for DTM SDKs that use gRPC. `None` disables the listener.
     pub dtm_grpc_listen: Option<SocketAddr>,
+    /// The URLs of the etcd clusters in which services are looked up and the DTM listener registers.
+    pub dtm_registry: Vec<String>,
+    /// Service names and their hosts, each as `PREFIX=HOST:PORT,…`.
+    pub dtm_services: Vec<String>,
+    /// DTM's server-wide timeouts.
+    pub dtm: accede_dtm::Defaults,
     /// Whether to serve the console. `None` serves it on loopback, or when both TLS and a clients
     /// file are configured.
     pub console: Option<bool>,
@@ -130,6 +144,7 @@ impl ServerConfig {
             snapshot_bytes: log.snapshot_every.bytes,
             retention: Duration::from_millis(core_limits::RETENTION_MS),
             retention_transactions: core_limits::RETENTION_TRANSACTIONS,
+            max_branches: core_limits::BRANCHES,
             archive: None,
             archive_bytes: limits::ARCHIVE_BYTES,
             saga_callbacks: Vec::new(),
@@ -137,8 +152,14 @@ impl ServerConfig {
             saga_callback_ca: None,
             callback_credentials: None,
             seata_listen: None,
+            seata_registry: Vec::new(),
+            seata_plain_xids: None,
+            seata_xa_strict: false,
             dtm_listen: None,
             dtm_grpc_listen: None,
+            dtm_registry: Vec::new(),
+            dtm_services: Vec::new(),
+            dtm: accede_dtm::Defaults::default(),
             console: None,
             trace_endpoint: None,
             trace_url: None,
@@ -215,6 +236,8 @@ impl ServerConfig {
         self.trust()?;
         self.collector()?;
         self.check_doors()?;
+        self.dtm_services()?;
+        Registries::read(self)?;
         self.check_cluster()?;
         Access::read(self)?;
         if self.name.is_empty() || self.name.len() > accede_core::limits::MAX_NAME_BYTES {
@@ -246,6 +269,16 @@ impl ServerConfig {
             Some((key, _, at)) => Err(setting(key, &at, reason.to_owned())),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn dtm_services(&self) -> Result<Services, Error> {
+        Services::read(&self.dtm_services)
+            .map_err(|reason| setting("dtm_services", &self.dtm_services.join(" "), reason))
+    }
+
+    /// A client that knows several addresses logs an error for each XID that contains another one.
+    pub(crate) fn has_plain_seata_xids(&self) -> bool {
+        self.seata_plain_xids.unwrap_or(!self.members.is_empty())
     }
 
     fn is_protected(&self) -> bool {

@@ -129,7 +129,7 @@ fn bare(text: &str) -> &str {
 }
 
 /// All settings.
-pub static SETTINGS: [Setting; 33] = [
+pub static SETTINGS: [Setting; 42] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -282,6 +282,17 @@ pub static SETTINGS: [Setting; 33] = [
         },
     },
     Setting {
+        key: "max_branches",
+        flag: "max-branches",
+        allowed: "1024 to 1000000",
+        about: "The maximum number of branches per transaction. Each autocommit statement is a \
+         branch, and takes about 500 bytes of memory.",
+        kind: Kind::Number {
+            min: core_limits::MAX_BRANCHES as u64,
+            max: core_limits::MAX_BRANCH_LIMIT as u64,
+        },
+    },
+    Setting {
         key: "archive",
         flag: "archive",
         allowed: "a dedicated directory, created if absent; empty: no archive",
@@ -303,7 +314,8 @@ pub static SETTINGS: [Setting; 33] = [
         key: "saga_callbacks",
         flag: "saga-callbacks",
         allowed: "URL prefixes such as https://host:port/path/ and grpcs://host:port, or http:// \
-                  and grpc:// without TLS; separated by spaces, or a list in the file; empty: none",
+                  and grpc:// without TLS, or networks such as grpc://10.42.0.0/16; \
+                  separated by spaces, or a list in the file; empty: none",
         about: "The allowlist for callbacks. For saga steps and messages, the coordinator only calls \
          URLs that begin with one of these prefixes.",
         kind: Kind::List,
@@ -321,7 +333,7 @@ pub static SETTINGS: [Setting; 33] = [
         key: "saga_callback_ca",
         flag: "saga-callback-ca",
         allowed: "a PEM file with certificates; empty: none",
-        about: "Certificate authorities to trust for https and grpcs callbacks and trace collectors, \
+        about: "Certificate authorities to trust for https and grpcs callbacks, registries and trace collectors, \
          in addition to the system's. The file is read at startup.",
         kind: Kind::Path,
     },
@@ -341,6 +353,29 @@ pub static SETTINGS: [Setting; 33] = [
         kind: Kind::Text,
     },
     Setting {
+        key: "seata_registry",
+        flag: "seata-registry",
+        allowed: "URLs such as nacos://HOST:8848?namespace=ID or eureka://HOST:8761; empty: none",
+        about: "The registries in which the Seata listener registers itself.",
+        kind: Kind::List,
+    },
+    Setting {
+        key: "seata_plain_xids",
+        flag: "seata-plain-xids",
+        allowed: "auto, on or off",
+        about: "Whether Seata clients get XIDs of 16 hex digits instead of 0.0.0.0:0:NUMBER. With \
+         auto, they do in a cluster, where they would otherwise log an error for each request.",
+        kind: Kind::Word,
+    },
+    Setting {
+        key: "seata_xa_strict",
+        flag: "seata-xa-strict",
+        allowed: "true or false",
+        about: "Roll back the whole transaction when a Seata client reports that an XA branch has \
+         failed or was rolled back locally.",
+        kind: Kind::Switch,
+    },
+    Setting {
         key: "dtm_listen",
         flag: "dtm-listen",
         allowed: "IP address and port, such as 127.0.0.1:36789; empty: disabled",
@@ -354,6 +389,54 @@ pub static SETTINGS: [Setting; 33] = [
         allowed: "IP address and port, such as 127.0.0.1:36790; empty: disabled",
         about: "The address for DTM SDKs that use gRPC.",
         kind: Kind::Text,
+    },
+    Setting {
+        key: "dtm_registry",
+        flag: "dtm-registry",
+        allowed: "URLs such as etcd://HOST:2379/dtmservice; empty: none",
+        about: "The etcd clusters in which the services of go-zero and Kratos are looked up. If a URL \
+         has a path, the DTM listener registers itself under that name.",
+        kind: Kind::List,
+    },
+    Setting {
+        key: "dtm_services",
+        flag: "dtm-services",
+        allowed: "entries such as consul://consul:8500/stock.rpc=stock:9000; empty: none",
+        about: "The hosts to call for a DTM branch whose service name has this prefix.",
+        kind: Kind::List,
+    },
+    Setting {
+        key: "dtm_request_timeout",
+        flag: "dtm-request-timeout",
+        allowed: "1s to 1d, as a number with ms, s, min, h or d",
+        about: "The timeout of a call to a DTM branch, unless the request sets one. DTM's \
+         RequestTimeout.",
+        kind: Kind::Duration {
+            min: Duration::from_secs(1),
+            max: Duration::from_millis(core_limits::MAX_TIMEOUT_MS as u64),
+        },
+    },
+    Setting {
+        key: "dtm_timeout_to_fail",
+        flag: "dtm-timeout-to-fail",
+        allowed: "1s to 1d, as a number with ms, s, min, h or d",
+        about: "The time after which a prepared DTM transaction is rolled back or checked, unless the \
+         request sets one. DTM's TimeoutToFail.",
+        kind: Kind::Duration {
+            min: Duration::from_secs(1),
+            max: Duration::from_millis(core_limits::MAX_TIMEOUT_MS as u64),
+        },
+    },
+    Setting {
+        key: "dtm_retry_interval",
+        flag: "dtm-retry-interval",
+        allowed: "0s to 10min, as a number with ms, s, min, h or d",
+        about: "The minimum delay before a DTM branch is called again, unless the request sets one. \
+         DTM's RetryInterval.",
+        kind: Kind::Duration {
+            min: Duration::ZERO,
+            max: Duration::from_millis(core_limits::MAX_RETRY_AFTER_MS as u64),
+        },
     },
     Setting {
         key: "console",
@@ -425,7 +508,7 @@ const DURATION_UNITS: [(&str, u64); 5] = [
 /// The shortest form that [`parse_duration`] reads back.
 pub(super) fn show_duration(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let whole = |(_, factor): &&(&str, u64)| ms.is_multiple_of(*factor);
+    let whole = |(_, factor): &&(&str, u64)| ms > 0 && ms.is_multiple_of(*factor);
     let (name, factor) = DURATION_UNITS.iter().find(whole).unwrap_or(&("ms", 1));
     format!("{}{name}", ms / factor)
 }

@@ -372,6 +372,21 @@ impl Orders {
         }
     }
 
+    /// Whether an order is waiting because no agent that qualifies is attached.
+    pub(crate) fn lacks_agent(&self, xid: Xid, branch: BranchId) -> bool {
+        let table = self.table.lock();
+        table.open.get(&(xid, branch)).is_some_and(|open| {
+            let serving = table
+                .by_resource
+                .get(&open.order.resource)
+                .into_iter()
+                .flatten();
+            let mut serving = serving.filter_map(|agent| table.agents.get(agent));
+            !serving
+                .any(|agent| open.application.is_none() || agent.application == open.application)
+        })
+    }
+
     pub(crate) fn counts(&self) -> OrderCounts {
         let table = self.table.lock();
         OrderCounts {

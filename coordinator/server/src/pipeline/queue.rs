@@ -279,6 +279,8 @@ fn shed_from(command: &Command) -> Option<usize> {
         | Command::RollBack(_)
         | Command::FinishBranch(_)
         | Command::Expire
+        | Command::LimitBranches(_)
+        | Command::StopKeyed(_)
         | Command::Repair(_) => None,
     }
 }

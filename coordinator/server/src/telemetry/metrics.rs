@@ -25,16 +25,31 @@ pub(crate) use history::History;
 pub(crate) use messages::MessageReading;
 use table::{
     AGENTS, ARCHIVE_DROPPED, ARCHIVE_REMOVED, ARCHIVED, BEGUN, CERTIFICATE_EXPIRY, COMMANDS,
-    DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM, FORCED, LEADER, LOG_BYTES,
-    LOG_INDEX, MEMBERS, MEMBERS_PRESENT, OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES, PROMISES,
-    PROMISES_ALONE, PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS, REFUSED_LOGINS,
-    RELOAD_FAILED, ROLLED_BACK, ROW_LOCKS, SEGMENTS, SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER,
-    STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
+    DECIDED, ENTRIES, FLUSH, FLUSH_MAX, FLUSH_PENDING, FLUSH_SUM, FORCED, LATE_RETRIES, LEADER,
+    LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT, OPEN_ORDERS, PAYLOAD_BYTES, PREPARE_FAILURES,
+    PROMISES, PROMISES_ALONE, PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS,
+    REFUSED_LOGINS, REGISTRATION_FAILURES, RELOAD_FAILED, ROLLED_BACK, ROW_LOCKS, SEGMENTS,
+    SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER, STUCK, TRANSACTIONS, UNATTACHED, UNDO_MISSING,
+    UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
 use labels::{LAST_CODE, LEFT_OUT, REASONS, STEPS, VERBS, reason, verb};
 pub(crate) use labels::{STATUSES, by_status, reason_word};
+
+/// A counter whose value the console's alerts can read.
+pub(crate) struct Tally(Counter, AtomicU64);
+
+impl Tally {
+    pub(crate) fn add(&self) {
+        self.0.increment(1);
+        self.1.fetch_add(1, Relaxed);
+    }
+
+    fn total(&self) -> u64 {
+        self.1.load(Relaxed)
+    }
+}
 
 /// The counters of one daemon. Several daemons in one process count apart.
 pub(crate) struct Metrics {
@@ -47,6 +62,8 @@ pub(crate) struct Metrics {
     decided_roll_back: Counter,
     pub(crate) begun: Counter,
     pub(crate) stuck: Counter,
+    pub(crate) late_retries: Tally,
+    pub(crate) registration_failures: Tally,
     pub(crate) archived: Counter,
     pub(crate) archive_removed: Counter,
     archive_dropped: Vec<Counter>,
@@ -109,6 +126,8 @@ impl Metrics {
             decided_roll_back: decided.next().unwrap_or_else(Counter::noop),
             begun: one(&BEGUN),
             stuck: one(&STUCK),
+            late_retries: Tally(one(&LATE_RETRIES), AtomicU64::new(0)),
+            registration_failures: Tally(one(&REGISTRATION_FAILURES), AtomicU64::new(0)),
             archived: one(&ARCHIVED),
             archive_removed: one(&ARCHIVE_REMOVED),
             alone: one(&PROMISES_ALONE),

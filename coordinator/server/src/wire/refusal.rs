@@ -209,7 +209,7 @@ pub(crate) fn of_rejection(
             Code::LimitReached,
             format!(
                 "{it} has {limit} branches or requests, which is the limit; split the work \
-                 into smaller transactions"
+                 into smaller transactions, or raise the coordinator's max_branches setting"
             ),
         ),
         Rejection::PayloadsFull { limit } => (

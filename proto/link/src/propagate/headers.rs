@@ -69,7 +69,7 @@ pub fn write(headers: &mut HeaderMap, context: Option<TransactionContext>) {
     if headers
         .get_all(XID_SEATA)
         .iter()
-        .any(|value| *value != context.xid().to_seata())
+        .any(|value| read_xid(XID_HEADER_SEATA, value) != Ok(context.xid()))
     {
         headers.remove(XID_SEATA);
     }

@@ -80,6 +80,10 @@ async fn a_follower_serves_them_before_and_after_the_leader_is_killed() -> Resul
     let xid = ask(&mut seata, 1, &[&600_000_u32.to_be_bytes(), &text("order")])
         .await?
         .xid();
+    ensure!(
+        !xid.contains(':'),
+        "clients would look for this member: {xid}"
+    );
     let branch = ask(
         &mut seata,
         11,

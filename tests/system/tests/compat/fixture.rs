@@ -24,9 +24,11 @@ pub(crate) struct Fixture {
     /// The only address that the daemon may call.
     pub(crate) service: String,
     pub(crate) folder: TempDir,
+    /// Further flags and their values, for the next start. A switch has an empty value.
+    pub(crate) flags: Vec<[String; 2]>,
 }
 
-fn free_address() -> String {
+pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
 }
 
@@ -39,6 +41,7 @@ impl Fixture {
             dtm: [free_address(), free_address()],
             service: free_address(),
             folder: tempfile::tempdir()?,
+            flags: Vec::new(),
         };
         ground.move_door().await?;
         Ok(ground)
@@ -60,17 +63,49 @@ impl Fixture {
             ["--dtm-grpc-listen", grpc],
             ["--saga-callbacks", &callbacks],
         ];
+        let is_replaced = |name| self.flags.iter().any(|[more, _]| more == name);
+        let more = self
+            .flags
+            .iter()
+            .map(|flag| flag.each_ref().map(String::as_str));
+        let flags = flags.into_iter().filter(|[name, _]| !is_replaced(*name));
+        let flags = flags.chain(more).flatten();
+        let flags: Vec<_> = flags.filter(|word| !word.is_empty()).collect();
         self.daemon = Some(
             Daemon::spawn_as(
                 binary(),
                 &self.folder.path().join("data"),
                 self.port,
-                flags.as_flattened(),
+                &flags,
             )?
             .serving(SOON)
             .await?,
         );
         Ok(())
+    }
+
+    /// The same, with these flags.
+    pub(crate) async fn restart_with(&mut self, flags: &[[&str; 2]]) -> Result<()> {
+        self.flags = flags.iter().map(|flag| flag.map(str::to_owned)).collect();
+        self.crash().await
+    }
+
+    /// Stops the daemon as an operator would.
+    pub(crate) async fn stop(&mut self) -> Result<()> {
+        let mut daemon = self.daemon.take().context("it is not running")?;
+        let pid = daemon.pid().to_string();
+        Command::new("kill").arg(pid).status().await?;
+        anyhow::ensure!(daemon.ended(SOON).await?, "{}", daemon.output());
+        Ok(())
+    }
+
+    /// Waits until the daemon has logged these words so many times.
+    pub(crate) async fn until_logged(&self, words: &str, times: usize) -> Result<()> {
+        let log = || self.daemon.as_ref().map(Daemon::output).unwrap_or_default();
+        let found = eventually(words, SOON, async || {
+            (log().matches(words).count() >= times).then_some(())
+        });
+        found.await.with_context(log)
     }
 
     /// The same, with another address for Seata's clients.

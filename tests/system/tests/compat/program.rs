@@ -1,6 +1,9 @@
 //! Runs a service in another language, which reads one command per line and responds to each.
 
-use std::process::Stdio;
+use std::{
+    process::Stdio,
+    sync::{Arc, Mutex},
+};
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::{
@@ -38,6 +41,7 @@ pub(crate) fn java(built: &str, main: &str) -> Command {
 pub(crate) struct Program {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
+    errors: Arc<Mutex<Vec<String>>>,
 }
 
 impl Program {
@@ -50,17 +54,28 @@ impl Program {
             .kill_on_drop(true)
             .spawn()?;
         let mut log = BufReader::new(process.stderr.take().unwrap()).lines();
+        let errors = Arc::<Mutex<Vec<String>>>::default();
+        let seen = Arc::clone(&errors);
         tokio::spawn(async move {
             while let Ok(Some(line)) = log.next_line().await {
                 show(&line);
+                if line.contains(" ERROR ") {
+                    seen.lock().unwrap().push(line);
+                }
             }
         });
         let mut program = Self {
             lines: BufReader::new(process.stdout.take().unwrap()).lines(),
             process,
+            errors,
         };
         program.answer().await?;
         Ok(program)
+    }
+
+    /// What it has logged at the level ERROR.
+    pub(crate) fn errors(&self) -> Vec<String> {
+        self.errors.lock().unwrap().clone()
     }
 
     pub(crate) async fn kill(&mut self) -> Result<()> {
@@ -110,6 +125,19 @@ impl Program {
         );
         Ok(())
     }
+}
+
+/// Starts a server that `./dev` has installed below `target`. It is killed when dropped.
+pub(crate) fn server(name: &str) -> Command {
+    let mut server = Command::new(format!(
+        "{}/../{name}/bin/{name}",
+        env!("CARGO_TARGET_TMPDIR")
+    ));
+    server
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true);
+    server
 }
 
 #[expect(clippy::print_stderr, reason = "shown only if the test fails")]

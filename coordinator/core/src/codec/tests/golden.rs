@@ -508,9 +508,16 @@ fn golden_of_level_7() -> Vec<(Command, &'static str)> {
             attempts: 3,
         },
     };
+    let stop = crate::StopKeyed {
+        xid: Xid::new(1).expect("not zero"),
+        by: "a".into(),
+        reason: "b".into(),
+    };
     vec![
         (Command::ConfigureSubscription(configure), "29017304e80703"),
         (Command::ExpectRelay("a".into()), "2a0161"),
+        (Command::LimitBranches(1_000), "2be807"),
+        (Command::StopKeyed(stop), "2c010000000000000001610162"),
     ]
 }
 

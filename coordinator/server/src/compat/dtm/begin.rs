@@ -100,7 +100,7 @@ impl Door {
     pub(super) fn called(&self, kind: Kind, branch: &Branch) -> Result<CalledBranch> {
         let urls = [&branch.forward, &branch.backward];
         for url in urls.into_iter().filter(|url| !url.is_empty()) {
-            self.hub.callbacks.dtm_target(url)?;
+            self.hub.dtm_target(url)?;
         }
         let mode = match kind {
             Kind::Tcc => Mode::Tcc,

@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_core::{Action, Order, Outcome, Payload, Transaction, limits::MAX_URL_BYTES};
+use accede_core::{Action, Order, Outcome, Payload, Transaction};
 use accede_dtm::{
-    Error, Kind, Target, Verdict,
+    Defaults, Kind, Target, Verdict,
     kept::{Branch, Options},
 };
 use http::{
@@ -13,6 +13,7 @@ use http::{
 };
 use http_body_util::{BodyExt as _, Full, Limited};
 use prost::Message as _;
+use rand::seq::SliceRandom as _;
 use tokio::time::{sleep, timeout};
 use tower::BoxError;
 use url::Url;
@@ -20,9 +21,9 @@ use url::Url;
 use crate::dispatch::callbacks::{Callbacks, problem, raw_grpc, trust::reason};
 use crate::{
     clock,
-    compat::dtm::transaction::DtmTransaction,
+    compat::dtm::{services::Place, transaction::DtmTransaction},
     context::ServerContext,
-    limits::{DTM_BYTES, DTM_URLS_KNOWN, DTM_XA_AGAIN},
+    limits::{DTM_BYTES, DTM_XA_AGAIN},
 };
 
 /// One order, in DTM's words.
@@ -44,9 +45,9 @@ type Answer = (Verdict, String);
 
 impl Call {
     /// `None`: its transaction has ended, or what was kept of it cannot be read.
-    fn of(transaction: &Transaction, order: &Order) -> Option<Self> {
+    fn of(transaction: &Transaction, order: &Order, defaults: &Defaults) -> Option<Self> {
         let known = DtmTransaction::of(transaction)?;
-        let options = known.options()?;
+        let options = known.options()?.with_defaults(defaults);
         let wait_ms = match (known.kind, order.action) {
             (Kind::Message | Kind::Workflow, Action::Run) => options.ask_after_ms,
             (Kind::Message, Action::Commit) => {
@@ -111,58 +112,26 @@ impl Call {
             }
             (Action::Run, ..) => Outcome::Later(problem(said), pause),
             (.., Verdict::Success) => Outcome::Finished,
-            // These services count on being called until they succeed.
-            _ => Outcome::Unavailable(problem(said)),
+            // These branches have no retry budget.
+            _ => Outcome::Later(problem(said), pause),
         }
     }
 }
 
 impl Callbacks {
-    /// Where a URL leads, if it may be called. gRPC goes by TLS if its host is allowed only so.
-    pub(crate) fn dtm_target<'a>(&self, url: &'a str) -> Result<(Target<'a>, Arc<Url>), Error> {
-        let target = Target::of(url)?;
-        let allowed = match target {
-            Target::Http { base, .. } => self.checked(base),
-            Target::Grpc { place, .. } => {
-                let with = |scheme| self.checked(&format!("{scheme}://{place}"));
-                with("grpc").or_else(|why| with("grpcs").or(Err(why)))
-            }
-        };
-        Ok((
-            target,
-            allowed.map_err(|why| Error::Invalid(format!("a branch {why}")))?,
-        ))
-    }
-
-    /// The same few URLs come with every transaction, so they are read once.
-    fn checked(&self, text: &str) -> Result<Arc<Url>, String> {
-        let mut known = self.dtm_urls.lock();
-        if let Some(url) = known.get(text) {
-            return Ok(Arc::clone(url));
-        }
-        let url = Arc::new(self.allowed.check(text)?);
-        if known.len() >= DTM_URLS_KNOWN {
-            known.clear();
-        }
-        if text.len() <= MAX_URL_BYTES {
-            known.insert(text.to_owned(), Arc::clone(&url));
-        }
-        Ok(url)
-    }
-
     /// As [`Callbacks::open`], for a transaction of DTM.
     pub(crate) fn open_dtm(&self, hub: &Arc<ServerContext>, order: Order) {
         let call = hub
             .state
             .read()
             .transaction(order.xid)
-            .and_then(|known| Call::of(known, &order));
+            .and_then(|known| Call::of(known, &order, &hub.config.dtm));
         let shown = call
             .as_ref()
             .map(|call| Target::shown(call.url_and_op().0).to_owned());
         self.start(hub, order, shown.unwrap_or_default(), |hub, _| async move {
             match call {
-                Some(call) => call.outcome(hub.callbacks.carry_out(&call).await),
+                Some(call) => call.outcome(hub.callbacks.carry_out(&hub, &call).await),
                 None => Outcome::Unavailable(problem(
                     "the logged data of this branch cannot be read".to_owned(),
                 )),
@@ -170,7 +139,7 @@ impl Callbacks {
         });
     }
 
-    async fn carry_out(&self, call: &Call) -> Answer {
+    async fn carry_out(&self, hub: &ServerContext, call: &Call) -> Answer {
         if let Some(ms) = call.not_before_ms.checked_sub(clock::wall().0) {
             sleep(Duration::from_millis(ms)).await;
         }
@@ -179,9 +148,9 @@ impl Callbacks {
             return (Verdict::Success, "there is no URL to call".to_owned());
         }
         // Boxed, so that the many calls that wait for their time stay small.
-        let mut answer = Box::pin(self.ask(call, url)).await;
+        let mut answer = Box::pin(self.ask(hub, call, url)).await;
         if let (Some(behind), Ok((Verdict::Success, _))) = (&call.xa_behind, &answer) {
-            answer = Box::pin(self.commit_xa(call, behind)).await;
+            answer = Box::pin(self.commit_xa(hub, call, behind)).await;
         }
         let (verdict, said) = answer.unwrap_or_else(|error| {
             (
@@ -204,35 +173,63 @@ impl Callbacks {
     ///
     /// The first branch has had its first call. The others get theirs now, so that they do not keep their
     /// locks during the delay, and their second one when it is their turn.
-    async fn commit_xa(&self, first: &Call, behind: &[Branch]) -> Result<Answer, BoxError> {
+    async fn commit_xa(
+        &self,
+        hub: &ServerContext,
+        first: &Call,
+        behind: &[Branch],
+    ) -> Result<Answer, BoxError> {
         let mut early = first.clone();
         for branch in behind.iter().filter(|branch| !branch.forward.is_empty()) {
             early.branch = branch.clone();
             if !matches!(
-                self.ask(&early, &branch.forward).await,
+                self.ask(hub, &early, &branch.forward).await,
                 Ok((Verdict::Success, _))
             ) {
                 break;
             }
         }
         sleep(DTM_XA_AGAIN).await;
-        self.ask(first, &first.branch.forward).await
+        self.ask(hub, first, &first.branch.forward).await
     }
 
-    async fn ask(&self, call: &Call, url: &str) -> Result<Answer, BoxError> {
-        let (target, url) = self.dtm_target(url)?;
+    /// Tries the instances of a service in random order, until one responds.
+    async fn ask(&self, hub: &ServerContext, call: &Call, url: &str) -> Result<Answer, BoxError> {
+        let (target, place) = hub.dtm_target(url)?;
+        let mut instances = match place {
+            Place::One(url) => return self.ask_instance(call, target, &url).await,
+            Place::Several(instances) => instances,
+            Place::Registered(lookup) => Box::pin(hub.instances_of(lookup)).await?,
+        };
+        instances.shuffle(&mut rand::rng());
+        let mut answer = Err("the service has no address".into());
+        for instance in instances {
+            answer = Box::pin(self.ask_instance(call, target, &instance)).await;
+            if answer.is_ok() {
+                break;
+            }
+        }
+        answer
+    }
+
+    async fn ask_instance(
+        &self,
+        call: &Call,
+        target: Target<'_>,
+        url: &Url,
+    ) -> Result<Answer, BoxError> {
         let mut headers = HeaderMap::new();
         for (name, value) in &call.options.headers {
             headers.insert(name.parse::<HeaderName>()?, value.parse()?);
         }
-        let (_turn, limit) = (self.turn(&url).await, call.options.request_timeout());
+        let (_turn, limit) = (self.turn(url).await, call.options.request_timeout());
         let id = call.parameters().map(|(_, value)| value).join("-");
         self.access
             .services()
-            .sign(&url, &id, &call.branch.payload, &mut headers);
+            .sign(url, &id, &call.branch.payload, &mut headers);
         let answered = match target {
             Target::Http { query, .. } => {
-                let mut url = Url::clone(&url);
+                let mut url = url.clone();
                 url.set_query(query);
                 timeout(limit, self.ask_by_http(call, url, headers)).await
             }
@@ -240,7 +237,7 @@ impl Callbacks {
                 // Boxed, because it is several times as large as a call by HTTP.
                 timeout(
                     limit,
-                    Box::pin(self.ask_by_grpc(call, &url, method, headers)),
+                    Box::pin(self.ask_by_grpc(call, url, method, headers)),
                 )
                 .await
             }

@@ -13,6 +13,7 @@ pub(crate) mod callbacks;
 mod grpc;
 mod http;
 mod query;
+pub(crate) mod services;
 mod topics;
 pub(crate) mod transaction;
 mod verbs;

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use accede_core::{
-    Branch, Command, Decision, Repair, RepairVerb, RollBackReason, Status, Walk, Xid,
+    Branch, Command, Decision, Repair, RepairVerb, RollBackReason, Status, StopKeyed, Walk, Xid,
 };
 use accede_dtm::{Error, Kind};
 use serde::Deserialize;
@@ -11,6 +11,10 @@ use serde_json::{Value, json};
 
 use super::{Door, Result, error, transaction::DtmTransaction};
 use crate::{limits::DTM_PAGE, wire::refusal};
+
+/// Who is on record for the repairs that DTM's API asks for.
+const CLIENT: &str = "a client of DTM";
+pub(super) const FORCE_STOP: &str = "forceStop";
 
 /// The parameters of `all`. An empty one chooses everything.
 #[derive(Default, Deserialize)]
@@ -84,16 +88,26 @@ impl Door {
         Ok(json!({"transactions": found, "next_position": next}))
     }
 
+    /// Rolls back an undecided transaction. Of a decided one, makes no further calls.
     pub(super) async fn force_stop(&self, gid: &str) -> Result {
-        self.roll_back(gid, self.look(gid, |known| Ok(known.kind))?, "forceStop")
+        let (kind, xid, is_in_phase_two) = self.look(gid, |known| {
+            let status = known.transaction.status();
+            let is_in_phase_two = status.decision().is_some() && !status.has_ended();
+            Ok((known.kind, known.transaction.xid(), is_in_phase_two))
+        })?;
+        if !is_in_phase_two {
+            return self.roll_back(gid, kind, FORCE_STOP).await.map(drop);
+        }
+        tracing::warn!(%xid, gid, "a DTM client stops a transaction whose branches are unfinished");
+        let (by, reason) = (CLIENT.to_owned(), FORCE_STOP.to_owned());
+        self.log(Command::StopKeyed(StopKeyed { xid, by, reason }))
             .await
-            .map(drop)
     }
 
     /// Ends the pauses between the attempts of a transaction.
     pub(super) async fn hurry(&self, gid: &str) -> Result {
         let xid = self.look(gid, |known| Ok(known.transaction.xid()))?;
-        let (by, reason) = ("a client of DTM".to_owned(), "resetNextCronTime".to_owned());
+        let (by, reason) = (CLIENT.to_owned(), "resetNextCronTime".to_owned());
         let asked = self.hub.ask(Command::Repair(Repair {
             xid,
             branch: None,
@@ -153,12 +167,16 @@ impl DtmTransaction<'_> {
         }
     }
 
+    fn is_stopped_at(&self, branch: &Branch) -> bool {
+        branch.status() == accede_core::BranchStatus::Skipped && self.is_stopped()
+    }
+
     fn rows(&self, resource: &str, branch: Option<&Branch>) -> Vec<Value> {
         let (_, id) = resource.split_once('#').unwrap_or_default();
         let row =
             |op, status| json!({"gid": self.gid, "branch_id": id, "op": op, "status": status});
         let ended = branch
-            .filter(|branch| branch.status().is_over())
+            .filter(|branch| branch.status().is_over() && !self.is_stopped_at(branch))
             .and(self.transaction.decision());
         let status = |decision| {
             if ended == Some(decision) {

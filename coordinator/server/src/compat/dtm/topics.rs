@@ -20,7 +20,7 @@ impl Door {
         if topic.is_empty() {
             return Err(Error::Invalid("the topic is empty; specify one".to_owned()));
         }
-        self.hub.callbacks.dtm_target(url)?;
+        self.hub.dtm_target(url)?;
         let subscribe = Subscribe {
             topic: own_name(topic).into(),
             name: format!("dtm:{:016x}", digest([topic, url])).into(),

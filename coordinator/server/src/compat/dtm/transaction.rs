@@ -37,10 +37,11 @@ pub(super) fn resource(branch: &Branch) -> Resource {
 impl<'a> DtmTransaction<'a> {
     pub(crate) fn of(transaction: &'a Transaction) -> Option<Self> {
         let gid = &transaction.keyed()?.key;
+        let rest = transaction.name().strip_prefix("dtm ")?;
         Some(Self {
             transaction,
             gid,
-            kind: transaction.name().split(' ').nth(1)?.parse().ok()?,
+            kind: rest.split(' ').next()?.parse().ok()?,
         })
     }
 
@@ -64,10 +65,16 @@ impl<'a> DtmTransaction<'a> {
         self.question().and_then(Step::result).unwrap_or_default()
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        let last = self.transaction.repairs().last();
+        last.is_some_and(|repair| repair.reason == super::query::FORCE_STOP)
+    }
+
     pub(super) fn status(&self) -> &'static str {
         // A workflow has done everything before it tells of its end.
         let has_ended = self.transaction.status().has_ended() || self.kind == Kind::Workflow;
         match self.transaction.decision() {
+            _ if self.is_stopped() => "failed",
             None if self.kind == Kind::Saga => "submitted",
             None => "prepared",
             Some(Decision::Commit) if has_ended => "succeed",

@@ -27,6 +27,7 @@ fn invalid<T>(text: &str) -> Result<T> {
 
 impl Door {
     pub(super) async fn prepare(&self, global: Global) -> Result {
+        let global = global.with_defaults(&self.hub.config.dtm);
         self.amend(&global, None).await?;
         let xid = match (global.kind, &global.question) {
             (Kind::Saga | Kind::Workflow, _) => {
@@ -49,6 +50,7 @@ impl Door {
     }
 
     pub(super) async fn prepare_workflow(&self, global: Global) -> Result<Workflow> {
+        let global = global.with_defaults(&self.hub.config.dtm);
         let (Kind::Workflow, Some(question)) = (global.kind, &global.question) else {
             return invalid(
                 "prepareWorkflow needs the trans_type workflow, and a name in custom_data",
@@ -102,6 +104,7 @@ impl Door {
     }
 
     pub(super) async fn submit(&self, global: Global) -> Result {
+        let global = global.with_defaults(&self.hub.config.dtm);
         let (gid, asked) = (&global.gid, clock::now());
         self.amend(&global, Some(Decision::Commit)).await?;
         let xid = match (global.kind, &global.ending) {
@@ -232,7 +235,11 @@ impl Door {
         if global.wait_result {
             let calls = self.look_at(found, |known| {
                 let branches = known.transaction.branches().len().max(global.steps.len());
-                Ok(known.options().unwrap_or_default().request_timeout() * branches as u32)
+                let options = known.options().unwrap_or_default();
+                Ok(options
+                    .with_defaults(&self.hub.config.dtm)
+                    .request_timeout()
+                    * branches as u32)
             })?;
             // It goes on if this gives up.
             let _ = timeout(

@@ -1,32 +1,35 @@
 //! Seata's phase one: branch registration, row lock queries and branch reports.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use accede_core::{
-    AmendBranch, Branch, BranchDone, CheckLocks, Command, LockKey, Mode, Payload, RegisterBranch,
-    RegisterOwned, Reply, RequestId, RollBack, State, Xid,
-    limits::{MAX_LOCK_KEY_BYTES, MAX_LOCKS_PER_BRANCH, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES},
+    AmendBranch, Branch, BranchDone, BranchId, CheckLocks, Command, LockKey, Mode, Payload,
+    RegisterBranch, RegisterOwned, Reply, RequestId, RollBack, State, Xid,
+    limits::{
+        MAX_LOCK_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES, MAX_SEATA_LOCK_BYTES,
+        MAX_SEATA_LOCKS,
+    },
 };
 use accede_proto::v1::refusal::Code;
-use accede_seata::{self as seata, BranchStatus, BranchType, Failure, FailureCode, names};
-use bytes::Bytes;
+use accede_seata::{
+    self as seata, BranchStatus, BranchType, Client, Failure, FailureCode, Stored, names,
+};
 
-use super::{Peer, no_state_machines, resources::Owner, xid};
+use super::{Peer, is_plain, machines::is_machine, resources::Owner, xid};
 use crate::{
     api::names::done,
-    limits::SEATA_LOCK_WAIT,
+    limits::{BATCH_BYTES, SEATA_LOCK_WAIT},
     pipeline::reply_to::ReplyTo,
     wire::{
-        convert::{self, Checked},
-        refusal, row_locks,
+        convert::{Checked, at_most},
+        refusal,
     },
 };
 
-/// Payloads of branches of XA, which have none of their own: what the client has reported of phase one.
+/// The data of XA branches, which have none of their own: what the client has reported of phase one.
 pub(super) const XA_FAILED: &str = "failed";
+/// It was rolled back locally, and the transaction can commit without it.
+pub(super) const XA_DROPPED: &str = "dropped";
 pub(super) const XA_READ_ONLY: &str = "read only";
 
 impl Peer {
@@ -44,8 +47,13 @@ impl Peer {
             BranchType::At => (Mode::At, ""),
             BranchType::Xa => (Mode::Xa, ""),
             BranchType::Tcc => (Mode::Tcc, &*wire.data),
-            BranchType::Saga => (Mode::Saga, &*wire.data),
-            BranchType::StateMachine => return Err(no_state_machines()),
+            BranchType::Saga | BranchType::StateMachine => (Mode::Saga, &*wire.data),
+        };
+        let is_go = self.client() == Client::Go;
+        let stored = Stored {
+            is_plain: is_plain(&wire.xid),
+            resource: if is_go { &wire.resource } else { "" },
+            data,
         };
         let xid = xid(&wire.xid)?;
         let Owner {
@@ -58,8 +66,12 @@ impl Peer {
             agent: self.session.agent,
             resource: Arc::clone(&resource),
             mode,
-            locks: lock_keys(&wire.rows)?.into_iter().map(Into::into).collect(),
-            payload: payload(data)?,
+            locks: self
+                .lock_keys(&wire.rows)?
+                .into_iter()
+                .map(Into::into)
+                .collect(),
+            payload: payload(stored)?,
             wait_limit_ms: SEATA_LOCK_WAIT.as_millis() as u32,
             holds_local_locks: true,
             can_keep_open: false,
@@ -91,7 +103,7 @@ impl Peer {
             xid: asker.unwrap_or(Xid::outside(request)),
             request,
             resource: Arc::clone(&resource),
-            locks: lock_keys(&wire.rows)?,
+            locks: self.lock_keys(&wire.rows)?,
             shared: false,
             wait_limit_ms: SEATA_LOCK_WAIT.as_millis() as u32,
             holds_local_locks: true,
@@ -118,15 +130,32 @@ impl Peer {
         data: &str,
     ) -> Checked<()> {
         let xid = xid(text)?;
-        let found =
-            find(&self.hub.state.read(), xid, id).map(|branch| (branch.id(), branch.mode()));
-        let (branch, mode) = found
+        let found = find(&self.hub.state.read(), xid, id)
+            .map(|branch| (branch.id(), branch.mode(), branch.payload().to_vec()));
+        // The states of a machine are not branches here, and their reports do not name their type.
+        if found.is_none()
+            && self
+                .hub
+                .state
+                .read()
+                .transaction(xid)
+                .is_some_and(is_machine)
+        {
+            return Ok(());
+        }
+        let (branch, mode, former) = found
             .ok_or_else(|| refusal::invalid(format!("transaction {xid} has no branch {id}")))?;
+        let is_dropped = (mode, status) == (Mode::Xa, BranchStatus::PhaseOneFailed)
+            && self.may_drop(xid, branch);
         // Newer clients have further statuses for failures.
-        let has_failed = !matches!(status, BranchStatus::PhaseOneOk | BranchStatus::ReadOnly);
+        let has_failed =
+            !is_dropped && !matches!(status, BranchStatus::PhaseOneOk | BranchStatus::ReadOnly);
         let data = match (mode, status) {
             // Its local commit may have happened all the same. Either order finds out.
-            (Mode::At, BranchStatus::PhaseOneFailed) => return Ok(()),
+            (Mode::At, BranchStatus::PhaseOneFailed | BranchStatus::PhaseOneTimedOut) => {
+                return Ok(());
+            }
+            (Mode::Xa, _) if is_dropped => XA_DROPPED,
             (Mode::Xa, _) if has_failed => XA_FAILED,
             (Mode::Xa, BranchStatus::ReadOnly) => XA_READ_ONLY,
             (Mode::At | Mode::Xa, _) => "",
@@ -139,7 +168,10 @@ impl Peer {
             let command = Command::AmendBranch(AmendBranch {
                 xid,
                 branch,
-                payload: payload(data)?,
+                payload: payload(Stored {
+                    data,
+                    ..Stored::read(&former)
+                })?,
             });
             self.hub.ask_for(command, (Some(xid), None), done).await
         };
@@ -157,11 +189,53 @@ impl Peer {
         amended
     }
 
+    /// Whether a transaction can go on without an XA branch that was rolled back locally, as in Seata.
+    /// The application knows of the failure, except with `seata-go`, which may swallow it.
+    fn may_drop(&self, xid: Xid, branch: BranchId) -> bool {
+        let may = !self.hub.config.seata_xa_strict && self.client() != Client::Go;
+        if may && self.client().may_hide_failed_prepare() {
+            tracing::warn!(
+                %xid,
+                branch = branch.0,
+                client = self.name,
+                "an XA branch was rolled back locally or could not be prepared, and its transaction \
+                 can commit without it; set seata_xa_strict to roll back instead"
+            );
+        }
+        may
+    }
+
+    /// Rows whose names are cut, or differ in the case of their table alone, only wait for each other.
+    fn lock_keys(&self, rows: &str) -> Checked<Vec<LockKey>> {
+        let count = names::lock_keys(rows).count();
+        at_most("the number of rows", count, MAX_SEATA_LOCKS)?;
+        // The log entry also holds a few bytes for each key, and other commands.
+        let room = self.hub.config.segment_bytes as usize - 2 * BATCH_BYTES - 4 * count;
+        let (mut keys, mut bytes) = (Vec::<LockKey>::with_capacity(count), 0);
+        for (table, key) in names::lock_keys(rows) {
+            let table = table[..table.floor_char_boundary(MAX_NAME_BYTES)].to_lowercase();
+            let key = format!("{table}:{key}");
+            let key = &key[..key.floor_char_boundary(MAX_LOCK_KEY_BYTES)];
+            bytes += key.len();
+            if bytes <= MAX_SEATA_LOCK_BYTES {
+                keys.push(key.as_bytes().into());
+            }
+        }
+        let what = match room < MAX_SEATA_LOCK_BYTES {
+            true => "the total size of the rows' keys (in bytes, limited by segment_bytes)",
+            false => "the total size of the rows' keys (in bytes)",
+        };
+        at_most(what, bytes, MAX_SEATA_LOCK_BYTES.min(room))?;
+        keys.sort_unstable();
+        keys.dedup();
+        Ok(keys)
+    }
+
     fn conflict(&self, code: Code) -> Option<FailureCode> {
         match code {
             Code::LockWaitTimedOut => Some(FailureCode::LockConflict),
             Code::HolderRollingBack | Code::HolderBlocked | Code::Deadlock => {
-                Some(self.client.fail_fast())
+                Some(self.client().fail_fast())
             }
             _ => None,
         }
@@ -177,43 +251,19 @@ impl Peer {
 
 /// A branch by Seata's id, if it is one of a Seata client.
 pub(super) fn find(state: &State, xid: Xid, id: u64) -> Option<&Branch> {
-    let place = names::branch_number(xid.get(), id)?.checked_sub(1)?;
+    let number = names::branch_number(xid.get(), id)?;
     state
         .transaction(xid)?
-        .branches()
-        .get(place as usize)
+        .branch(BranchId(number))
         .filter(|branch| branch.resource().starts_with(names::PREFIX))
 }
 
-fn payload(data: &str) -> Checked<Payload> {
-    match data.len() {
-        ..=MAX_PAYLOAD_BYTES => Ok(data.as_bytes().into()),
-        bytes => {
-            Err(
-                refusal::too_large("the action's context (in bytes)", bytes, MAX_PAYLOAD_BYTES)
-                    .into(),
-            )
-        }
-    }
-}
-
-/// Rows whose names are cut, or differ in the case of their table alone, only wait for each other.
-fn lock_keys(rows: &str) -> Checked<Vec<LockKey>> {
-    let mut keys = BTreeSet::new();
-    for (table, key) in names::lock_keys(rows) {
-        let table = table[..table.floor_char_boundary(MAX_NAME_BYTES)].to_lowercase();
-        keys.insert(Bytes::from(convert::cut(
-            format!("{table}:{key}"),
-            MAX_LOCK_KEY_BYTES,
-        )));
-        if keys.len() > MAX_LOCKS_PER_BRANCH {
-            return Err(refusal::too_large(
-                "the list of rows",
-                names::lock_keys(rows).count(),
-                MAX_LOCKS_PER_BRANCH,
-            )
-            .into());
-        }
-    }
-    row_locks::keys(&Vec::from_iter(keys))
+fn payload(stored: Stored<'_>) -> Checked<Payload> {
+    let bytes = stored.to_bytes();
+    at_most(
+        "the action's context (in bytes)",
+        bytes.len(),
+        MAX_PAYLOAD_BYTES,
+    )?;
+    Ok(bytes[..].into())
 }

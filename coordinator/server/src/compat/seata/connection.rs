@@ -1,10 +1,10 @@
 //! Handles one Seata connection: reads request frames, and writes responses and phase-two orders.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use accede_core::{ProcessId, limits::MAX_NAME_BYTES};
 use accede_proto::v1::branch_event::Body;
-use accede_seata::{Frames, Hello, Incoming, Outgoing, Reply, Request, Unreadable};
+use accede_seata::{Client, Frames, Hello, Incoming, Outgoing, Reply, Request, Unreadable};
 use futures_util::{
     FutureExt as _, SinkExt as _, StreamExt as _,
     future::{BoxFuture, join_all},
@@ -17,12 +17,12 @@ use tokio::{
 use tokio_util::codec::Framed;
 use tower::BoxError;
 
-use super::{OwnWorker, Peer, orders::InHand, resources::application_name};
+use super::{OwnWorker, Peer, library::Library, orders::InHand, resources::application_name};
 use crate::{
     clock,
     context::ServerContext,
     dispatch::sessions::BranchSession,
-    limits::{FIRST_BYTES, MESSAGE_BYTES, SEATA_REQUESTS, SEATA_SILENCE},
+    limits::{SEATA_FRAME_BYTES, SEATA_HELLO, SEATA_KEEPALIVE, SEATA_REQUESTS, SEATA_SILENCE},
     wire::{
         convert,
         output::{Output, OutputStream},
@@ -30,6 +30,7 @@ use crate::{
 };
 
 type Wire = Framed<TcpStream, Frames>;
+type Frame = (u32, Incoming);
 /// An error ends the connection.
 type Answer<'a> = BoxFuture<'a, Result<Option<(u32, Outgoing)>, BoxError>>;
 
@@ -43,24 +44,42 @@ pub(crate) async fn serve(
         let mut wire = Framed::new(
             stream,
             Frames {
-                most_bytes: MESSAGE_BYTES,
+                most_bytes: SEATA_FRAME_BYTES,
             },
         );
-        let (id, hello) = match timeout(FIRST_BYTES, wire.next()).await?.transpose()? {
-            Some((id, Incoming::Hello(hello))) => (id, hello),
-            Some(_) => return Err("it did not register first".into()),
-            None => return Ok(()),
+        let greeted = timeout(SEATA_HELLO, until_hello(&mut wire)).await;
+        let Some((id, hello, early)) = greeted.map_err(|_| UNREGISTERED)?? else {
+            return Ok(());
         };
         let peer = Peer::new(&hub, worker, &hello, from);
-        tracing::info!(client = peer.name, library = ?peer.client, "a Seata client connected");
+        tracing::info!(client = peer.name, library = ?hello.client, "a Seata client connected");
+        let first = [(id, Incoming::Hello(hello))].into_iter().chain(early);
         tokio::select! {
-            ended = peer.converse(&mut wire, peer.greet(id, hello)) => ended,
+            ended = peer.converse(&mut wire, first.collect()) => ended,
             () = hub.office_ended() => Ok(()),
         }
     };
     if let Some(Err(reason)) = hub.end_sessions.run_until_cancelled(served).await {
         tracing::warn!(%from, %reason, "closed the connection of a Seata client");
     }
+}
+
+const UNREGISTERED: &str = "it did not register first";
+
+/// Reads up to the registration, and returns the requests that came before it. `seata-go` registers
+/// concurrently with its first heartbeat or request. `None`: the connection is closed.
+async fn until_hello(wire: &mut Wire) -> Result<Option<(u32, Hello, Vec<Frame>)>, BoxError> {
+    const MOST_EARLY: usize = 16;
+    let mut early = Vec::new();
+    while let Some(frame) = wire.next().await {
+        match frame? {
+            (id, Incoming::Hello(hello)) => return Ok(Some((id, hello, early))),
+            (id, Incoming::Heartbeat) => wire.send((id, Outgoing::Heartbeat)).await?,
+            _ if early.len() == MOST_EARLY => return Err(UNREGISTERED.into()),
+            request => early.push(request),
+        }
+    }
+    Ok(None)
 }
 
 impl Peer {
@@ -73,8 +92,9 @@ impl Peer {
         Self {
             hub: Arc::clone(hub),
             worker,
-            client: hello.client,
+            library: Library::of(hello),
             application: hello.application.clone(),
+            group: hello.group.clone(),
             owner: application_name(&hello.application),
             name: convert::cut(
                 format!("{}@{}", hello.application, from.ip()),
@@ -93,14 +113,19 @@ impl Peer {
         }
     }
 
-    async fn converse(&self, wire: &mut Wire, greeting: Answer<'_>) -> Result<(), BoxError> {
-        let mut answers = FuturesUnordered::from_iter([greeting]);
+    async fn converse(&self, wire: &mut Wire, first: Vec<Frame>) -> Result<(), BoxError> {
+        let mut answers = FuturesUnordered::new();
         let mut events = OutputStream::new(Arc::clone(&self.session.output));
         let (mut in_hand, mut ticks, mut heard) = (
             InHand::new(self),
             interval(SEATA_SILENCE / 10),
             clock::now(),
         );
+        for (id, incoming) in first {
+            answers.extend(self.take(id, incoming, &mut in_hand));
+        }
+        // Counted in ticks, which saves reading the clock for each frame.
+        let mut quiet = Duration::ZERO;
         loop {
             let has_unsent = !wire.write_buffer().is_empty();
             let next = tokio::select! {
@@ -110,7 +135,10 @@ impl Peer {
                         return Err(format!("it sent nothing for {SEATA_SILENCE:?}").into());
                     }
                     in_hand.give_up_silent();
-                    None
+                    // Each frame that a Java client writes postpones its own heartbeat.
+                    quiet += ticks.period();
+                    let is_due = quiet >= SEATA_KEEPALIVE && self.client() != Client::Go;
+                    is_due.then_some((0, Outgoing::Heartbeat))
                 }
                 Some(answer) = answers.next() => answer?,
                 Some(event) = events.next(), if in_hand.has_room() => match event?.body {
@@ -130,6 +158,7 @@ impl Peer {
                 }
             };
             if let Some(frame) = next {
+                quiet = Duration::ZERO;
                 timeout(SEATA_SILENCE, wire.feed(frame)).await??;
             }
         }
@@ -145,7 +174,7 @@ impl Peer {
             Incoming::Heartbeat => vec![async move { Ok(Some((id, Outgoing::Heartbeat))) }.boxed()],
             Incoming::Hello(hello) => vec![self.greet(id, hello)],
             Incoming::Request(request) => vec![alone((id, request))],
-            Incoming::Merged(all) if self.client.takes_single_answers() => {
+            Incoming::Merged(all) if self.client().takes_single_answers() => {
                 all.into_iter().map(alone).collect()
             }
             Incoming::Merged(all) => {
@@ -162,8 +191,16 @@ impl Peer {
     }
 
     fn greet(&self, id: u32, hello: Hello) -> Answer<'_> {
+        self.note_hello(&hello);
         let Some(resources) = hello.resources else {
-            return Box::pin(async move { Ok(Some((id, Outgoing::Reply(Reply::RegisterTm)))) });
+            return Box::pin(async move {
+                if hello.client == Client::Go {
+                    self.serve_again()
+                        .await
+                        .map_err(|refusal| refusal.message)?;
+                }
+                Ok(Some((id, Outgoing::Reply(Reply::RegisterTm))))
+            });
         };
         each(&resources).for_each(|given| self.announce(given));
         Box::pin(async move {

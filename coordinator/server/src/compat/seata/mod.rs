@@ -3,6 +3,8 @@
 
 mod branches;
 mod connection;
+mod library;
+pub(crate) mod machines;
 mod orders;
 mod resources;
 mod transactions;
@@ -13,10 +15,11 @@ use std::{
 };
 
 use accede_core::{Resource, Xid};
-use accede_seata::{Client, Failure, FailureCode, Reply, Request};
+use accede_seata::{BranchType, Failure, FailureCode, Reply, Request};
 use parking_lot::Mutex;
 
 pub(crate) use self::connection::serve;
+pub(crate) use self::library::GoApplications;
 pub(crate) use self::resources::bound_application;
 use crate::api::own_worker::OwnWorker;
 use crate::{
@@ -32,14 +35,16 @@ use crate::{
 struct Peer {
     hub: Arc<ServerContext>,
     worker: Arc<OwnWorker>,
-    client: Client,
+    library: library::Library,
     application: String,
+    group: String,
     /// The same as branches keep it.
     owner: Arc<str>,
     /// For operators.
     name: String,
     session: Arc<BranchSession>,
-    /// What the client calls each resource. That may hold a password, and is kept nowhere else.
+    /// What the client calls each resource. That may contain a password, so it is logged only for
+    /// `seata-go`, which does not repeat it.
     resources: Mutex<HashMap<Resource, String>>,
     /// The resources that it has announced, by their names here, whether they are served yet or not.
     announced: Mutex<HashSet<String>>,
@@ -55,17 +60,24 @@ impl Drop for Peer {
 impl Peer {
     /// `None`: the client must not get an answer.
     async fn answer(&self, request: Request) -> Option<Reply> {
+        self.note_request(&request);
         let reply = match request {
             Request::GlobalBegin { timeout_ms, name } => Ok(Reply::GlobalBegin(
                 self.begin(timeout_ms, name).await.map_err(failure),
             )),
             Request::GlobalCommit(xid) => match self.commit(&xid).await.transpose() {
                 Some(status) => status.map(Reply::GlobalCommit),
-                None => return self.client.not_committed(),
+                None => return self.client().not_committed(),
             },
             Request::GlobalRollback(xid) => self.roll_back(&xid).await.map(Reply::GlobalRollback),
             Request::GlobalStatus(xid) => self.status(&xid).await.map(Reply::GlobalStatus),
-            Request::GlobalReport => Err(no_state_machines()),
+            Request::GlobalReport(xid, status) => self
+                .report_machine(&xid, status)
+                .await
+                .map(Reply::GlobalReport),
+            Request::BranchRegister(state) if state.kind == BranchType::StateMachine => Ok(
+                Reply::BranchRegister(self.register_state(&state.xid).map_err(failure)),
+            ),
             Request::BranchRegister(branch) => {
                 Ok(Reply::BranchRegister(self.register(branch).await))
             }
@@ -91,41 +103,42 @@ impl Peer {
                     reason = refusal.message,
                     "refused a request from a Seata client"
                 );
-                self.client.error(refusal.message)
+                self.client().error(refusal.message)
             },
             Some,
         )
     }
 }
 
-/// No other spelling is taken: the client would write it into its undo record, and no order would find that.
+/// Only the two spellings that orders can reproduce are accepted: the client writes the text into its
+/// undo record.
 fn xid(text: &str) -> Checked<Xid> {
     let foreign = || {
         refusal::invalid(format!(
             "{text:.80} is not an XID that this coordinator issues to Seata clients; all \
-             services in a transaction must use this coordinator, and Rust services must send \
-             Xid::to_seata"
+             services in a transaction must use this coordinator"
         ))
     };
-    convert::xid(
-        accede_proto::Xid::from_seata(text)
-            .ok_or_else(foreign)?
-            .as_u64(),
-    )
+    let parsed = text.parse::<accede_proto::Xid>().ok();
+    let parsed = parsed.filter(|_| !text.contains(|c: char| c.is_ascii_uppercase()));
+    convert::xid(parsed.ok_or_else(foreign)?.as_u64())
 }
 
-fn xid_text(bits: u64) -> String {
+fn is_plain(xid: &str) -> bool {
+    !xid.contains(':')
+}
+
+fn xid_text(bits: u64, is_plain: bool) -> String {
+    let spell = |xid: accede_proto::Xid| match is_plain {
+        true => xid.to_string(),
+        false => xid.to_seata(),
+    };
     accede_proto::Xid::from_u64(bits)
-        .map(accede_proto::Xid::to_seata)
+        .map(spell)
         .unwrap_or_default()
 }
 
 #[expect(clippy::boxed_local, reason = "it is given to `map_err`")]
 fn failure(refusal: Box<accede_proto::v1::Refusal>) -> Failure {
     Failure(FailureCode::Other, refusal.message)
-}
-
-fn no_state_machines() -> Box<accede_proto::v1::Refusal> {
-    refusal::invalid("Seata's state machines are not supported; use annotation-based sagas or TCC")
-        .into()
 }

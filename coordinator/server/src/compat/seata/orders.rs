@@ -4,13 +4,13 @@ use std::{collections::HashMap, sync::Arc};
 
 use accede_core::{After, Attempt, BranchId, Command, Epoch, FinishBranch, Outcome, Xid};
 use accede_proto::v1::{Action, Mode, Order};
-use accede_seata::{self as seata, BranchStatus, BranchType, Finished, Outgoing, names};
+use accede_seata::{self as seata, BranchStatus, BranchType, Finished, Outgoing, Stored, names};
 use tokio::time::Instant;
 
 use super::{
     Peer,
-    branches::{XA_FAILED, XA_READ_ONLY, find},
-    xid, xid_text,
+    branches::{XA_DROPPED, XA_FAILED, XA_READ_ONLY, find},
+    machines, xid, xid_text,
 };
 use crate::{
     clock::{self, millis},
@@ -50,32 +50,36 @@ impl<'a> InHand<'a> {
         // One that waited long for room may have been repeated meanwhile.
         find(&peer.hub.state.read(), Xid::new(order.xid)?, branch)
             .filter(|branch| !branch.status().is_over())?;
-        let kind = match kind(&order) {
-            Ok(kind) => kind,
-            Err(outcome) => {
-                peer.tell(&order, outcome);
-                return None;
+        let resource = peer.resources.lock().get(&*order.resource)?.clone();
+        let frame = if order.step.is_some() {
+            machines::order(&peer.hub.state.read(), &order, resource)?
+        } else {
+            let stored = Stored::read(&order.payload);
+            let kind = kind(&order, stored.data);
+            let kind = kind.map_err(|outcome| peer.tell(&order, outcome)).ok()?;
+            seata::Order {
+                commits: commits(&order),
+                xid: xid_text(order.xid, stored.is_plain),
+                branch,
+                kind,
+                resource,
+                data: Vec::from(if kind == BranchType::Xa {
+                    ""
+                } else {
+                    stored.data
+                }),
             }
         };
-        let frame = Outgoing::Order(seata::Order {
-            commits: commits(&order),
-            xid: xid_text(order.xid),
-            branch,
-            kind,
-            resource: peer.resources.lock().get(&*order.resource)?.clone(),
-            data: if kind == BranchType::Xa {
-                Vec::new()
-            } else {
-                order.payload.to_vec()
-            },
-        });
         self.last_id = FIRST_ID + (self.last_id + 1) % FIRST_ID;
         self.sent.insert(self.last_id, (order, clock::now()));
-        Some((self.last_id, frame))
+        Some((self.last_id, Outgoing::Order(frame)))
     }
 
     pub(super) fn finished(&mut self, id: u32, answer: &Finished) {
         let sent = self.sent.remove(&id);
+        if let Some((order, _)) = sent.as_ref().filter(|(order, _)| order.step.is_some()) {
+            return self.peer.machine_answered(order, answer);
+        }
         // A success counts whenever and wherever it comes, a failure only for its own attempt.
         if let Some(order) = self
             .peer
@@ -98,7 +102,7 @@ impl<'a> InHand<'a> {
                 "{} did not respond within {SEATA_SILENCE:?}; see its log",
                 self.peer.name
             );
-            self.peer.tell(&order, Outcome::Failed(problem(reason)));
+            self.peer.tell(&order, failed(reason));
         }
     }
 
@@ -110,13 +114,18 @@ impl<'a> InHand<'a> {
                  see its log",
                 self.peer.name
             );
-            self.peer.tell(&order, Outcome::Failed(problem(reason)));
+            self.peer.tell(&order, failed(reason));
         }
     }
 }
 
-/// The outcome instead, if no message of Seata's stands for the order.
-fn kind(order: &Order) -> Result<BranchType, Outcome> {
+/// As in Seata, a failed order is retried indefinitely. The clients do not tell an outage from a bug.
+pub(super) fn failed(reason: String) -> Outcome {
+    Outcome::Unavailable(problem(reason))
+}
+
+/// The outcome instead, if the order needs no message or cannot be expressed in one.
+fn kind(order: &Order, data: &str) -> Result<BranchType, Outcome> {
     let stuck = |reason: &str| Err(Outcome::Stuck(problem(reason.to_owned())));
     match (order.mode(), order.action()) {
         (Mode::At, Action::RollBackForced) => stuck(
@@ -124,12 +133,13 @@ fn kind(order: &Order) -> Result<BranchType, Outcome> {
         ),
         (Mode::At, _) => Ok(BranchType::At),
         (_, Action::Accept) => Err(Outcome::Finished),
-        (Mode::Xa, _) if order.payload == XA_READ_ONLY => Err(Outcome::Finished),
+        (Mode::Xa, _) if data == XA_READ_ONLY => Err(Outcome::Finished),
+        (Mode::Xa, Action::Commit) if data == XA_DROPPED => Err(Outcome::Finished),
         (Mode::Xa, Action::Commit | Action::RollBack | Action::RollBackForced) => {
             Ok(BranchType::Xa)
         }
         (Mode::Tcc, _) => Ok(BranchType::Tcc),
-        (Mode::Saga, _) if order.step.is_none() => Ok(BranchType::Saga),
+        (Mode::Saga, _) => Ok(BranchType::Saga),
         _ => stuck("a Seata client can only finish branches that it registered"),
     }
 }
@@ -159,24 +169,27 @@ impl Peer {
     }
 
     fn failure(&self, order: &Order, answer: &Finished) -> Outcome {
-        let said = |what: &str| problem(format!("{} {what}", self.name));
-        let has_failed = order.mode() == Mode::Xa && order.payload == XA_FAILED && !commits(order);
+        let data = Stored::read(&order.payload).data;
+        let has_failed =
+            order.mode() == Mode::Xa && [XA_FAILED, XA_DROPPED].contains(&data) && !commits(order);
         match (answer.status, &answer.failure) {
             (BranchStatus::NotPrepared, _) if has_failed => Outcome::Finished,
-            _ if has_failed && !self.client.reports_not_prepared() => Outcome::Finished,
+            _ if has_failed && !self.client().reports_not_prepared() => Outcome::Finished,
             (_, Some(text)) => {
                 let given = self.resources.lock().get(&*order.resource).cloned();
-                Outcome::Failed(said(&format!(
-                    "failed: {}",
-                    text.replace(given.as_ref().unwrap_or(&order.resource), &order.resource)
-                )))
+                let text = text.replace(given.as_ref().unwrap_or(&order.resource), &order.resource);
+                failed(format!("{} failed: {text}", self.name))
             }
             (BranchStatus::NotPrepared, _) => self.not_prepared(order).unwrap_or(Outcome::Finished),
-            (BranchStatus::Never, _) => Outcome::Stuck(said(
-                "cannot finish the branch (in AT mode, because another writer changed its \
+            (BranchStatus::Never, _) => Outcome::Stuck(problem(format!(
+                "{} cannot finish the branch (in AT mode, because another writer changed its \
                  rows); see its log",
+                self.name
+            ))),
+            _ => failed(format!(
+                "{} could not finish the branch; see its log",
+                self.name
             )),
-            _ => Outcome::Failed(said("could not finish the branch; see its log")),
         }
     }
 
@@ -209,7 +222,7 @@ impl Peer {
         })
     }
 
-    fn tell(&self, order: &Order, outcome: Outcome) {
+    pub(super) fn tell(&self, order: &Order, outcome: Outcome) {
         let Some(xid) = Xid::new(order.xid) else {
             return;
         };

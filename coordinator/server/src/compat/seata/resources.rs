@@ -4,11 +4,11 @@
 //! only the provider has announced the action. A registration therefore does not prove that the
 //! connection can finish the branch.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use accede_core::{Branch, Resource, limits::MAX_NAME_BYTES};
+use accede_core::{Branch, Resource, Status, Walk, limits::MAX_NAME_BYTES};
 use accede_seata::{
-    Client,
+    Client, Stored,
     names::{self, ANY_APPLICATION},
 };
 
@@ -24,7 +24,7 @@ pub(super) struct Owner {
     pub(super) application: Arc<str>,
 }
 
-fn named(application: &str, given: &str) -> names::Resource {
+pub(super) fn named(application: &str, given: &str) -> names::Resource {
     names::Resource::of(application, given, MAX_NAME_BYTES)
 }
 
@@ -64,6 +64,23 @@ impl Peer {
         Ok(name)
     }
 
+    /// `seata-go` announces nothing after a reconnect. Its unfinished branches tell what it serves.
+    pub(super) async fn serve_again(&self) -> Checked<()> {
+        let kept: BTreeSet<String> = {
+            let state = self.hub.state.read();
+            let open: Vec<_> = Status::ALL.into_iter().filter(|s| !s.has_ended()).collect();
+            let open = state.transactions_in(&open, Walk::Up(None));
+            open.flat_map(|transaction| transaction.unfinished())
+                .filter(|branch| branch.application() == Some(&self.owner))
+                .map(|branch| Stored::read(branch.payload()).resource.to_owned())
+                .collect()
+        };
+        for given in kept.iter().filter(|given| !given.is_empty()) {
+            self.serve(given).await?;
+        }
+        Ok(())
+    }
+
     fn take_orders(&self, name: &Resource, given: &str) {
         let (orders, mut known) = (&self.hub.orders, self.resources.lock());
         if known.is_empty() {
@@ -80,7 +97,7 @@ impl Peer {
         let own = named(&self.application, given);
         // Go's library announces nothing after a reconnect.
         let is_own = own.database.is_some()
-            || self.client == Client::Go
+            || self.client() == Client::Go
             || self.announced.lock().contains(&own.name);
         if is_own {
             return Ok(Owner {

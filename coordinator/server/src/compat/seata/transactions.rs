@@ -1,17 +1,19 @@
 //! Seata's begin, commit, rollback and status requests.
 
 use accede_core::{
-    Command, Commit, Decision, Mode, Reply, RollBack, RollBackReason, State, Status, Xid,
+    Branch, Command, Commit, Decision, Mode, Reply, RollBack, RollBackReason, State, Status, Xid,
     limits::{MAX_NAME_BYTES, MAX_TIMEOUT_MS},
 };
 use accede_proto::v1::BeginRequest;
-use accede_seata::GlobalStatus;
-use tokio::time::timeout;
+use accede_seata::{Client, GlobalStatus};
+use tokio::time::{sleep, timeout};
 
-use super::{Peer, xid, xid_text};
+use super::{Peer, machines, xid, xid_text};
 use crate::{
     clock::{self, millis},
-    limits::{SEATA_CLOCK_LEAD, SEATA_END_WAIT},
+    limits::{
+        SEATA_CLOCK_LEAD, SEATA_END_POLL, SEATA_END_WAIT, SEATA_GO_CLOCK_LEAD, SEATA_GO_END_WAIT,
+    },
     telemetry::metrics::Timed,
     wire::{
         convert::{self, Checked},
@@ -25,13 +27,21 @@ const DEFAULT_TIMEOUT_MS: u32 = 60_000;
 impl Peer {
     pub(super) async fn begin(&self, timeout_ms: i32, name: String) -> Checked<String> {
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| *ms > 0);
-        let request = BeginRequest {
-            // Unless one is given, it is the signature of a method.
-            name: convert::cut(name, MAX_NAME_BYTES),
-            timeout_ms: timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS).min(MAX_TIMEOUT_MS),
-            parent: 0,
+        let timeout_ms = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS);
+        // Unless one is given, it is the signature of a method.
+        let name = convert::cut(name, MAX_NAME_BYTES);
+        let is_plain = self.hub.config.has_plain_seata_xids();
+        let xid = if name.starts_with(machines::NAME_PREFIX) {
+            self.begin_machine(name, timeout_ms, is_plain).await?
+        } else {
+            let request = BeginRequest {
+                name,
+                timeout_ms: timeout_ms.min(MAX_TIMEOUT_MS),
+                parent: 0,
+            };
+            self.worker.begin(request).await?
         };
-        Ok(xid_text(self.worker.begin(request).await?.get()))
+        Ok(xid_text(xid.get(), is_plain))
     }
 
     /// `None`: it rolls back.
@@ -40,16 +50,7 @@ impl Peer {
         if self.decide(Command::Commit(Commit { xid })).await? == Decision::RollBack {
             return Ok(None);
         }
-        // Applications read their rows right afterwards. Those of AT are there already.
-        let is_at = self.hub.state.read().transaction(xid).is_none_or(|known| {
-            known
-                .branches()
-                .iter()
-                .all(|branch| branch.mode() == Mode::At)
-        });
-        if !is_at {
-            self.await_end(xid).await;
-        }
+        self.await_phase_two(xid).await;
         self.hub
             .metrics
             .times
@@ -64,18 +65,22 @@ impl Peer {
             detail: String::new(),
         }))
         .await?;
-        self.await_end(xid).await;
+        self.await_phase_two(xid).await;
+        let lead = match self.client() {
+            Client::Go => SEATA_GO_CLOCK_LEAD,
+            Client::Java(..) => SEATA_CLOCK_LEAD,
+        };
         let (state, soon) = (
             self.hub.state.read(),
-            self.hub.clock.at().plus(millis(SEATA_CLOCK_LEAD)),
+            self.hub.clock.at().plus(millis(lead)),
         );
-        if self.client.hides_time_outs()
+        if self.client().hides_time_outs()
             && state
                 .transaction(xid)
                 .is_none_or(|known| known.deadline() <= soon)
         {
             let reason = format!(
-                "transaction {xid} is rolling back close to its timeout; a Seata 1.6 client \
+                "transaction {xid} is rolling back close to its timeout; this Seata client \
                  must receive this as an error"
             );
             return Err(refusal::invalid(reason).into());
@@ -97,9 +102,42 @@ impl Peer {
         self.hub.ask_for(command, (xid, None), take).await
     }
 
-    /// Phase two goes on if this gives up.
-    async fn await_end(&self, xid: Xid) {
-        let _ = timeout(SEATA_END_WAIT, self.hub.endings.of(&self.hub.state, xid)).await;
+    /// Applications read their rows right after the response. As in Seata, it comes when phase two is
+    /// over, or as soon as an attempt fails or cannot be made. Phase two goes on either way.
+    async fn await_phase_two(&self, xid: Xid) {
+        // Whether an order has an agent is known only once it is dispatched.
+        if !self.is_worth_waiting(xid, |_| false) {
+            return;
+        }
+        let longest = match self.client() {
+            Client::Go => SEATA_GO_END_WAIT,
+            Client::Java(..) => SEATA_END_WAIT,
+        };
+        let held_up = async {
+            sleep(SEATA_END_POLL).await;
+            while self.is_worth_waiting(xid, |branch| self.hub.orders.lacks_agent(xid, branch.id()))
+            {
+                sleep(SEATA_END_POLL).await;
+            }
+        };
+        tokio::select! {
+            () = self.hub.endings.of(&self.hub.state, xid) => {}
+            _ = timeout(longest, held_up) => {}
+        }
+    }
+
+    fn is_worth_waiting(&self, xid: Xid, lacks_agent: impl Fn(&Branch) -> bool) -> bool {
+        let state = self.hub.state.read();
+        let Some(transaction) = state.transaction(xid) else {
+            return false;
+        };
+        let mut unfinished = transaction.unfinished();
+        let next = match transaction.decision() {
+            // The rows of AT branches are committed already.
+            Some(Decision::Commit) => unfinished.find(|branch| branch.mode() != Mode::At),
+            _ => unfinished.next_back(),
+        };
+        next.is_some_and(|branch| branch.problem().is_none() && !lacks_agent(branch))
     }
 }
 

@@ -1,7 +1,10 @@
 //! The allowlist of URL prefixes for callbacks. Without it, any client that starts a saga could
 //! make the coordinator call any address that it can reach.
 
+use std::net::IpAddr;
+
 use http::Uri;
+use ipnet::IpNet;
 use url::Url;
 
 /// The configured prefixes.
@@ -10,6 +13,38 @@ pub(crate) struct Allowed {
     prefixes: Vec<Url>,
     /// Those of services that hold whoever calls them to the rules of `Idempotency-Key`.
     strict: Vec<Url>,
+    networks: Vec<Network>,
+}
+
+/// `grpc://10.42.0.0/16`, or `grpc://10.42.0.0:9000/16` for one port. Instances from a registry have
+/// addresses that nobody knows in advance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Network {
+    addresses: IpNet,
+    port: Option<u16>,
+    has_tls: bool,
+}
+
+impl Network {
+    fn read(text: &str) -> Option<Self> {
+        let url = Url::parse(text).ok()?;
+        let bits = url.path().strip_prefix('/')?.parse().ok()?;
+        matches!(url.scheme(), "grpc" | "grpcs").then_some(Self {
+            addresses: IpNet::new(address(&url)?, bits).ok()?,
+            port: url.port(),
+            has_tls: url.scheme() == "grpcs",
+        })
+    }
+
+    fn contains(&self, url: &Url) -> bool {
+        url.scheme() == if self.has_tls { "grpcs" } else { "grpc" }
+            && self.port.is_none_or(|port| url.port() == Some(port))
+            && address(url).is_some_and(|address| self.addresses.contains(&address))
+    }
+}
+
+fn address(url: &Url) -> Option<IpAddr> {
+    url.host_str()?.trim_matches(['[', ']']).parse().ok()
 }
 
 /// What can hide where a path leads.
@@ -18,11 +53,18 @@ const HIDDEN: [&str; 4] = ["%2e", "%2f", "%5c", "\\"];
 impl Allowed {
     /// Reads prefixes; an error says what is wrong with which.
     pub(crate) fn read<'a>(prefixes: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
-        let prefixes = prefixes.into_iter().map(prefix);
-        Ok(Self {
-            prefixes: prefixes.collect::<Result<_, _>>()?,
-            strict: Vec::new(),
-        })
+        let mut allowed = Self::default();
+        for text in prefixes {
+            match Network::read(text) {
+                Some(network) => allowed.networks.push(network),
+                None => allowed.prefixes.push(prefix(text)?),
+            }
+        }
+        Ok(allowed)
+    }
+
+    fn covers(&self, url: &Url) -> bool {
+        is_below_one(url, &self.prefixes) || self.networks.iter().any(|one| one.contains(url))
     }
 
     /// Names the strict services among those that may be called; an error says which is not.
@@ -32,7 +74,7 @@ impl Allowed {
     ) -> Result<Self, String> {
         for text in prefixes {
             let url = prefix(text)?;
-            if !is_below_one(&url, &self.prefixes) {
+            if !self.covers(&url) {
                 return Err(format!("{text:?} matches no prefix in saga_callbacks"));
             }
             self.strict.push(url);
@@ -43,8 +85,7 @@ impl Allowed {
     /// Reads a prefix below which something may be called. Any other is probably misspelled.
     pub(crate) fn overlapping(&self, text: &str) -> Result<Url, String> {
         let url = prefix(text)?;
-        let overlaps = |allowed| is_below(&url, allowed) || is_below(allowed, &url);
-        match self.prefixes.iter().any(overlaps) {
+        match self.covers(&url) || self.prefixes.iter().any(|allowed| is_below(allowed, &url)) {
             true => Ok(url),
             false => Err(format!("{text:?} matches no prefix in saga_callbacks")),
         }
@@ -59,16 +100,17 @@ impl Allowed {
     pub(crate) fn uses_tls(&self) -> bool {
         let mut schemes = self.prefixes.iter().map(Url::scheme);
         schemes.any(|scheme| matches!(scheme, "https" | "grpcs"))
+            || self.networks.iter().any(|network| network.has_tls)
     }
 
     /// Whether a URL is below a prefix; if not, why, to follow the name of its step.
     pub(crate) fn check(&self, text: &str) -> Result<Url, String> {
         let (parsed, text) = (parse(text), without_secrets(text));
         let url = parsed.map_err(|why| format!("has the callback {text:?}, which {why}"))?;
-        if is_below_one(&url, &self.prefixes) {
+        if self.covers(&url) {
             return Ok(url);
         }
-        Err(match self.prefixes.is_empty() {
+        Err(match self.prefixes.is_empty() && self.networks.is_empty() {
             true => format!(
                 "has the callback {text:?}, but callbacks are disabled on this coordinator: \
                  add a matching prefix to its saga_callbacks setting"
@@ -211,6 +253,25 @@ mod tests {
         for prefix in ["http://h/?q", "ftp://h/", "http://u@h/"] {
             assert!(Allowed::read([prefix]).is_err(), "{prefix}");
         }
+    }
+
+    #[test]
+    fn a_network_allows_its_addresses_and_no_names() {
+        let networks = ["grpc://10.42.0.0/16", "grpcs://[fd00::]:9000/8"];
+        let allowed = Allowed::read(networks).expect("sound");
+        for (url, is_allowed) in [
+            ("grpc://10.42.7.1:9000", true),
+            ("grpcs://[fd12::1]:9000", true),
+            ("grpcs://[fd12::1]:9001", false),
+            ("grpc://10.43.0.1:9000", false),
+            ("grpcs://10.42.7.1:9000", false),
+            ("http://10.42.7.1:9000/", false),
+            ("grpc://10.42.7.1.example:9000", false),
+            ("grpc://010.42.7.1:9000", false),
+        ] {
+            assert_eq!(allowed.check(url).is_ok(), is_allowed, "{url}");
+        }
+        assert!(Allowed::read(["grpc://10.42.0.0/33"]).is_err());
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(crate) use self::{
 use crate::{
     access::Access,
     context::ServerContext,
-    limits::{CALLBACKS_AT_ONCE, CALLBACKS_PER_HOST, TELL_AGAIN, URL_DELIVERY},
+    limits::{CALLBACK_PREFIXES, CALLBACKS_AT_ONCE, CALLBACKS_PER_HOST, TELL_AGAIN, URL_DELIVERY},
     wire::{convert, submit_error::SubmitError},
 };
 
@@ -56,10 +56,8 @@ pub(crate) struct Callbacks {
     hosts: Mutex<HashMap<String, Arc<Semaphore>>>,
     /// At most the steps and deliveries that are on order, as the state bounds them.
     open: Mutex<HashMap<Key, Open>>,
-    /// At most one for each allowed prefix.
+    /// Cleared when full: instances in an allowed network come and go.
     channels: Mutex<HashMap<Url, Channel>>,
-    /// URLs of DTM's branches that were found to be allowed.
-    pub(crate) dtm_urls: Mutex<HashMap<String, Arc<Url>>>,
     earlier: Earlier,
     subscriptions: room::Rooms,
     pub(crate) access: Arc<Access>,
@@ -208,7 +206,6 @@ impl Callbacks {
             hosts: Mutex::default(),
             open: Mutex::default(),
             channels: Mutex::default(),
-            dtm_urls: Mutex::default(),
             earlier: Earlier::default(),
             subscriptions: room::Rooms::default(),
             access,
@@ -269,7 +266,13 @@ impl Callbacks {
         url: &Url,
     ) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
         let new = || Arc::new(Semaphore::new(CALLBACKS_PER_HOST));
-        let host = Arc::clone(self.hosts.lock().entry(place(url)).or_insert_with(new));
+        let host = {
+            let mut hosts = self.hosts.lock();
+            if hosts.len() > CALLBACK_PREFIXES + CALLBACKS_AT_ONCE {
+                hosts.retain(|_, room| Arc::strong_count(room) > 1);
+            }
+            Arc::clone(hosts.entry(place(url)).or_insert_with(new))
+        };
         host.acquire_owned()
             .await
             .ok()
@@ -281,12 +284,11 @@ impl Callbacks {
         // Pings find a connection whose other end has vanished.
         let endpoint = grpc::endpoint(url)?.http2_keep_alive_interval(URL_DELIVERY / 2);
         let connect = || endpoint.connect_with_connector_lazy(self.trust.grpc());
-        Ok(self
-            .channels
-            .lock()
-            .entry(url.clone())
-            .or_insert_with(connect)
-            .clone())
+        let mut channels = self.channels.lock();
+        if channels.len() > CALLBACK_PREFIXES + CALLBACKS_AT_ONCE {
+            channels.clear();
+        }
+        Ok(channels.entry(url.clone()).or_insert_with(connect).clone())
     }
 
     async fn call(

@@ -1,9 +1,6 @@
 //! Assigns orders to agents and takes them back.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use accede_core::{Action, Mode, ProcessId, Resource};
 use accede_proto::v1::{BranchEvent, Traced, branch_event::Body};
@@ -97,21 +94,18 @@ impl Table {
 
     /// Sends what waits for a resource for as long as its agents have room.
     pub(super) fn send_unsent(&mut self, resource: &Resource) {
-        let Some(waiting) = self.unsent.remove(resource) else {
+        let Some(mut left) = self.unsent.remove(resource) else {
             return;
         };
-        let mut left = waiting.into_iter();
-        for key in left.by_ref() {
+        while let Some(key) = left.pop_first() {
             if self.send(key) == Sending::NoRoom {
                 break;
             }
         }
-        let left: BTreeSet<Key> = left.collect();
+        // Those that were tried and still wait. The others can be many, and are not touched.
+        left.extend(self.unsent.remove(resource).into_iter().flatten());
         if !left.is_empty() {
-            self.unsent
-                .entry(Arc::clone(resource))
-                .or_default()
-                .extend(left);
+            self.unsent.insert(Arc::clone(resource), left);
         }
     }
 

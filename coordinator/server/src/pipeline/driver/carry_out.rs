@@ -2,18 +2,28 @@
 
 use std::sync::Arc;
 
-use accede_core::{BranchId, Decision, Effect, Mode, Order, RollBackReason, Xid};
+use accede_core::{
+    BranchId, Decision, Effect, Mode, Order, RollBackReason, Xid, limits::RETRY_BUDGET,
+};
 use accede_proto::callback::shown;
 
 use super::Driver;
-use crate::compat::seata::bound_application;
+use crate::compat::seata::{bound_application, machines};
 
 impl Driver {
     /// Carries one effect out; never waits. It may have been carried out before.
     pub(super) fn carry_out(&mut self, effect: Effect) {
+        if let Effect::Order(order) = &effect {
+            self.note_late_retry(order);
+        }
         match effect {
-            Effect::Order(order) if self.is_of_dtm(&order) => {
-                self.hub.callbacks.open_dtm(&self.hub, order)
+            Effect::Order(order) if self.is_keyed(&order) => {
+                match order.resource.starts_with(accede_seata::names::PREFIX)
+                    && self.is_machine(&order)
+                {
+                    true => machines::open(&self.hub, order),
+                    false => self.hub.callbacks.open_dtm(&self.hub, order),
+                }
             }
             Effect::Order(order) if self.goes_to_url(&order) => {
                 self.hub.callbacks.open(&self.hub, order);
@@ -60,11 +70,33 @@ impl Driver {
             return None;
         }
         let state = self.hub.state.read();
-        let branches = state.transaction(order.xid)?.branches();
-        bound_application(branches.get(order.branch.0 as usize - 1)?).cloned()
+        bound_application(state.transaction(order.xid)?.branch(order.branch)?).cloned()
     }
 
-    fn is_of_dtm(&self, order: &Order) -> bool {
+    fn is_machine(&self, order: &Order) -> bool {
+        let state = self.hub.state.read();
+        state
+            .transaction(order.xid)
+            .is_some_and(machines::is_machine)
+    }
+
+    /// Phase two of Seata and DTM clients never gets stuck, and neither does a database's outage.
+    fn note_late_retry(&self, order: &Order) {
+        if order.attempt.0 <= RETRY_BUDGET || order.mode == Mode::Message {
+            return;
+        }
+        self.hub.metrics.late_retries.add();
+        if order.attempt.0 == RETRY_BUDGET + 1 {
+            let xid = order.xid;
+            tracing::warn!(
+                %xid,
+                branch = order.branch.0,
+                "a branch keeps failing and is still being retried: run `accede tx why {xid}`"
+            );
+        }
+    }
+
+    fn is_keyed(&self, order: &Order) -> bool {
         order.agent.0 == 0
             && order.mode != Mode::Message
             && self
@@ -109,7 +141,7 @@ impl Driver {
         let state = self.hub.state.read();
         let branch_record = state
             .transaction(xid)
-            .and_then(|transaction| transaction.branches().iter().find(|b| b.id() == branch));
+            .and_then(|transaction| transaction.branch(branch));
         let resource = branch_record.map_or("", |branch| shown(branch.resource()));
         let reason = branch_record
             .and_then(|branch| branch.problem())

@@ -45,6 +45,9 @@ impl Driver {
         self.follow_the_log();
         let retention = self.hub.config.retention();
         let mut commands = Vec::from(TakeOffice { retention }.with_level());
+        commands.push(accede_core::Command::LimitBranches(
+            self.hub.config.max_branches,
+        ));
         // In the same entry, so that no client gets such an id first.
         commands.extend(self.hub.state.read().set_spoilt_workers_aside());
         self.propose(&commands, Vec::new(), Vec::new(), Kind::TakeOffice)

@@ -73,6 +73,30 @@ pub const ALERTS: &[Alert] = &[
         value: Value::NotNeeded,
     },
     Alert {
+        name: "AccedeKeepsFailing",
+        query: "increase(accede_late_retries_total[2m])",
+        above: 0.0,
+        minutes: 0,
+        critical: true,
+        summary: "A branch has failed more than 16 times. It is still being retried, and may hold row locks.",
+        action: "accede tx list --status active,committing,rolling-back --older-than 2min, then accede tx why XID",
+        page: "/console/tx",
+        value: Value::Over(2, |a, b| (b.late_retries - a.late_retries) as f64),
+    },
+    Alert {
+        name: "AccedeNotRegistered",
+        query: "increase(accede_registration_failures_total[2m])",
+        above: 0.0,
+        minutes: 3,
+        critical: false,
+        summary: "The coordinator cannot register in Nacos, Eureka or etcd, so new clients may not find it.",
+        action: "the coordinator's log names the registry and the reason",
+        page: "/console/cluster",
+        value: Value::Over(2, |a, b| {
+            (b.registration_failures - a.registration_failures) as f64
+        }),
+    },
+    Alert {
         name: "AccedeNoAgent",
         query: "accede_unattached_orders",
         above: 0.0,

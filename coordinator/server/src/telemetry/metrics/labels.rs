@@ -4,7 +4,7 @@ use accede_core::{Command, Counts, RollBackReason, StepOver};
 use accede_proto::v1::refusal::Code;
 
 /// The verbs of commands, in the order of [`verb`].
-pub(super) const VERBS: [&str; 40] = [
+pub(super) const VERBS: [&str; 42] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -45,6 +45,8 @@ pub(super) const VERBS: [&str; 40] = [
     "amend_keyed",
     "configure_subscription",
     "expect_relay",
+    "limit_branches",
+    "stop_keyed",
 ];
 
 pub(super) fn verb(command: &Command) -> usize {
@@ -89,6 +91,8 @@ pub(super) fn verb(command: &Command) -> usize {
         Command::AmendKeyed(_) => 37,
         Command::ConfigureSubscription(_) => 38,
         Command::ExpectRelay(_) => 39,
+        Command::LimitBranches(_) => 40,
+        Command::StopKeyed(_) => 41,
     }
 }
 

@@ -84,6 +84,18 @@ pub(super) const STUCK: Metric = counter(
     "branches",
     "Branches that became stuck and need manual repair.",
 );
+pub(super) const LATE_RETRIES: Metric = counter(
+    "accede_late_retries_total",
+    "",
+    "attempts",
+    "Attempts after the 16th, for branches that are retried indefinitely. Messages are not counted.",
+);
+pub(super) const REGISTRATION_FAILURES: Metric = counter(
+    "accede_registration_failures_total",
+    "",
+    "attempts",
+    "Failed registrations and heartbeats in Nacos, Eureka or etcd.",
+);
 pub(super) const UNDO_MISSING: Metric = counter(
     "accede_undo_missing_total",
     "",
@@ -381,6 +393,8 @@ pub const TABLE: &[Metric] = &[
     DECIDED,
     ROLLED_BACK,
     STUCK,
+    LATE_RETRIES,
+    REGISTRATION_FAILURES,
     UNDO_MISSING,
     STEPS_OVER,
     COMMANDS,

@@ -1,5 +1,6 @@
 //! Tests DTM clients.
 
 mod branches;
+mod names;
 mod requests;
 mod sdks;

@@ -151,7 +151,6 @@ async fn repeats_change_nothing_and_no_confirm_is_given_up() -> Result<()> {
     at.ok("submit", &tcc).await?;
     for (verb, body) in [
         ("abort", &tcc),
-        ("forceStop", &tcc),
         ("prepare", &tcc),
         ("registerBranch", &branch),
     ] {
@@ -372,7 +371,7 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
         (undone_at(format!("http://{own}/a/../b")), "in its path"),
         (
             undone_at("discovery:///stock/a.B/C".to_owned()),
-            "instead of a name in a registry",
+            "dtm_registry",
         ),
         (json!({"payloads": ["x".repeat(70_000)]}), "65536"),
         (json!({"steps": vec![json!({}); 65]}), "64"),
@@ -407,6 +406,66 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
     assert!(
         checked.contains("neither TLS nor authentication"),
         "{checked}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn force_stop_and_repairs_by_gid_end_the_calls() -> Result<()> {
+    let at = Branches::new().await?;
+    let undo = at.url("ONGOING");
+    let step = |path| json!({"action": at.url(path), "compensate": undo});
+    for gid in ["stopped", "skipped"] {
+        let steps = json!({"steps": [step("a"), step("409/b")], "retry_interval": 600});
+        at.ok("submit", &at.global("saga", gid, &[], &steps))
+            .await?;
+        // The interval also applies to compensations.
+        let calls = at.paths(gid, "retried in 9 min").await?;
+        assert_eq!(calls, "/a#01 /409/b#02 /ONGOING#02");
+    }
+    at.ok("forceStop", &json!({"gid": "stopped"})).await?;
+    assert_eq!(at.paths("stopped", ROLLED_BACK).await?, "");
+    assert_eq!(
+        at.get("query?gid=stopped").await?["transaction"]["status"],
+        "failed"
+    );
+
+    at.ground.repair("dtm:skipped", "--branch 2 skip").await;
+    at.ground.repair("dtm:skipped", "--branch 1 skip").await;
+    at.ground.until("dtm:skipped", ROLLED_BACK).await
+}
+
+#[tokio::test]
+async fn the_server_wide_options_apply_where_a_request_sets_none() -> Result<()> {
+    let mut at = Branches::new().await?;
+    let flags = [
+        ["--dtm-request-timeout", "1100ms"],
+        ["--dtm-timeout-to-fail", "1s"],
+        ["--dtm-retry-interval", "10min"],
+    ];
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}/", silent.local_addr()?);
+    let callbacks = format!("{url} {}", at.url(""));
+    let flags = [&flags[..], &[["--saga-callbacks", &callbacks]]].concat();
+    at.ground.restart_with(&flags).await?;
+    at.ok("prepare", &at.global("tcc", "late", &[], &Value::Null))
+        .await?;
+    let own = json!({"timeout_to_fail": 600});
+    at.ok("prepare", &at.global("tcc", "patient", &[], &own))
+        .await?;
+    let steps = json!({"steps": [{"action": url}]});
+    at.ok("submit", &at.global("msg", "silent", &[], &steps))
+        .await?;
+    at.ground
+        .until("dtm:silent", "the request_timeout of 1.1s expired")
+        .await?;
+    at.ground.until("dtm:silent", "retried in 9 min").await?;
+    let ended = at.ground.until("dtm:late", ROLLED_BACK);
+    // DTM's default is 35 s.
+    tokio::time::timeout(std::time::Duration::from_secs(30), ended).await??;
+    assert_eq!(
+        at.get("query?gid=patient").await?["transaction"]["status"],
+        "prepared"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Sends raw frames to test the behavior of `seata-go`, rare responses and refusals.
+//! Sends raw frames to test repairs, rare responses and refusals.
 
 use accede_tests::seata::{ASK, frame, text};
 use anyhow::{Result, ensure};
@@ -63,7 +63,7 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
     let mut go = Client::go(&ground, DSN).await?;
     let (xid, many) = (
         go.begin().await?,
-        (0..200_000)
+        (0..600_000)
             .map(|row| format!("{row},"))
             .collect::<String>(),
     );
@@ -74,8 +74,8 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
             "t:1",
             "is not an XID that this coordinator issues",
         ),
-        (&*xid, AT, &*format!("t:{many}"), "20000"),
-        (&*xid, 2, "", "state machines are not supported"),
+        (&*xid, AT, &*format!("t:{many}"), "500000"),
+        (&*xid, 2, "", "not begun by the state machine engine"),
     ] {
         let answer = go.register(xid, kind, rows).await?;
         ensure!(
@@ -95,7 +95,7 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
         ),
         (with(10, 22), "codec 22"),
         (with(11, 1), "compressor 1"),
-        (with(3, 255), "at most 4194304"),
+        (with(3, 255), "at most 8388608"),
         (with(17, 99), "message type 99"),
         (with(18, 99), "damaged"),
         (with(2, 2), "did not register first"),

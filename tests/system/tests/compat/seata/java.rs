@@ -23,7 +23,8 @@ pub(super) async fn start(
     start_with(version, ground, databases, &[]).await
 }
 
-/// The same with environment variables.
+/// The same with environment variables. `SERVERS` replaces the address of the daemon, and `REGISTRY`
+/// makes the client look it up.
 pub(super) async fn start_with(
     version: &str,
     ground: &Fixture,
@@ -32,7 +33,18 @@ pub(super) async fn start_with(
 ) -> Result<Program> {
     let built = program::build("seata", version).await?;
     let home = tempfile::tempdir_in(&ground.folder)?.keep();
-    let mut java = program::java(&built, set_up(&home, version, &ground.door)?);
+    let variable = |wanted| variables.iter().find(|(name, _)| *name == wanted);
+    let servers = variable("SERVERS").map_or(&*ground.door, |(_, list)| list);
+    let main = set_up(&home, version, servers)?;
+    if let Some((_, registry)) = variable("REGISTRY") {
+        let config = "config { type = file, file.name = file.conf }";
+        fs::write(
+            home.join("registry.conf"),
+            format!("registry {{ {registry} }}\n{config}"),
+        )?;
+        fs::write(home.join("file.conf"), "service.vgroupMapping.shop = east")?;
+    }
+    let mut java = program::java(&built, main);
     Program::start(
         java.args(databases.iter().map(|url| jdbc(url)))
             .envs(variables.iter().copied())
@@ -58,9 +70,9 @@ fn set_up(home: &Path, version: &str, door: &str) -> Result<&'static str> {
         home.join("file.conf"),
         format!("service {{ vgroupMapping.shop = default, default.grouplist = {door:?} }}"),
     )?;
-    Ok(if version.ends_with("dubbo") {
-        "Dubbo"
-    } else {
-        "Service"
+    Ok(match version.split_once('-') {
+        Some((_, "dubbo")) => "Dubbo",
+        Some((_, "saga")) => "Machine",
+        _ => "Service",
     })
 }

@@ -2,7 +2,11 @@
 
 mod applications;
 mod frames;
+mod go;
 mod java;
+mod large;
+mod machines;
 mod on_java;
 mod phase_two;
+mod registries;
 mod wire;

@@ -10,6 +10,10 @@ use accede_tm_client::{Options, TransactionClient};
 use anyhow::{Context as _, Result, ensure};
 use axum::http::HeaderMap;
 use sqlx::raw_sql;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
 
 use super::java::{self, TABLES};
 use crate::{SOON, fixture::Fixture, program::Program, sql::sql};
@@ -131,14 +135,16 @@ impl Shop<'_> {
             .await?;
         self.front.fails(AT, "").await?;
         self.front.fails("return", "").await?;
-        // The application swallows the failure of a branch.
-        let xid = self.front.does(&["order", AT]).await?;
+        self.left(["0", "0", ""]).await
+    }
+
+    async fn caught_error_in_xa(&mut self) -> Result<()> {
+        self.front.does(&["order", AT]).await?;
         self.front
             .fails("xa INSERT INTO stock VALUES (1, 0)", "uplicate")
             .await?;
-        self.front.fails("return", "").await?;
-        self.ground.until(&xid, "has rolled back").await?;
-        self.left(["0", "0", ""]).await
+        self.front.does(&[XA, "return"]).await?;
+        self.left(["1", "1", ""]).await
     }
 
     async fn changed_row(&mut self) -> Result<()> {
@@ -187,8 +193,8 @@ impl Shop<'_> {
         let client = TransactionClient::builder(self.ground.url()).build()?;
         let tx = client.begin(Options::new("of Rust")).await?;
         let xid = tx.xid();
-        self.other.does(&[&format!("join {xid}")]).await?;
-        self.other.fails(AT, "Xid::to_seata").await?;
+        // Each branch is undone by the spelling that it has used.
+        self.other.does(&[&format!("join {xid}"), AT]).await?;
         sent.insert(XID_HEADER_SEATA, xid.to_seata().parse()?);
         propagate::write(&mut sent, Some(tx.context()));
         self.other
@@ -265,6 +271,9 @@ async fn stories(version: &str, database: impl AsyncFn() -> String) -> Result<()
         shop.no_rollback_reads_as_success()
             .await
             .context(of("no success"))?;
+        shop.caught_error_in_xa()
+            .await
+            .context(of("caught error"))?;
         shop.changed_row().await.context(of("changed row"))?;
         shop.with_rust().await.context(of("with Rust"))?;
         shop.killed().await.context(of("killed"))?;
@@ -280,4 +289,35 @@ async fn on_postgres() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_mariadb() -> Result<()> {
     stories("1.4.2", mariadb::database).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_with_several_servers_and_a_slow_confirm_logs_no_error() -> Result<()> {
+    let (mut ground, database) = (Fixture::new().await?, postgres::database().await);
+    sql(&database, TABLES).await?;
+    // The default in a cluster, whose followers forward connections in the same way.
+    ground.restart_with(&[["--seata-plain-xids", "on"]]).await?;
+    let (follower, leader) = (TcpListener::bind("127.0.0.1:0").await?, ground.door.clone());
+    let servers = format!("{};{leader}", follower.local_addr()?);
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = follower.accept().await {
+            let mut server = TcpStream::connect(&leader).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    let urls = [database.clone(), database];
+    let mut front = java::start_with("2.6.0", &ground, &urls, &[("SERVERS", &servers)]).await?;
+    front
+        .does(&["order", AT, XA.replace("= 1", "= 2").as_str()])
+        .await?;
+    front.fails("throw", "sold out").await?;
+    front.does(&["order", AT, "Freeze idle", "return"]).await?;
+    let left = sql(&urls[0], "SELECT what FROM note").await?;
+    ensure!(left == "confirm idle r7", "{left}");
+    ensure!(sql(&urls[0], "SELECT sum(n) FROM stock").await? == "1");
+    let mut errors = front.errors();
+    // The library logs this whenever it starts without Spring Boot.
+    errors.retain(|line| !line.contains("ConfigurationProvider"));
+    ensure!(errors.is_empty(), "{errors:?}");
+    Ok(())
 }

@@ -1,18 +1,16 @@
 //! Tests the routing and timing of phase-two orders in cases that no released client produces on
 //! demand.
 
-use accede_tests::seata::{long, text};
+use accede_server::limits::SEATA_END_WAIT;
+use accede_tests::seata::text;
 use anyhow::{Context as _, Result, ensure};
 
-use super::wire::{AT, Client, DSN, TCC, XA};
-use crate::fixture::Fixture;
+use tokio::time::timeout;
 
-/// Types of orders, and the statuses that answer them.
-const COMMIT: u8 = 3;
-const ROLL_BACK: u8 = 5;
-const COMMITTED: u8 = 5;
-const ROLLED_BACK: u8 = 8;
-const RETRY_ROLLBACK: u8 = 9;
+use super::wire::{
+    AT, COMMIT, COMMITTED, Client, DSN, RETRY_ROLLBACK, ROLL_BACK, ROLLED_BACK, TCC, XA,
+};
+use crate::fixture::Fixture;
 
 #[tokio::test]
 async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<()> {
@@ -20,8 +18,8 @@ async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<(
     let mut database = Client::go(&ground, DSN).await?;
     let mut action = Client::java(&ground, "stock", "hold").await?;
     let mut reporter = Client::go(&ground, "").await?;
-    // 15 is a failed XA PREPARE in clients after 2.6.0.
-    for (kind, status) in [(XA, 15), (XA, 0), (XA, 200), (TCC, 15), (AT, 99)] {
+    // 15 is a failed XA PREPARE in clients after 2.6.0. Go may hide the failure behind a 3.
+    for (kind, status) in [(XA, 15), (XA, 3), (XA, 0), (XA, 200), (TCC, 15), (AT, 99)] {
         let client = if kind == TCC {
             &mut action
         } else {
@@ -30,16 +28,7 @@ async fn an_unknown_status_of_phase_one_rolls_the_transaction_back() -> Result<(
         let xid = client.begin().await?;
         let rows = if kind == AT { "t:1" } else { "" };
         let answer = client.register(&xid, kind, rows).await?;
-        let branch = &answer[answer.len() - 8..];
-        let report = [
-            &text(&xid),
-            branch,
-            &[status],
-            &text(client.resource),
-            &long("{}"),
-            &[kind],
-        ];
-        reporter.ask(13, &report).await?;
+        reporter.report(&xid, &answer, kind, status).await?;
         let ordered = client.answer(ROLL_BACK, ROLLED_BACK).await;
         ordered.with_context(|| format!("type {kind}, status {status}"))?;
         ground.until(&xid, "has rolled back").await?;
@@ -94,4 +83,45 @@ async fn an_action_that_its_caller_has_not_announced_goes_to_its_only_provider()
     let answer = String::from_utf8_lossy(&answer);
     ensure!(answer.contains("have all announced the action"), "{answer}");
     Ok(())
+}
+
+#[tokio::test]
+async fn a_failure_ends_the_wait_for_the_response_and_uses_up_no_attempt() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut manager = Client::java(&ground, "front", "").await?;
+    let mut action = Client::java(&ground, "stock", "hold").await?;
+    let xid = manager.begin().await?;
+    action.register(&xid, TCC, "").await?;
+    let roll_back = [&text(&xid)[..], &text("")];
+    let fails = action.answer(ROLL_BACK, RETRY_ROLLBACK);
+    let both = async { tokio::try_join!(manager.ask(9, &roll_back), fails) };
+    timeout(SEATA_END_WAIT, both).await??;
+    let why = ground.accede(&format!("tx why {xid}")).await;
+    ensure!(
+        why.contains("see its log") && !why.contains("failed attempt"),
+        "{why}"
+    );
+    action.answer(ROLL_BACK, ROLLED_BACK).await?;
+    ground.until(&xid, "has rolled back").await?;
+
+    // The same if no attempt can be made.
+    let xid = manager.begin().await?;
+    action.register(&xid, TCC, "").await?;
+    drop(action);
+    timeout(SEATA_END_WAIT, manager.ask(7, &[&text(&xid), &text("")])).await??;
+    Ok(())
+}
+
+#[tokio::test]
+async fn with_the_strict_setting_a_local_rollback_of_xa_rolls_everything_back() -> Result<()> {
+    let mut ground = Fixture::new().await?;
+    ground.restart_with(&[["--seata-xa-strict", ""]]).await?;
+    let mut java = Client::java(&ground, "stock", DSN).await?;
+    let mut reporter = Client::java(&ground, "stock", "").await?;
+    java.resource = DSN;
+    let xid = java.begin().await?;
+    let registered = java.register(&xid, XA, "").await?;
+    reporter.report(&xid, &registered, XA, 3).await?;
+    java.answer(ROLL_BACK, ROLLED_BACK).await?;
+    ground.until(&xid, "has rolled back").await
 }

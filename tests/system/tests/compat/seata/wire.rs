@@ -8,10 +8,17 @@ use crate::{SOON, fixture::Fixture};
 
 pub(super) const DSN: &str = "ann:secret@tcp(db:3306)/shop";
 /// A kind of frames, and types of branches.
-const ONE_WAY: u8 = 2;
+pub(super) const ONE_WAY: u8 = 2;
 pub(super) const AT: u8 = 0;
 pub(super) const TCC: u8 = 1;
 pub(super) const XA: u8 = 3;
+
+/// Types of orders, and the statuses that answer them.
+pub(super) const COMMIT: u8 = 3;
+pub(super) const ROLL_BACK: u8 = 5;
+pub(super) const COMMITTED: u8 = 5;
+pub(super) const ROLLED_BACK: u8 = 8;
+pub(super) const RETRY_ROLLBACK: u8 = 9;
 
 /// One connection for both roles. It gets the orders of the resources that it announces.
 pub(super) struct Client {
@@ -21,7 +28,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    async fn connect(ground: &Fixture, resource: &'static str) -> Result<Self> {
+    pub(super) async fn connect(ground: &Fixture, resource: &'static str) -> Result<Self> {
         let stream = TcpStream::connect(&ground.door).await?;
         Ok(Self { stream, resource })
     }
@@ -66,6 +73,26 @@ impl Client {
         )
         .await
         .map(|answer| answer.fields)
+    }
+
+    /// Reports the status of the branch whose registration had this response.
+    pub(super) async fn report(
+        &mut self,
+        xid: &str,
+        registered: &[u8],
+        kind: u8,
+        status: u8,
+    ) -> Result<()> {
+        let (branch, resource) = (&registered[registered.len() - 8..], text(self.resource));
+        let fields = [
+            &text(xid),
+            branch,
+            &[status],
+            &resource,
+            &long("{}"),
+            &[kind],
+        ];
+        self.ask(13, &fields).await.map(drop)
     }
 
     /// Takes an order of this type. Returns the frame that answers it with this status.

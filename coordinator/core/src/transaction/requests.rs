@@ -1,0 +1,92 @@
+//! The requests of a transaction, kept so that a repeat gets the same answer.
+
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+
+use super::make_room;
+use crate::{
+    id::{BranchId, RequestId},
+    reply::Rejection,
+    row_lock::TicketId,
+};
+
+/// Up to this many, a scan is faster than an index and needs no memory.
+const SCANNED: usize = 64;
+
+/// What became of a register or check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Request {
+    pub(crate) id: RequestId,
+    /// Digest of what was asked.
+    pub(crate) content: u64,
+    pub(crate) answer: Answer,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    Waiting(TicketId),
+    Registered {
+        branch: BranchId,
+        /// As it was when it was first given: an answer does not change.
+        give_up_ms: u32,
+        keep_open: bool,
+    },
+    LocksFree,
+    Refused(Rejection),
+    /// Taken back; the content may never have been seen.
+    Withdrawn,
+}
+
+/// In order of arrival.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Requests {
+    list: Vec<Request>,
+    /// The positions of those after the first [`SCANNED`]. Boxed, because few transactions have any.
+    later: Option<Box<Positions>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Positions(BTreeMap<RequestId, usize>);
+
+impl Requests {
+    pub(crate) fn push(&mut self, request: Request) {
+        if self.list.len() >= SCANNED {
+            let later = self.later.get_or_insert_default();
+            later.0.entry(request.id).or_insert(self.list.len());
+        }
+        make_room(&mut self.list);
+        self.list.push(request);
+    }
+
+    pub(super) fn by_id(&self, id: RequestId) -> Option<&Request> {
+        self.list.get(self.position(id)?)
+    }
+
+    pub(super) fn by_id_mut(&mut self, id: RequestId) -> Option<&mut Request> {
+        let position = self.position(id)?;
+        self.list.get_mut(position)
+    }
+
+    fn position(&self, id: RequestId) -> Option<usize> {
+        let mut first = self.list.iter().take(SCANNED);
+        first
+            .position(|request| request.id == id)
+            .or_else(|| self.later.as_ref()?.0.get(&id).copied())
+    }
+}
+
+impl core::ops::Deref for Requests {
+    type Target = [Request];
+
+    fn deref(&self) -> &[Request] {
+        &self.list
+    }
+}
+
+impl From<Vec<Request>> for Requests {
+    fn from(list: Vec<Request>) -> Self {
+        let mut requests = Self::default();
+        requests.list.reserve_exact(list.len());
+        list.into_iter().for_each(|request| requests.push(request));
+        requests
+    }
+}

@@ -1,0 +1,199 @@
+//! Reads and writes the records of go-zero and Kratos, through etcd's JSON gateway.
+//!
+//! | framework | key | value |
+//! |---|---|---|
+//! | go-zero | `NAME/LEASE` | `host:port` |
+//! | Kratos | `/microservices/NAME/ID` | JSON with `"endpoints": ["grpc://host:port"]` |
+
+use std::{collections::HashMap, net::SocketAddr, sync::Arc};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use url::Url;
+
+use super::{
+    Registry, Result,
+    remote::{Call, Remote, Response},
+};
+use crate::{
+    clock,
+    dispatch::callbacks::trust::reason,
+    limits::{DTM_URLS_KNOWN, REGISTRY_CACHE, REGISTRY_HEARTBEAT},
+};
+
+pub(crate) struct Etcd {
+    remote: Remote,
+    /// The instances below each prefix, and when they must be read again.
+    cache: Mutex<HashMap<String, (Instant, Arc<[String]>)>>,
+}
+
+/// The name of a service.
+#[derive(Clone, Copy)]
+pub(crate) enum Name<'a> {
+    GoZero(&'a str),
+    Kratos(&'a str),
+}
+
+impl Name<'_> {
+    fn prefix(self) -> String {
+        match self {
+            Self::GoZero(key) => {
+                format!(
+                    "{}/",
+                    percent_encoding::percent_decode_str(key).decode_utf8_lossy()
+                )
+            }
+            Self::Kratos(name) => format!("/microservices/{name}/"),
+        }
+    }
+
+    /// The gRPC address in a record.
+    fn address(self, record: &str) -> Option<String> {
+        if let Self::GoZero(_) = self {
+            return Some(record.to_owned());
+        }
+        let json = serde_json::from_str::<Value>(record).ok()?;
+        let endpoints = json["endpoints"].as_array()?.iter();
+        let mut urls = endpoints.filter_map(|url| Url::parse(url.as_str()?).ok());
+        let grpc = urls.find(|url| url.scheme().starts_with("grpc"))?;
+        Some(grpc.authority().to_owned())
+    }
+}
+
+fn encode(bytes: impl AsRef<[u8]>) -> String {
+    BASE64_STANDARD.encode(bytes)
+}
+
+fn decode(field: &Value) -> Option<String> {
+    String::from_utf8(BASE64_STANDARD.decode(field.as_str()?).ok()?).ok()
+}
+
+impl Etcd {
+    pub(super) fn new(remote: Remote) -> Self {
+        let cache = Mutex::default();
+        Self { remote, cache }
+    }
+
+    /// Whether one of these comma-separated hosts belongs to this cluster.
+    pub(crate) fn is_among(&self, hosts: &str) -> bool {
+        let bare = |host: &str| host.replace("localhost:", "127.0.0.1:");
+        let is_own = |host| self.remote.hosts.iter().any(|own| bare(own) == bare(host));
+        hosts.split(',').any(is_own)
+    }
+
+    /// While etcd is down, the last known instances are returned.
+    pub(crate) async fn instances(&self, name: Name<'_>) -> Result<Arc<[String]>> {
+        let prefix = name.prefix();
+        let known = match self.cache.lock().get_mut(&prefix) {
+            Some((until, known)) if clock::now() < *until => return Ok(Arc::clone(known)),
+            Some((until, known)) => {
+                // Other calls do not wait for this one, and a failure is not repeated immediately.
+                *until = clock::now() + REGISTRY_HEARTBEAT;
+                Some(Arc::clone(known))
+            }
+            None => None,
+        };
+        let found = match self.read(&prefix, name).await {
+            Ok(found) => found,
+            Err(error) => {
+                let reason = format!("{} failed: {}", self.remote.name(), reason(&*error));
+                tracing::warn!(service = prefix, reason, "cannot look up a service");
+                return known.ok_or_else(|| reason.into());
+            }
+        };
+        let mut cache = self.cache.lock();
+        if cache.len() >= DTM_URLS_KNOWN {
+            cache.clear();
+        }
+        cache.insert(prefix, (clock::now() + REGISTRY_CACHE, Arc::clone(&found)));
+        Ok(found)
+    }
+
+    async fn read(&self, prefix: &str, name: Name<'_>) -> Result<Arc<[String]>> {
+        // '0' follows '/'.
+        let end = format!("{}0", &prefix[..prefix.len() - 1]);
+        let range = json!({"key": encode(prefix), "range_end": encode(end), "serializable": true});
+        let found = self.call("kv/range", range).await?;
+        let records = found["kvs"].as_array().into_iter().flatten();
+        let addresses = records.filter_map(|record| {
+            // A deeper key belongs to another service.
+            let key = decode(&record["key"])?;
+            key.strip_prefix(prefix).filter(|id| !id.contains('/'))?;
+            name.address(&decode(&record["value"])?)
+        });
+        Ok(addresses.collect())
+    }
+
+    async fn send(&self, path: &str, body: &Value, token: Option<&str>) -> Result<Response> {
+        let call = Call {
+            method: Method::POST,
+            path: &format!("v3/{path}"),
+            authorization: token,
+            content_type: "application/json",
+            body: body.to_string(),
+        };
+        self.remote.call(&call).await
+    }
+
+    /// Logs in when the token is missing or has expired.
+    async fn call(&self, path: &str, body: Value) -> Result<Value> {
+        let token = self.remote.token.lock().clone();
+        let response = self.send(path, &body, token.as_deref()).await?;
+        let is_refused = matches!(
+            response.0,
+            StatusCode::BAD_REQUEST | StatusCode::UNAUTHORIZED
+        );
+        let Some((name, password)) = is_refused
+            .then(|| self.remote.login())
+            .transpose()?
+            .flatten()
+        else {
+            return response.json();
+        };
+        let login = json!({"name": name, "password": password});
+        let login = self.send("auth/authenticate", &login, None).await?.json()?;
+        let token = login["token"].as_str();
+        *self.remote.token.lock() = token.map(str::to_owned);
+        self.send(path, &body, token).await?.json()
+    }
+}
+
+impl Registry for Etcd {
+    fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    /// In the forms of both frameworks, whose keys do not overlap.
+    async fn register(&self, own: SocketAddr) -> Result<String> {
+        let seconds = 3 * REGISTRY_HEARTBEAT.as_secs();
+        let lease = self.call("lease/grant", json!({"TTL": seconds})).await?;
+        let lease = lease["ID"]
+            .as_str()
+            .ok_or("it granted no lease; is it etcd 3.4 or later?")?;
+        let name = &self.remote.path;
+        let instance = json!({"id": lease, "name": name, "endpoints": [format!("grpc://{own}")]});
+        for (name, value) in [
+            (Name::GoZero(name), own.to_string()),
+            (Name::Kratos(name), instance.to_string()),
+        ] {
+            let key = encode(name.prefix() + lease);
+            let record = json!({"key": key, "value": encode(value), "lease": lease});
+            self.call("kv/put", record).await?;
+        }
+        Ok(lease.to_owned())
+    }
+
+    async fn renew(&self, _: SocketAddr, lease: &str) -> Result<bool> {
+        let renewed = self.call("lease/keepalive", json!({"ID": lease})).await?;
+        Ok(!renewed["result"]["TTL"].is_null())
+    }
+
+    async fn deregister(&self, _: SocketAddr, lease: &str) -> Result {
+        self.call("lease/revoke", json!({"ID": lease}))
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,180 @@
+//! Registers the Seata and DTM listeners where their clients look for them.
+//!
+//! Each registry has its own task, so one that is down delays nothing else.
+
+pub(crate) mod etcd;
+mod eureka;
+mod nacos;
+mod remote;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use tokio::time::{sleep, timeout};
+use tokio_util::{
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
+use tower::BoxError;
+
+use self::{etcd::Etcd, eureka::Eureka, nacos::Nacos, remote::Remote};
+use crate::{
+    Error, ServerConfig,
+    config::settings::setting,
+    dispatch::callbacks::trust::reason,
+    limits::{REGISTRY_HEARTBEAT, REGISTRY_TIMEOUT},
+    telemetry::metrics::Metrics,
+};
+
+type Result<T = (), E = BoxError> = std::result::Result<T, E>;
+
+/// A registry in which a record lasts as long as its heartbeats.
+trait Registry: Send + Sync + 'static {
+    fn remote(&self) -> &Remote;
+    /// Returns the id of the record.
+    fn register(&self, own: SocketAddr) -> impl Future<Output = Result<String>> + Send;
+    /// Returns false if the registry has lost the record.
+    fn renew(&self, own: SocketAddr, id: &str) -> impl Future<Output = Result<bool>> + Send;
+    fn deregister(&self, own: SocketAddr, id: &str) -> impl Future<Output = Result> + Send;
+}
+
+/// The settings `seata_registry` and `dtm_registry`.
+#[derive(Default)]
+pub(crate) struct Registries {
+    nacos: Vec<Arc<Nacos>>,
+    eureka: Vec<Arc<Eureka>>,
+    pub(crate) etcd: Vec<Arc<Etcd>>,
+}
+
+impl Registries {
+    pub(crate) fn read(config: &ServerConfig) -> Result<Self, Error> {
+        let mut all = Self::default();
+        let seata = config
+            .seata_registry
+            .iter()
+            .map(|url| ("seata_registry", url));
+        for (key, url) in seata.chain(config.dtm_registry.iter().map(|url| ("dtm_registry", url))) {
+            // What precedes an @ may be a password.
+            let shown = url.rsplit('@').next().unwrap_or_default();
+            let shown = shown.split('?').next().unwrap_or_default();
+            let added = all.add(config, key, url);
+            added.map_err(|reason| setting(key, &shown, reason))?;
+        }
+        Ok(all)
+    }
+
+    fn add(&mut self, config: &ServerConfig, key: &str, url: &str) -> Result<(), String> {
+        let remote = |parameters| Remote::read(url, parameters, config.saga_callback_ca.as_deref());
+        let seata =
+            |parameters| remote(parameters)?.announcing("seata_listen", config.seata_listen);
+        match (key, url.split([':', '+']).next().unwrap_or_default()) {
+            ("seata_registry", "nacos") => self.nacos.push(Nacos(seata(nacos::PARAMETERS)?).into()),
+            ("seata_registry", "eureka") => {
+                self.eureka.push(Eureka(seata(eureka::PARAMETERS)?).into());
+            }
+            ("dtm_registry", "etcd") => {
+                let mut remote = remote(&[])?;
+                if !remote.path.is_empty() {
+                    let listener = config.dtm_grpc_listen.or(config.dtm_listen);
+                    remote = remote.announcing("dtm_grpc_listen", listener)?;
+                }
+                self.etcd.push(Etcd::new(remote).into());
+            }
+            ("seata_registry", _) => return Err("it must begin with nacos:// or eureka://".into()),
+            _ => return Err("it must begin with etcd://".into()),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn register(&self, metrics: &Arc<Metrics>) -> Registration {
+        let (tasks, leave, abort) = Default::default();
+        let registration = Registration {
+            tasks,
+            leave,
+            abort: CancellationToken::drop_guard(abort),
+        };
+        registration.keep(&self.nacos, metrics);
+        registration.keep(&self.eureka, metrics);
+        registration.keep(&self.etcd, metrics);
+        registration
+    }
+}
+
+/// Keeps the records alive. If it is dropped, they expire.
+pub(crate) struct Registration {
+    tasks: TaskTracker,
+    leave: CancellationToken,
+    abort: DropGuard,
+}
+
+impl Registration {
+    fn keep<R: Registry>(&self, registries: &[Arc<R>], metrics: &Arc<Metrics>) {
+        for registry in registries.iter().filter(|one| one.remote().announces()) {
+            let kept = stay_registered(
+                Arc::clone(registry),
+                Arc::clone(metrics),
+                self.leave.clone(),
+            );
+            let abort = self.abort.token().clone();
+            self.tasks.spawn(abort.run_until_cancelled_owned(kept));
+        }
+    }
+
+    /// Removes the records, so that clients stop choosing this daemon.
+    pub(crate) async fn end(&self) {
+        self.leave.cancel();
+        self.tasks.close();
+        if timeout(REGISTRY_TIMEOUT, self.tasks.wait()).await.is_err() {
+            tracing::warn!("a registry did not respond in time; its record will expire");
+        }
+    }
+}
+
+async fn stay_registered<R: Registry>(
+    registry: Arc<R>,
+    metrics: Arc<Metrics>,
+    leave: CancellationToken,
+) {
+    let (name, mut record, mut problem) = (registry.remote().name(), None, None);
+    while !leave.is_cancelled() {
+        let now = heartbeat(&*registry, &mut record)
+            .await
+            .err()
+            .map(|error| reason(&*error));
+        match &now {
+            Some(reason) if now != problem => {
+                tracing::warn!(registry = name, reason, "cannot register; will retry");
+            }
+            None if problem.is_some() => {
+                tracing::info!(registry = name, "the registry works again")
+            }
+            _ => {}
+        }
+        if now.is_some() {
+            metrics.registration_failures.add();
+        }
+        problem = now;
+        leave.run_until_cancelled(sleep(REGISTRY_HEARTBEAT)).await;
+    }
+    if let Some((own, id)) = record
+        && let Err(error) = registry.deregister(own, &id).await
+    {
+        let reason = reason(&*error);
+        tracing::warn!(
+            registry = name,
+            reason,
+            "cannot deregister; the record will expire"
+        );
+    }
+}
+
+async fn heartbeat(registry: &impl Registry, record: &mut Option<(SocketAddr, String)>) -> Result {
+    if let Some((own, id)) = record
+        && registry.renew(*own, id).await?
+    {
+        return Ok(());
+    }
+    let own = registry.remote().own_address().await?;
+    *record = Some((own, registry.register(own).await?));
+    tracing::info!(registry = registry.remote().name(), address = %own, "registered");
+    Ok(())
+}

@@ -1,0 +1,230 @@
+//! The URL of a registry, and HTTP requests to its hosts.
+
+use std::{
+    collections::HashMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::Path,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use bytes::Bytes;
+use http::{Method, Request, StatusCode, header, uri::Authority};
+use http_body_util::{BodyExt as _, Full, Limited};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::{
+    net::{UdpSocket, lookup_host},
+    time::timeout,
+};
+use url::form_urlencoded;
+
+use super::Result;
+use crate::{
+    config::read_text,
+    dispatch::callbacks::{Trust, http as client, trust::reason},
+    limits::{MESSAGE_BYTES, REGISTRY_TIMEOUT},
+};
+
+const COMMON_PARAMETERS: &[&str] = &["address", "username", "password_file"];
+
+/// `KIND[+https]://HOST:PORT[,HOST:PORT…][/PATH][?NAME=VALUE…]`
+pub(super) struct Remote {
+    kind: String,
+    has_tls: bool,
+    pub(super) hosts: Vec<String>,
+    /// Without slashes at its ends.
+    pub(super) path: String,
+    parameters: HashMap<String, String>,
+    /// The listener to register, if any.
+    listener: Option<SocketAddr>,
+    client: client::Client,
+    /// The host that responded last.
+    current: AtomicUsize,
+    /// From the last login.
+    pub(super) token: Mutex<Option<String>>,
+}
+
+/// A request, without its host.
+pub(super) struct Call<'a> {
+    pub(super) method: Method,
+    pub(super) path: &'a str,
+    pub(super) authorization: Option<&'a str>,
+    pub(super) content_type: &'static str,
+    pub(super) body: String,
+}
+
+pub(super) struct Response(pub(super) StatusCode, Bytes);
+
+impl Response {
+    /// The body of a successful response, or null if it is not JSON.
+    pub(super) fn json(self) -> Result<Value> {
+        if !self.0.is_success() {
+            let text = String::from_utf8_lossy(&self.1);
+            return Err(format!("it returned {}: {:.200}", self.0, text.trim()).into());
+        }
+        Ok(serde_json::from_slice(&self.1).unwrap_or_default())
+    }
+}
+
+impl Remote {
+    pub(super) fn read(url: &str, known: &[&str], ca: Option<&Path>) -> Result<Self, String> {
+        let (scheme, rest) = url.split_once("://").ok_or("it is not a URL")?;
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
+        if hosts.contains('@') {
+            return Err(
+                "it must not contain a login; add ?username=NAME&password_file=PATH".into(),
+            );
+        }
+        let has_port = |host: &str| {
+            host.parse::<Authority>()
+                .is_ok_and(|at| at.port().is_some())
+        };
+        if !hosts.split(',').all(has_port) {
+            return Err("each host must have the form HOST:PORT".into());
+        }
+        let parameters: HashMap<_, _> = form_urlencoded::parse(query.as_bytes())
+            .into_owned()
+            .collect();
+        let known = [known, COMMON_PARAMETERS].concat();
+        if let Some(name) = parameters
+            .keys()
+            .find(|name| !known.contains(&name.as_str()))
+        {
+            return Err(format!(
+                "it has no parameter {name:?}; use {}",
+                known.join(", ")
+            ));
+        }
+        let kind = scheme.trim_end_matches("+https");
+        if kind.contains('+') {
+            return Err("only +https can follow the kind of registry".into());
+        }
+        let remote = Self {
+            kind: kind.to_owned(),
+            has_tls: kind != scheme,
+            hosts: hosts.split(',').map(str::to_owned).collect(),
+            path: path.trim_matches('/').to_owned(),
+            parameters,
+            listener: None,
+            client: client::client(Trust::read(kind != scheme, ca)?.http()),
+            current: AtomicUsize::new(0),
+            token: Mutex::default(),
+        };
+        remote.login()?;
+        Ok(remote)
+    }
+
+    /// Refuses an address that the registry's clients could not reach.
+    pub(super) fn announcing(
+        mut self,
+        key: &str,
+        listener: Option<SocketAddr>,
+    ) -> Result<Self, String> {
+        let mut listener = listener.ok_or(format!("there is nothing to register; set {key}"))?;
+        let is_local = |host: &String| {
+            host.starts_with("localhost:")
+                || host
+                    .parse::<SocketAddr>()
+                    .is_ok_and(|at| at.ip().is_loopback())
+        };
+        if let Some(address) = self.parameters.get("address") {
+            let with_port = |ip: IpAddr| SocketAddr::new(ip, listener.port());
+            let address = address.parse().or_else(|_| address.parse().map(with_port));
+            listener =
+                address.map_err(|_| "address must be an IP address, optionally with a port")?;
+        } else if listener.ip().is_loopback() && !self.hosts.iter().all(is_local) {
+            return Err(format!(
+                "other hosts cannot reach {listener}; change {key}, or add ?address=IP"
+            ));
+        }
+        self.listener = Some(listener);
+        Ok(self)
+    }
+
+    pub(super) fn announces(&self) -> bool {
+        self.listener.is_some()
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("{}://{}", self.kind, self.hosts.join(","))
+    }
+
+    pub(super) fn parameter<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+        self.parameters.get(name).map_or(default, String::as_str)
+    }
+
+    /// The file is read for each login, so the password can be rotated.
+    pub(super) fn login(&self) -> Result<Option<(&str, String)>, String> {
+        match ["username", "password_file"].map(|name| self.parameters.get(name)) {
+            [None, None] => Ok(None),
+            [Some(user), Some(file)] => {
+                let text = read_text(file.as_ref());
+                let text = text.map_err(|why| format!("the file {file} cannot be read: {why}"))?;
+                Ok(Some((user, text.trim_end_matches(['\r', '\n']).to_owned())))
+            }
+            _ => Err("username and password_file must be given together".into()),
+        }
+    }
+
+    /// For a listener on all interfaces, this is the address from which the registry is reached.
+    pub(super) async fn own_address(&self) -> Result<SocketAddr> {
+        let listener = self.listener.ok_or("there is no listener")?;
+        if !listener.ip().is_unspecified() {
+            return Ok(listener);
+        }
+        for host in &self.hosts {
+            let found = lookup_host(host).await.into_iter().flatten();
+            for registry in found.filter(|at| at.is_ipv4() || listener.is_ipv6()) {
+                let any: IpAddr = match registry {
+                    SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+                    SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+                };
+                // This only selects a route. Nothing is sent.
+                let socket = UdpSocket::bind((any, 0)).await?;
+                if socket.connect(registry).await.is_ok() {
+                    return Ok(SocketAddr::new(socket.local_addr()?.ip(), listener.port()));
+                }
+            }
+        }
+        Err("its hosts cannot be resolved or have no route".into())
+    }
+
+    /// Tries the hosts in turn until one responds without a server error.
+    pub(super) async fn call(&self, call: &Call<'_>) -> Result<Response> {
+        let mut last = Err("it has no hosts".into());
+        let first = self.current.load(Relaxed);
+        for index in (first..first + self.hosts.len()).map(|n| n % self.hosts.len()) {
+            let host = &self.hosts[index];
+            last = match timeout(REGISTRY_TIMEOUT, self.send(host, call)).await {
+                Ok(Ok(response)) if !response.0.is_server_error() => {
+                    self.current.store(index, Relaxed);
+                    return Ok(response);
+                }
+                Ok(Ok(response)) => Ok(response),
+                Ok(Err(error)) => {
+                    Err(format!("{host} cannot be reached: {}", reason(&*error)).into())
+                }
+                Err(_) => Err(format!("{host} did not respond within {REGISTRY_TIMEOUT:?}").into()),
+            };
+        }
+        last
+    }
+
+    async fn send(&self, host: &str, call: &Call<'_>) -> Result<Response> {
+        let scheme = if self.has_tls { "https" } else { "http" };
+        let mut request = Request::builder()
+            .method(&call.method)
+            .uri(format!("{scheme}://{host}/{}", call.path))
+            .header(header::ACCEPT, "application/json")
+            .header(header::CONTENT_TYPE, call.content_type)
+            .header(header::CONTENT_LENGTH, call.body.len());
+        if let Some(value) = call.authorization {
+            request = request.header(header::AUTHORIZATION, value);
+        }
+        let request = request.body(Full::from(call.body.clone()))?;
+        let (head, body) = self.client.request(request).await?.into_parts();
+        let body = Limited::new(body, MESSAGE_BYTES).collect().await?;
+        Ok(Response(head.status, body.to_bytes()))
+    }
+}

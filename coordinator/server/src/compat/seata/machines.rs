@@ -1,0 +1,263 @@
+//! Seata's state machine sagas. The engine in the application runs the states and their compensations.
+//! The coordinator only makes it resume after a failure or a timeout.
+//!
+//! The engine can switch between compensating and going forward, but a decision is final. So a machine
+//! is an undecided transaction with a single step, which lasts until the engine reports an outcome.
+//! Each attempt of the step asks the engine to continue in its current direction.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use accede_core::{
+    Action, AmendKeyed, BeginKeyed, BranchId, Command, FinishBranch, Keyed, OnTrouble, Order,
+    Outcome, Payload, RollBack, RollBackReason, State, StepPlan, Transaction, Xid,
+    limits::{MAX_TIMEOUT_MS, NO_TIMEOUT_MS},
+};
+use accede_proto::v1;
+use accede_seata::{self as seata, BranchStatus, BranchType, Finished, GlobalStatus};
+use tokio::time::sleep;
+
+use super::{Peer, orders::failed, resources::named, xid, xid_text};
+use crate::{
+    context::ServerContext,
+    pipeline::{queue::Job, reply_to::ReplyTo},
+    wire::{convert::Checked, refusal},
+};
+
+/// The engine puts this before the name of a machine.
+pub(super) const NAME_PREFIX: &str = "$Saga_";
+const STEP: BranchId = BranchId(1);
+/// The rollback reason that tells that the engine has nothing left to undo.
+const COMPENSATED: &str = "the state machine failed, and its engine has compensated it";
+
+/// What is logged about a machine, in the options of its transaction.
+#[derive(Clone, Copy)]
+struct Machine {
+    /// `Begin` until the engine asks for recovery.
+    status: GlobalStatus,
+    is_plain: bool,
+    timeout_ms: u32,
+}
+
+impl Machine {
+    fn of(transaction: &Transaction) -> Option<Self> {
+        let keyed = transaction.keyed().filter(|_| is_machine(transaction))?;
+        let [status, is_plain, timeout @ ..] = &keyed.options[..] else {
+            return None;
+        };
+        Some(Self {
+            status: GlobalStatus::reported(*status),
+            is_plain: *is_plain == 1,
+            timeout_ms: u32::from_be_bytes(timeout.try_into().ok()?),
+        })
+    }
+
+    fn options(self) -> Payload {
+        let head = [self.status as u8, self.is_plain.into()];
+        [&head[..], &self.timeout_ms.to_be_bytes()].concat()[..].into()
+    }
+
+    fn turned(self, xid: Xid, status: GlobalStatus) -> Command {
+        Command::AmendKeyed(AmendKeyed {
+            xid,
+            options: Self { status, ..self }.options(),
+            in_turn: false,
+        })
+    }
+}
+
+pub(crate) fn is_machine(transaction: &Transaction) -> bool {
+    transaction.keyed().is_some() && transaction.name().starts_with(NAME_PREFIX)
+}
+
+fn compensated(xid: Xid) -> Command {
+    let detail = COMPENSATED.to_owned();
+    Command::RollBack(RollBack { xid, detail })
+}
+
+/// Passes an order for a machine's step on to its engine, once the engine needs it.
+pub(crate) fn open(hub: &Arc<ServerContext>, order: Order) {
+    let shown = String::new();
+    hub.callbacks
+        .start(hub, order, shown, |hub, order| async move {
+            let Some(wait) = wait_before(&hub, &order) else {
+                return Outcome::Finished;
+            };
+            sleep(wait).await;
+            {
+                // With the state locked, whatever supersedes this order is carried out afterwards.
+                let state = hub.state.read();
+                let step = state.transaction(order.xid).and_then(|t| t.branch(STEP));
+                let is_current = step.is_some_and(|step| {
+                    (step.attempt(), step.action()) == (order.attempt, order.action)
+                        && step.next_attempt_at().is_none()
+                        && !step.status().is_over()
+                });
+                if is_current {
+                    hub.orders.open(Order::clone(&order), None, None, 0);
+                }
+            }
+            // The connection logs the outcome, and the next order or the end aborts this task.
+            pending().await
+        });
+}
+
+/// `None`: the engine need not be asked.
+fn wait_before(hub: &ServerContext, order: &Order) -> Option<Duration> {
+    let state = hub.state.read();
+    let transaction = state.transaction(order.xid)?;
+    let machine = Machine::of(transaction)?;
+    let age = transaction.after(hub.clock.at()).ms();
+    match (order.action, transaction.reason()) {
+        (Action::Accept, _) => None,
+        (_, Some(RollBackReason::Requested(detail))) if detail == COMPENSATED => None,
+        (Action::Run, _) if machine.status == GlobalStatus::Begin => Some(Duration::from_millis(
+            u64::from(machine.timeout_ms).saturating_sub(age),
+        )),
+        _ => Some(Duration::ZERO),
+    }
+}
+
+/// The message for an order. The engine recovers forward only from a status that names a timeout.
+pub(super) fn order(state: &State, order: &v1::Order, resource: String) -> Option<seata::Order> {
+    let machine = Machine::of(state.transaction(Xid::new(order.xid)?)?)?;
+    let status = match (order.action(), machine.status) {
+        (v1::Action::Run, GlobalStatus::Begin) => GlobalStatus::TimeoutRollbacking,
+        (v1::Action::Run, status) => status,
+        _ => GlobalStatus::Rollbacking,
+    };
+    Some(seata::Order {
+        commits: status == GlobalStatus::CommitRetrying,
+        xid: xid_text(order.xid, machine.is_plain),
+        branch: (-1_i64).cast_unsigned(),
+        kind: BranchType::StateMachine,
+        resource,
+        data: format!("{status:?}").into(),
+    })
+}
+
+impl Peer {
+    pub(super) async fn begin_machine(
+        &self,
+        name: String,
+        timeout_ms: u32,
+        is_plain: bool,
+    ) -> Checked<Xid> {
+        let machine = Machine {
+            status: GlobalStatus::Begin,
+            is_plain,
+            timeout_ms,
+        };
+        let engine = format!("{}#{}", self.application, self.group);
+        let step = StepPlan {
+            name: "state machine".into(),
+            resource: named(&self.application, &engine).name.into(),
+            callback: true,
+            input: Payload::default(),
+            after: Vec::new(),
+            attempt_timeout_ms: MAX_TIMEOUT_MS,
+            on_trouble: OnTrouble::Forward,
+        };
+        let begin = |process, xid| {
+            let begin = BeginKeyed {
+                process,
+                xid,
+                name: name.into(),
+                timeout_ms: NO_TIMEOUT_MS,
+                keyed: Keyed {
+                    // No gid of DTM contains a semicolon.
+                    key: format!(";{xid}").into(),
+                    content: 0,
+                    options: machine.options(),
+                    in_turn: false,
+                },
+                branches: Vec::new(),
+                plan: Some(vec![step]),
+            };
+            Ok(Command::BeginKeyed(begin.into()))
+        };
+        self.worker.begin_by(begin).await
+    }
+
+    /// The engine uses the id as a key in its own tables. No order ever names it.
+    pub(super) fn register_state(&self, text: &str) -> Checked<u64> {
+        let (xid, state) = (xid(text)?, self.hub.state.read());
+        if state.transaction(xid).is_some_and(|t| !is_machine(t)) {
+            return Err(refusal::invalid(format!(
+                "transaction {xid} was not begun by the state machine engine, so a rollback would \
+                 not compensate this state; start the machine outside of the transaction"
+            ))
+            .into());
+        }
+        Ok(rand::random_range(1..=i64::MAX.unsigned_abs()))
+    }
+
+    pub(super) async fn report_machine(
+        &self,
+        text: &str,
+        status: GlobalStatus,
+    ) -> Checked<GlobalStatus> {
+        let xid = xid(text)?;
+        let read = move |state: &State| {
+            let transaction = state.transaction(xid).filter(|t| t.decision().is_none())?;
+            let attempt = transaction.branch(STEP)?.attempt();
+            Some((Machine::of(transaction)?, attempt, state.epoch()))
+        };
+        let Some((machine, attempt, epoch)) = read(&self.hub.state.read()) else {
+            return Ok(status);
+        };
+        let finish = |outcome| {
+            Command::FinishBranch(FinishBranch {
+                xid,
+                branch: STEP,
+                attempt,
+                epoch,
+                outcome,
+            })
+        };
+        let commands = match status {
+            GlobalStatus::Committed => vec![finish(Outcome::Ran(Payload::default()))],
+            GlobalStatus::Rollbacked | GlobalStatus::Finished => vec![compensated(xid)],
+            _ => {
+                let reason = format!("{} reported {status:?}; see its log", self.name);
+                vec![machine.turned(xid, status), finish(failed(reason))]
+            }
+        };
+        for command in commands {
+            let logged = self.hub.ask(command).await;
+            logged.map_err(|trouble| refusal::of_trouble(&trouble))?;
+        }
+        Ok(status)
+    }
+
+    pub(super) fn machine_answered(&self, order: &v1::Order, answer: &Finished) {
+        let known = Xid::new(order.xid)
+            .and_then(|xid| Some((xid, Machine::of(self.hub.state.read().transaction(xid)?)?)));
+        let Some((xid, machine)) = known else { return };
+        let log = |command| {
+            self.hub
+                .intake
+                .submit([Job::Command(command, ReplyTo::Nobody)])
+        };
+        let status = answer.failure.is_none().then_some(answer.status);
+        let goes_forward = machine.status == GlobalStatus::CommitRetrying;
+        let next = match (order.action(), status) {
+            (v1::Action::Run, Some(BranchStatus::Committed)) => {
+                return self.tell(order, Outcome::Ran(Payload::default()));
+            }
+            (v1::Action::Run, Some(BranchStatus::RolledBack | BranchStatus::PhaseOneFailed)) => {
+                return log(compensated(xid));
+            }
+            (_, Some(BranchStatus::RolledBack)) => return self.tell(order, Outcome::Finished),
+            (v1::Action::Run, Some(BranchStatus::RetryCommit)) if !goes_forward => {
+                log(machine.turned(xid, GlobalStatus::CommitRetrying));
+                "will resume the state machine after its timeout"
+            }
+            (v1::Action::Run, Some(BranchStatus::RetryRollback)) if goes_forward => {
+                log(machine.turned(xid, GlobalStatus::RollbackRetrying));
+                "could not compensate the state machine; see its log"
+            }
+            _ => "could not finish the state machine; see its log",
+        };
+        self.tell(order, failed(format!("{} {next}", self.name)));
+    }
+}

@@ -1,0 +1,144 @@
+//! Seata's Java client finds the daemon in a registry that requires a login.
+
+use accede_test_servers::postgres;
+use accede_tests::eventually;
+use anyhow::{Result, ensure};
+
+use super::java::{self, TABLES};
+use crate::{SOON, fixture::Fixture, sql::sql};
+
+const PASSWORD: &str = "s3cret-Pw";
+
+/// `start` starts an empty registry, and `lists` returns what it says about Seata's servers.
+async fn story<Server>(
+    url: &str,
+    of_client: &str,
+    start: impl AsyncFn() -> Result<Server>,
+    lists: impl AsyncFn() -> Option<String>,
+) -> Result<()> {
+    let (mut ground, database) = (Fixture::new().await?, postgres::database().await);
+    sql(&database, TABLES).await?;
+    let file = ground.folder.path().join("password");
+    std::fs::write(&file, "wrong\n")?;
+    let url = format!("{url}&username=ann&password_file={}", file.display());
+    // It starts and serves although the registry is down.
+    ground.restart_with(&[["--seata-registry", &url]]).await?;
+    ground.until_logged("cannot be reached", 1).await?;
+    let registry = start().await?;
+    ground.until_logged("it returned 40", 1).await?;
+    std::fs::write(&file, format!("{PASSWORD}\r\n"))?;
+
+    let port = ground.door.rsplit(':').next().unwrap().to_owned();
+    let until_listed = async |wanted| {
+        eventually("the record changes", SOON, async || {
+            (lists().await?.contains(&port) == wanted).then_some(())
+        })
+        .await
+    };
+    until_listed(true).await?;
+    let urls = [database.clone(), database];
+    let variables = [("REGISTRY", of_client)];
+    let mut front = java::start_with("2.6.0-registry", &ground, &urls, &variables).await?;
+    let xid = front
+        .does(&["order", "at UPDATE stock SET n = 1", "return"])
+        .await?;
+    ground.until(&xid, "has committed").await?;
+    drop((front, registry));
+
+    let _registry = start().await?;
+    until_listed(true).await?;
+    ensure!(!ground.daemon.as_ref().unwrap().output().contains(PASSWORD));
+    ground.stop().await?;
+    // Before it could have expired.
+    ensure!(lists().await.is_some_and(|list| !list.contains(&port)));
+    Ok(())
+}
+
+mod on_java {
+    use super::*;
+    use crate::{
+        fixture::free_address,
+        program::{self, Program},
+    };
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn in_eureka() -> Result<()> {
+        let (built, address) = (program::build("seata", "eureka").await?, free_address());
+        let properties = [
+            "server.address=127.0.0.1",
+            &format!("server.port={}", address.rsplit(':').next().unwrap()),
+            "spring.security.user.name=ann",
+            &format!("spring.security.user.password={PASSWORD}"),
+            "eureka.client.register-with-eureka=false",
+            "eureka.client.fetch-registry=false",
+            &format!("eureka.client.service-url.defaultZone=http://{address}/eureka/"),
+            "eureka.instance.hostname=127.0.0.1",
+            "eureka.server.use-read-only-response-cache=false",
+            "eureka.server.wait-time-in-ms-when-sync-empty=0",
+            "logging.level.root=warn",
+        ]
+        .map(|property| format!("--{property}"));
+        let start =
+            async || Program::start(program::java(&built, "EurekaServer").args(&properties)).await;
+        let base = format!("http://ann:{PASSWORD}@{address}/eureka");
+        let lists = async || {
+            let response = reqwest::get(format!("{base}/apps")).await.ok()?;
+            let text = response.error_for_status().ok()?.text().await.ok()?;
+            Some(text.lines().filter(|line| line.contains("<port")).collect())
+        };
+        // The first host is down.
+        let url = format!("eureka://{},{address}?application=east", free_address());
+        let of_client = format!("type = eureka, eureka.serviceUrl = {base:?}");
+        story(&url, &of_client, start, lists).await
+    }
+}
+
+/// Nacos's own server is in no package registry. This is another implementation of its API.
+mod on_rnacos {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::{fixture::free_address, program};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn in_nacos() -> Result<()> {
+        let (address, grpc) = (free_address(), free_address());
+        let port = |address: &str| address.rsplit(':').next().unwrap().parse::<u16>().unwrap();
+        let http = reqwest::Client::new();
+        let lists = async || {
+            let login = http.post(format!("http://{address}/nacos/v1/auth/login"));
+            let login = login.header("content-type", "application/x-www-form-urlencoded");
+            let login = login.body(format!("username=ann&password={PASSWORD}"));
+            let login: Value = login.send().await.ok()?.json().await.ok()?;
+            let list = http.get(format!(
+                "http://{address}/nacos/v1/ns/instance/list?serviceName=TX@@seata-server\
+                 &namespaceId=prod&clusters=east&healthyOnly=true&accessToken={}",
+                login["accessToken"].as_str()?
+            ));
+            let list: Value = list.send().await.ok()?.json().await.ok()?;
+            let hosts = list["hosts"].as_array()?.iter();
+            Some(hosts.map(|host| format!("{} ", host["port"])).collect())
+        };
+        let start = async || {
+            let data = tempfile::tempdir()?;
+            let mut server = program::server("rnacos");
+            server.current_dir(&data).env("HOME", data.path()).envs([
+                ("RNACOS_SDK_HOST", "127.0.0.1"),
+                ("RNACOS_HTTP_PORT", &port(&address).to_string()),
+                ("RNACOS_GRPC_PORT", &port(&grpc).to_string()),
+                ("RNACOS_HTTP_CONSOLE_PORT", "0"),
+                ("RNACOS_HTTP_WORKERS", "1"),
+                ("RNACOS_ENABLE_OPEN_API_AUTH", "true"),
+                ("RNACOS_INIT_ADMIN_USERNAME", "ann"),
+                ("RNACOS_INIT_ADMIN_PASSWORD", PASSWORD),
+            ]);
+            Ok((server.spawn()?, data))
+        };
+        let url = format!("nacos://{address}?namespace=prod&group=TX&cluster=east");
+        let of_client = format!(
+            "type = nacos, nacos {{ serverAddr = {address:?}, namespace = prod, group = TX, \
+             username = ann, password = {PASSWORD:?} }}"
+        );
+        story(&url, &of_client, start, lists).await
+    }
+}
