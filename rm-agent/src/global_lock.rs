@@ -26,7 +26,7 @@ tokio::task_local! {
 /// else, plain reads can see changes that may still be undone.
 ///
 /// ```no_run
-/// # async fn example(pool: accede_rm_agent::AtPool) -> Result<(), sqlx::Error> {
+/// # async fn example(pool: accede_rm_agent::postgres::AtPool) -> Result<(), sqlx::Error> {
 /// use accede_rm_agent::global_lock;
 ///
 /// // The customer sees a count that no rollback can undo.

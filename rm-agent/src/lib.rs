@@ -48,6 +48,8 @@ pub use agent::{
 pub use at::lock_name::describe_row_lock;
 pub use error::{Error, is_retryable};
 pub use global_lock::{global_lock, global_lock_within};
+#[doc(no_inline)]
+pub use postgres::*;
 pub use registrar::{
     ColumnDelta, EscrowLock, LockKey, RefusalCode, Refused, Registered, Registrar, Registration,
     RowCheck,
@@ -56,10 +58,6 @@ pub use registrar::{
 /// application's own `Cargo.toml`, so depend on the same version there.
 #[doc(no_inline)]
 pub use sqlx;
-pub use store::postgres::{
-    AtConnection, AtPool, AtPoolBuilder, AtSavepoint, AtTransaction, FencedTransaction,
-    XaConnection, XaPool, XaTransaction,
-};
 pub use store::tables::lease::Lease;
 
 /// The code of docs/guides/xa.md is compiled.
@@ -72,28 +70,37 @@ struct XaPage;
 #[doc = include_str!("../../docs/guides/locks.md")]
 struct LocksPage;
 
-/// AT and XA on MariaDB and MySQL: the counterparts of the PostgreSQL types at the crate root.
+/// AT and XA on PostgreSQL. These types are also available at the crate root.
+pub mod postgres {
+    pub use crate::store::postgres::{
+        AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
+        FencedTransaction, XaConnection, XaPool, XaTransaction,
+    };
+}
+
+/// AT and XA on MariaDB and MySQL.
 pub mod mariadb {
     pub use crate::store::mariadb::{
-        AtConnection, AtPool, AtPoolBuilder, AtSavepoint, AtTransaction, FencedTransaction,
-        XaConnection, XaPool, XaTransaction,
+        AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
+        FencedTransaction, XaConnection, XaPool, XaTransaction,
     };
 }
 
 #[doc(no_inline)]
 pub use mariadb as mysql;
 
-/// AT on SQLite: the counterparts of the PostgreSQL types at the crate root.
+/// AT on SQLite.
 pub mod sqlite {
     pub use crate::store::sqlite::{
-        AtConnection, AtPool, AtPoolBuilder, AtSavepoint, AtTransaction, FencedTransaction,
+        AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
+        FencedTransaction,
     };
 }
 
 /// The same types, generic over the database: [`AtPool`] is `any::AtPool<sqlx::Postgres>`.
 pub mod any {
     pub use crate::store::{
-        AtConnection, AtPool, AtPoolBuilder, AtSavepoint, AtTransaction, FencedTransaction,
-        XaConnection, XaPool, XaTransaction,
+        AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
+        FencedTransaction, XaConnection, XaPool, XaTransaction,
     };
 }

@@ -49,6 +49,7 @@ area_client() {
     suite proto/link:lib
     suite proto/link:propagation
     suite proto/link:session
+    suite proto/actix-web:lib
     suite tm-client:lib
     suite tm-client:client
     suite tm-client/macros:lib
@@ -60,6 +61,8 @@ area_agent() {
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
     suite rm-agent/testkit:testkit
+    suite rm-agent/sea-orm:entities
+    suite examples/sea-orm:sea-orm-example
     suite proxy:lib
     suite proxy/wire:lib
 }
@@ -116,6 +119,7 @@ area_databases() {
     read -ra scenarios <<<"$(short_scenarios)"
     ACCEDE_TEST_SERVER=mysql suite rm-agent:lib mariadb:: --skip galera::
     suite rm-agent:lib galera:: bouncer::
+    ACCEDE_TEST_SERVER=mysql suite rm-agent/sea-orm:entities on_mariadb
     suite tests/system:proxy bouncer::
     suite tests/system:system bouncer::
     if $long; then

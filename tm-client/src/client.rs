@@ -166,9 +166,15 @@ impl TransactionClientBuilder {
     }
 
     /// Sets how long a rollback is retried. Defaults to [`limits::ROLL_BACK_PATIENCE`].
-    pub fn roll_back_patience(mut self, patience: Duration) -> Self {
+    pub fn rollback_patience(mut self, patience: Duration) -> Self {
         self.patience.roll_back = patience;
         self
+    }
+
+    /// The earlier name of [`rollback_patience`](Self::rollback_patience).
+    #[doc(hidden)]
+    pub fn roll_back_patience(self, patience: Duration) -> Self {
+        self.rollback_patience(patience)
     }
 
     /// Sets how long `outcome` waits for a response. Defaults to [`limits::OUTCOME_PATIENCE`].

@@ -53,7 +53,7 @@
 //! # async fn example(transactions: TransactionClient) -> Result<(), accede_tm_client::Error> {
 //! let transaction = transactions.begin(Options::new("place-order")).await?;
 //! if let Err(reason) = transaction.scope(work()).await {
-//!     transaction.roll_back(reason).await?;
+//!     transaction.rollback(reason).await?;
 //!     return Ok(());
 //! }
 //! match transaction.commit().await {

@@ -19,7 +19,7 @@ use crate::{
 
 /// A transaction that this process began and must end.
 ///
-/// End it with [`commit`](Self::commit) or [`roll_back`](Self::roll_back). If an early return, a
+/// End it with [`commit`](Self::commit) or [`rollback`](Self::rollback). If an early return, a
 /// panic or a canceled future drops it first, the client attempts a rollback in the background. If
 /// that fails, the transaction rolls back at its timeout. Rows can therefore stay locked slightly
 /// longer than after an awaited rollback.
@@ -198,7 +198,7 @@ impl GlobalTransaction {
     /// # Errors
     /// See [`RollBackError`]. Unless the error is [`RollBackError::Committed`], the transaction
     /// rolls back at its timeout.
-    pub async fn roll_back(
+    pub async fn rollback(
         mut self,
         reason: impl Into<String>,
     ) -> Result<RolledBack, RollBackError> {
@@ -206,6 +206,12 @@ impl GlobalTransaction {
         let result = self.ask_to_roll_back(reason.into()).await;
         self.ended(|| Ended::of_roll_back(self.xid(), &result));
         result
+    }
+
+    /// The earlier name of [`rollback`](Self::rollback).
+    #[doc(hidden)]
+    pub async fn roll_back(self, reason: impl Into<String>) -> Result<RolledBack, RollBackError> {
+        self.rollback(reason).await
     }
 
     async fn ask_to_roll_back(&self, reason: String) -> Result<RolledBack, RollBackError> {

@@ -90,7 +90,7 @@ async fn main() -> anyhow::Result<()> {
     let agent = RmAgent::builder("booking")
         .coordinator(COORDINATOR)
         .sqlite("booking", &database)
-        .require_transactions()
+        .require_transaction()
         .start()
         .await?;
     let app = App {

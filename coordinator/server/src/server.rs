@@ -206,6 +206,12 @@ impl Server {
         self.hub.log.cluster_id()
     }
 
+    /// The work that is unfinished at the moment.
+    #[must_use]
+    pub fn left(&self) -> Left {
+        Left::of(&self.hub.state.read().counts())
+    }
+
     /// Waits until the daemon fails, which may be never.
     ///
     /// After a failure, nothing more is acknowledged. The caller should print the error and exit.

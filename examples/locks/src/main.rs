@@ -4,7 +4,7 @@
 
 use std::{io::Write as _, process::Stdio, time::Duration};
 
-use accede_rm_agent::{AtPool, RmAgent};
+use accede_rm_agent::{RmAgent, postgres::AtPool};
 use accede_tm_client::{Options, TransactionClient};
 use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, Subcommand};
@@ -63,7 +63,7 @@ async fn main() -> Result<()> {
     let args = Args::parse();
     let agent = RmAgent::builder("month-end").coordinator(&args.coordinator);
     let agent = agent.postgres("books", &args.database).start().await?;
-    let books = agent.pool("books")?;
+    let books = agent.postgres_pool("books")?;
     if !args.sleeper {
         return tell(&args, &books).await;
     }

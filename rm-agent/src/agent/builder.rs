@@ -141,13 +141,19 @@ impl RmAgentBuilder {
     /// (`postgres://user:password@host:port/database`). The name must be the same in all services
     /// that use the database.
     pub fn postgres(self, resource: &str, url: &str) -> Self {
-        self.pool(resource, AtPool::builder(url))
+        self.postgres_pool(resource, AtPool::builder(url))
     }
 
     /// Adds a PostgreSQL database with custom pool settings, and sets the pool's resource name.
-    pub fn pool(mut self, resource: &str, pool: AtPoolBuilder) -> Self {
+    pub fn postgres_pool(mut self, resource: &str, pool: AtPoolBuilder) -> Self {
         self.databases.push((resource.to_owned(), Box::new(pool)));
         self
+    }
+
+    /// The earlier name of [`postgres_pool`](Self::postgres_pool).
+    #[doc(hidden)]
+    pub fn pool(self, resource: &str, pool: AtPoolBuilder) -> Self {
+        self.postgres_pool(resource, pool)
     }
 
     /// Adds a MariaDB or MySQL database by its resource name and URL
@@ -281,9 +287,15 @@ impl RmAgentBuilder {
 
     /// Makes all of this agent's databases refuse writes outside a global transaction; see
     /// [`AtPoolBuilder::require_transaction`]. Recommended.
-    pub fn require_transactions(mut self) -> Self {
+    pub fn require_transaction(mut self) -> Self {
         self.requires_transactions = true;
         self
+    }
+
+    /// The earlier name of [`require_transaction`](Self::require_transaction).
+    #[doc(hidden)]
+    pub fn require_transactions(self) -> Self {
+        self.require_transaction()
     }
 
     /// Sets the agent's limits and timeouts.

@@ -54,7 +54,7 @@ pub(super) trait Database: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>>;
 
     /// Durably undoes those of these branches that need neither patience nor explanations, in one
-    /// local transaction, and says which. The others are [rolled back](Self::roll_back) one by
+    /// local transaction, and says which. The others are [rolled back](Self::rollback) one by
     /// one, as are all of them after an error.
     fn roll_back_together<'a>(
         &'a self,

@@ -58,7 +58,7 @@ use running::Running;
 ///     .postgres("stock-db", "postgres://stock@127.0.0.1/stock")
 ///     .start()
 ///     .await?;
-/// let pool = agent.pool("stock-db")?;
+/// let pool = agent.postgres_pool("stock-db")?;
 /// // … serve …
 /// agent.shutdown().await;
 /// # Ok(())
@@ -98,8 +98,14 @@ impl RmAgent {
     ///
     /// # Errors
     /// [`Error::Configuration`] if the agent has no such database.
-    pub fn pool(&self, resource: &str) -> Result<AtPool, Error> {
+    pub fn postgres_pool(&self, resource: &str) -> Result<AtPool, Error> {
         self.inner.pools.get(resource)
+    }
+
+    /// The earlier name of [`postgres_pool`](Self::postgres_pool).
+    #[doc(hidden)]
+    pub fn pool(&self, resource: &str) -> Result<AtPool, Error> {
+        self.postgres_pool(resource)
     }
 
     /// Returns the pool of the MariaDB or MySQL database with this resource name.

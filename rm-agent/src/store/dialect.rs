@@ -19,6 +19,7 @@ use super::{
     transaction::{
         AtConnection,
         branch::Branch,
+        modes::Modes,
         outcome::{NotCommitted, Outcome},
         statement::Statement,
     },
@@ -284,6 +285,11 @@ pub(super) trait Dialect: Lendable + Driver {
         kind: Kind,
     ) -> BoxFuture<'_, Result<Straight<'_, Self>, sqlx::Error>>;
 
+    /// Whether a statement outside of any global transaction needs a local one all the same.
+    fn needs_transaction(_: &AtPool<Self>, _: &Statement<Self>) -> bool {
+        false
+    }
+
     // --- a local transaction
 
     /// Opens one that is not a branch.
@@ -291,10 +297,23 @@ pub(super) trait Dialect: Lendable + Driver {
         held: &'c mut PooledConnection<Self>,
         pool: &'c AtPool<Self>,
         only_reads: bool,
+        modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
 
     /// Opens that of a branch, and notes when it began and who runs it.
     fn begin(connection: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>>;
+
+    /// Makes a branch record the changes of statements that do not go through the agent.
+    fn record_everything(_: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        let refusal = Error::Statement {
+            part: "statements on sqlx's own connection cannot be undone on this database"
+                .to_owned(),
+            advice: "make the function take `&mut AtConnection` or `impl Executor` instead of \
+                     `impl Acquire` or sqlx's connection"
+                .to_owned(),
+        };
+        Box::pin(std::future::ready(Err(refusal.into())))
+    }
 
     /// The text that commits one without an undo record.
     fn commit_text(_: &mut PooledConnection<Self>, _is_branch: bool) -> &'static str {

@@ -25,7 +25,7 @@ pub use pool::AtPool;
 pub use pool::builder::AtPoolBuilder;
 pub use tables::fence::FencedTransaction;
 pub use transaction::savepoint::AtSavepoint;
-pub use transaction::{AtConnection, AtTransaction};
+pub use transaction::{AtConnection, AtPoolConnection, AtTransaction};
 pub use xa::{
     pool::XaPool,
     transaction::{XaConnection, XaTransaction},

@@ -5,15 +5,16 @@ pub(super) mod builder;
 pub(super) mod cache;
 pub(super) mod connection;
 pub(super) mod newest;
+mod plain;
 pub(super) mod start_check;
 pub(super) mod url;
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use accede_link::context::TransactionContext;
+use accede_link::context::{TransactionContext, sync_scope};
 use accede_proto::Xid;
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
-use sqlx::{Either, Pool};
+use sqlx::{Either, Pool, SqlSafeStr};
 use tokio::{
     sync::{Notify, Semaphore},
     time::sleep,
@@ -28,7 +29,8 @@ use super::{
         connection::PooledConnection,
     },
     transaction::{
-        AtConnection, AtTransaction,
+        AtConnection, AtPoolConnection, AtTransaction,
+        modes::Modes,
         retry::{self, Retry},
         statement::Statement,
         watch::{Watch, Watched},
@@ -77,7 +79,7 @@ impl<DB: Dialect> fmt::Debug for AtPool<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AtPool")
             .field("resource", &self.inner.resource)
-            .field("pool", self.plain())
+            .field("pool", self.sqlx_pool())
             .finish_non_exhaustive()
     }
 }
@@ -88,7 +90,17 @@ impl<DB: Dialect> AtPool<DB> {
     /// The URL has the form `postgres://user:password@host:port/database`,
     /// `mysql://user:password@host:port/database` or `sqlite:///path/to/file.db`.
     pub fn builder(url: &str) -> AtPoolBuilder<DB> {
-        AtPoolBuilder::from_url(url)
+        AtPoolBuilder::new(DB::read_url(url))
+    }
+
+    /// Returns a builder for a pool that connects with these options.
+    ///
+    /// To also use your own `PoolOptions`, call [`AtPoolBuilder::pool_options`]. To copy both from an
+    /// sqlx pool, use `AtPoolBuilder::from(&pool)`.
+    pub fn builder_with(
+        options: <DB::Connection as sqlx::Connection>::Options,
+    ) -> AtPoolBuilder<DB> {
+        AtPoolBuilder::new(Ok(options))
     }
 
     pub(super) fn new(
@@ -124,9 +136,25 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// Returns the underlying sqlx pool, for work that must never join a global transaction, such
     /// as migrations.
+    ///
+    /// Its writes survive a global rollback, so using it inside a global transaction logs a warning.
+    /// Wrap such a use in [`suspend`](crate::suspend) if it is intended.
     #[must_use]
+    #[track_caller]
     pub fn plain(&self) -> &Pool<DB> {
+        plain::warn_in_transaction(Some(std::panic::Location::caller()));
+        self.sqlx_pool()
+    }
+
+    /// The same for the agent itself, which must take connections from it in `suspend`.
+    pub(crate) fn sqlx_pool(&self) -> &Pool<DB> {
         self.inner.lender.pool()
+    }
+
+    /// Runs a statement that needs no local transaction.
+    pub(super) fn fetch_straight(&self, statement: Statement<DB>) -> Steps<'_, DB> {
+        let mut steps = DB::fetch_on_pool(self.sqlx_pool(), statement);
+        stream::poll_fn(move |cx| sync_scope(None, || steps.poll_next_unpin(cx))).boxed()
     }
 
     /// The few connections on which steps of sagas are done.
@@ -217,7 +245,34 @@ impl<DB: Dialect> AtPool<DB> {
     /// # Errors
     /// [`Error::NoConnection`] if no connection can be acquired in time.
     pub async fn begin(&self) -> Result<AtTransaction<DB>, sqlx::Error> {
-        self.begin_with(self.kind(), Ending::Recorded).await
+        self.begin_as(self.kind(), Ending::Recorded).await
+    }
+
+    /// Like [`begin`](Self::begin), with the isolation level and access mode of a `BEGIN` statement,
+    /// such as `BEGIN ISOLATION LEVEL SERIALIZABLE`.
+    ///
+    /// The statement is parsed rather than sent, so each database's spelling works on all of them.
+    /// SQLite is always serializable, and uses only `IMMEDIATE` and `EXCLUSIVE`.
+    ///
+    /// # Errors
+    /// [`Error::Statement`] if the statement does anything else, and [`Error::NoConnection`] if no
+    /// connection can be acquired in time.
+    pub async fn begin_with(
+        &self,
+        statement: impl SqlSafeStr,
+    ) -> Result<AtTransaction<DB>, sqlx::Error> {
+        let modes = Modes::parse(statement.into_sql_str().as_str())?;
+        let mut transaction = self.begin().await?;
+        transaction.0.modes = modes;
+        Ok(transaction)
+    }
+
+    /// Takes a connection from the pool, on which each statement commits by itself.
+    ///
+    /// # Errors
+    /// [`Error::NoConnection`] if no connection can be acquired in time.
+    pub async fn acquire(&self) -> Result<AtPoolConnection<DB>, sqlx::Error> {
+        Ok(AtPoolConnection::of(self.begin().await?))
     }
 
     /// Begins a branch of the global transaction `xid`, regardless of the current task's
@@ -227,7 +282,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// [`Error::NoConnection`] if no connection can be acquired in time.
     pub async fn begin_in(&self, xid: Xid) -> Result<AtTransaction<DB>, sqlx::Error> {
         let kind = Kind::Branch(TransactionContext::new(xid));
-        self.begin_with(kind, Ending::Recorded).await
+        self.begin_as(kind, Ending::Recorded).await
     }
 
     /// Begins a local transaction that respects the row locks of global transactions without
@@ -240,7 +295,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// # Errors
     /// [`Error::NoConnection`] if no connection can be acquired in time.
     pub async fn begin_checked(&self) -> Result<AtTransaction<DB>, sqlx::Error> {
-        self.begin_with(Kind::checked(), Ending::Recorded).await
+        self.begin_as(Kind::checked(), Ending::Recorded).await
     }
 
     /// Begins a plain local transaction, even inside a global transaction.
@@ -248,7 +303,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// # Errors
     /// [`Error::NoConnection`] if no connection can be acquired in time.
     pub async fn begin_plain(&self) -> Result<AtTransaction<DB>, sqlx::Error> {
-        self.begin_with(Kind::Plain, Ending::Recorded).await
+        self.begin_as(Kind::Plain, Ending::Recorded).await
     }
 
     /// How long a local transaction that begins now waits for locks.
@@ -257,7 +312,7 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// A connection for a branch, or for work outside of any transaction.
-    pub(super) async fn acquire(&self, kind: Kind) -> Result<PooledConnection<DB>, sqlx::Error> {
+    pub(super) async fn lend_for(&self, kind: Kind) -> Result<PooledConnection<DB>, sqlx::Error> {
         let xid = kind.xid();
         let lender = DB::lender(self, kind).unwrap_or(&self.inner.lender);
         let lend = async {
@@ -299,12 +354,12 @@ impl<DB: Dialect> AtPool<DB> {
         }
     }
 
-    pub(super) async fn begin_with(
+    pub(super) async fn begin_as(
         &self,
         kind: Kind,
         ending: Ending,
     ) -> Result<AtTransaction<DB>, sqlx::Error> {
-        let held = self.acquire(kind).await?;
+        let held = self.lend_for(kind).await?;
         let connection = AtConnection::new(self.clone(), held, kind, ending);
         Ok(AtTransaction(connection))
     }
@@ -317,7 +372,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// than once.
     ///
     /// ```no_run
-    /// # async fn example(pool: accede_rm_agent::AtPool) -> Result<(), sqlx::Error> {
+    /// # async fn example(pool: accede_rm_agent::postgres::AtPool) -> Result<(), sqlx::Error> {
     /// pool.run(|tx| {
     ///     Box::pin(async move {
     ///         sqlx::query("UPDATE stock SET count = count - 1 WHERE product = 7")
@@ -347,7 +402,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// values.
     ///
     /// ```no_run
-    /// # async fn example(pool: accede_rm_agent::AtPool, name: String) -> Result<(), sqlx::Error> {
+    /// # async fn example(pool: accede_rm_agent::postgres::AtPool, name: String) -> Result<(), sqlx::Error> {
     /// pool.run_with(&name, |tx, name| {
     ///     Box::pin(async move {
     ///         sqlx::query("DELETE FROM basket WHERE customer = $1")
@@ -412,7 +467,7 @@ impl<DB: Dialect> AtPool<DB> {
         statement: Statement<DB>,
         kind: Kind,
     ) -> Result<Vec<Step<DB>>, sqlx::Error> {
-        let mut transaction = self.begin_with(kind, Ending::Recorded).await?;
+        let mut transaction = self.begin_as(kind, Ending::Recorded).await?;
         let result = match transaction.0.start(statement).await {
             Ok(steps) => steps.try_collect().await,
             Err(error) => Err(error),

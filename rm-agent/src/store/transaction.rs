@@ -1,5 +1,6 @@
 //! A local transaction, either plain or a branch of a global transaction.
 
+pub(super) mod autocommit;
 pub(super) mod branch;
 pub(super) mod cascade;
 mod commit;
@@ -7,8 +8,10 @@ mod fence;
 pub(super) mod lock_check;
 mod messages;
 pub(super) mod missed;
+pub(super) mod modes;
 pub(super) mod nesting;
 pub(crate) mod outcome;
+mod raw;
 pub(super) mod retry;
 pub(super) mod savepoint;
 pub(super) mod state;
@@ -24,11 +27,13 @@ use futures_util::{
 };
 use sqlx::Either;
 
+pub use self::autocommit::AtPoolConnection;
 use super::{
     dialect::{Dialect, Failed, Step, Steps},
     pool::{AtPool, connection::PooledConnection},
     transaction::{
         branch::Branch,
+        modes::Modes,
         retry::Repeatable,
         savepoint::{AtSavepoint, Savepoints},
         state::{CANCELLED, State},
@@ -106,7 +111,7 @@ impl<DB: Dialect> Repeatable for AtTransaction<DB> {
     }
 }
 
-/// The connection of an [`AtTransaction`]. Pass it to sqlx as `&mut *tx`.
+/// The connection of an [`AtTransaction`] or an [`AtPoolConnection`]. Pass it to sqlx as `&mut *tx`.
 pub struct AtConnection<DB: Dialect> {
     pub(super) pool: AtPool<DB>,
     pub(super) held: PooledConnection<DB>,
@@ -119,8 +124,10 @@ pub struct AtConnection<DB: Dialect> {
     pub(super) has_published: bool,
     /// Statements that write messages, and are not sent yet.
     deferred: String,
-    /// Outside of any global transaction, in a pool that requires one for writes.
-    only_reads: bool,
+    kind: Kind,
+    pub(super) modes: Modes,
+    /// It comes from [`AtPool::acquire`] and has no transaction, so each statement commits.
+    pub(super) autocommits: bool,
 }
 
 impl<DB: Dialect> fmt::Debug for AtConnection<DB> {
@@ -157,7 +164,9 @@ impl<DB: Dialect> AtConnection<DB> {
             retryable: false,
             has_published: false,
             deferred: String::new(),
-            only_reads: matches!(kind, Kind::ReadOnly),
+            kind,
+            modes: Modes::default(),
+            autocommits: false,
         }
     }
 
@@ -165,6 +174,11 @@ impl<DB: Dialect> AtConnection<DB> {
     #[must_use]
     pub fn xid(&self) -> Option<Xid> {
         self.branch.as_ref().and_then(|branch| branch.xid)
+    }
+
+    /// Outside of any global transaction, in a pool that requires one for writes.
+    fn only_reads(&self) -> bool {
+        matches!(self.kind, Kind::ReadOnly)
     }
 
     /// The connection, for what neither writes nor locks.
@@ -190,6 +204,9 @@ impl<DB: Dialect> AtConnection<DB> {
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        if self.autocommits {
+            return self.start_alone(statement).await;
+        }
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
             return self.start_plainly(statement).await;
@@ -235,16 +252,16 @@ impl<DB: Dialect> AtConnection<DB> {
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         self.write_deferred().await?;
         self.begin_plainly().await?;
+        let only_reads = self.only_reads();
         let Self {
             pool,
             held,
             retryable,
-            only_reads,
             ..
         } = self;
-        let steps = held.fetch_many(statement).map_err(|error| {
+        let steps = held.fetch_many(statement).map_err(move |error| {
             *retryable = is_retryable(&error);
-            if *only_reads {
+            if only_reads {
                 pool.name_refusal(error, false)
             } else {
                 error
@@ -324,12 +341,16 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: &Statement<DB>,
         idle: bool,
     ) -> Result<Arc<DB::Plan>, sqlx::Error> {
-        let mut renewals = if idle { self.pool.plain().size() } else { 0 };
+        let mut renewals = if idle {
+            self.pool.sqlx_pool().size()
+        } else {
+            0
+        };
         loop {
             match DB::plan(self, statement).await {
                 Err(error) if renewals > 0 && DB::is_lost(&error) => {
                     renewals -= 1;
-                    self.held.renew(self.pool.plain()).await?;
+                    self.held.renew(self.pool.sqlx_pool()).await?;
                 }
                 result => return result,
             }
@@ -357,7 +378,8 @@ impl<DB: Dialect> AtConnection<DB> {
             }
         }
         self.state = State::Busy;
-        DB::begin_plainly(&mut self.held, &self.pool, self.only_reads).await?;
+        let only_reads = self.only_reads();
+        DB::begin_plainly(&mut self.held, &self.pool, only_reads, self.modes).await?;
         self.state = State::Open;
         Ok(())
     }

@@ -156,6 +156,8 @@ mod play;
 mod report;
 mod saga;
 mod script;
+#[cfg(feature = "coordinator")]
+mod service;
 mod trial;
 
 use std::sync::Arc;
@@ -177,6 +179,8 @@ pub use local::LocalCoordinator;
 pub use messages::Messages;
 pub use report::{Broken, Call, Report, Rule};
 pub use saga::{StepAnswer, Steps};
+#[cfg(feature = "coordinator")]
+pub use service::{TestDatabase, TestService};
 pub use trial::{BoxError, Trial};
 
 use coordinator::Coordinator;

@@ -56,6 +56,10 @@ impl LocalCoordinator {
         format!("http://{}", self.server.addr())
     }
 
+    pub(crate) fn left(&self) -> accede_server::Left {
+        self.server.left()
+    }
+
     /// Shuts the coordinator down gracefully and removes its files. Otherwise, its tasks run until
     /// the test's runtime stops.
     ///

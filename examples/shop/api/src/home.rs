@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use accede_rm_agent::{AtPool, Error, RmAgent, RmAgentBuilder, XaPool, mariadb, sqlite};
+use accede_rm_agent::{
+    Error, RmAgent, RmAgentBuilder, mariadb,
+    postgres::{AtPool, XaPool},
+    sqlite,
+};
 
 use crate::database::DatabaseKind;
 
@@ -38,11 +42,11 @@ impl Home<'_> {
     /// Adds the database to the agent, and requires a global transaction for every write.
     pub fn with(&self, agent: RmAgentBuilder) -> RmAgentBuilder {
         let Self { resource, url, .. } = *self;
-        let agent = agent.require_transactions();
+        let agent = agent.require_transaction();
         match (self.kind, self.xa) {
             (DatabaseKind::Postgres, false) => agent.postgres(resource, url),
             (DatabaseKind::Postgres, true) => {
-                agent.pool(resource, AtPool::builder(url).lock_wait(LOCK_WAIT))
+                agent.postgres_pool(resource, AtPool::builder(url).lock_wait(LOCK_WAIT))
             }
             (DatabaseKind::MariaDb | DatabaseKind::MySql, false) => agent.mariadb(resource, url),
             (DatabaseKind::MariaDb | DatabaseKind::MySql, true) => {
@@ -64,7 +68,10 @@ impl Home<'_> {
     ) -> Result<(), sqlx::Error> {
         let (sql, resource) = (sqlx::raw_sql(sql(self.kind)), self.resource);
         match self.kind {
-            DatabaseKind::Postgres => sql.execute(agent.pool(resource)?.plain()).await.map(drop),
+            DatabaseKind::Postgres => sql
+                .execute(agent.postgres_pool(resource)?.plain())
+                .await
+                .map(drop),
             DatabaseKind::MariaDb | DatabaseKind::MySql => {
                 let pool = agent.mariadb_pool(resource)?;
                 sql.execute(pool.plain()).await.map(drop)
@@ -83,8 +90,10 @@ impl Home<'_> {
     pub fn branches(&self, agent: &RmAgent) -> Result<Branches, Error> {
         let resource = self.resource;
         Ok(match (self.kind, self.xa) {
-            (DatabaseKind::Postgres, false) => Branches::Postgres(agent.pool(resource)?),
-            (DatabaseKind::Postgres, true) => Branches::PostgresXa(agent.pool(resource)?.xa()),
+            (DatabaseKind::Postgres, false) => Branches::Postgres(agent.postgres_pool(resource)?),
+            (DatabaseKind::Postgres, true) => {
+                Branches::PostgresXa(agent.postgres_pool(resource)?.xa())
+            }
             (DatabaseKind::MariaDb | DatabaseKind::MySql, false) => {
                 Branches::MariaDb(agent.mariadb_pool(resource)?)
             }

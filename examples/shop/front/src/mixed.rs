@@ -40,7 +40,7 @@ pub(crate) async fn place(
         }
         Err(error) => {
             let error: ShopError = error;
-            let back = transaction.roll_back(error.to_string()).await;
+            let back = transaction.rollback(error.to_string()).await;
             back.map_err(accede_tm_client::Error::from)?;
             Err(error)
         }

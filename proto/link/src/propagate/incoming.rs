@@ -13,10 +13,10 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    IncomingBody, headers,
-    refusal::{Refusal, is_grpc, is_success, needs_transaction},
+    Admitted, IncomingBody,
+    refusal::{Refusal, is_grpc, is_success},
 };
-use crate::context::{DoomWatch, Scoped, TransactionContext, scope, span, sync_scope};
+use crate::context::Scoped;
 
 /// Runs each request in the transaction that its headers name.
 ///
@@ -119,21 +119,12 @@ where
 
     fn call(&mut self, request: Request<Sent>) -> Self::Future {
         let grpc = is_grpc(request.headers());
-        let state = match headers::read(request.headers()) {
-            Ok(None) if self.strict && needs_transaction(request.method(), request.headers()) => {
-                State::refuse(Refusal::Outside)
-            }
-            Ok(context) => {
-                let watch = context.map(|context| DoomWatch::new(context.xid()));
-                // Layers below may look at the context, and open spans, before they return a future.
-                let call = || scope(context, self.inner.call(request));
-                State::Run {
-                    future: span(context).in_scope(|| sync_scope(context, call)),
-                    context,
-                    watch,
-                }
-            }
-            Err(error) => State::refuse(error.into()),
+        let state = match Admitted::read(request.method(), request.headers(), self.strict) {
+            Ok(admitted) => State::Run {
+                future: admitted.call(|| self.inner.call(request)),
+                admitted,
+            },
+            Err(refusal) => State::Refuse { refusal },
         };
         IncomingFuture { state, grpc }
     }
@@ -154,17 +145,9 @@ pin_project! {
         Run {
             #[pin]
             future: Scoped<F>,
-            context: Option<TransactionContext>,
-            watch: Option<DoomWatch>,
+            admitted: Admitted,
         },
         Refuse { refusal: Refusal },
-    }
-}
-
-impl<F> State<F> {
-    fn refuse(refusal: Refusal) -> Self {
-        tracing::warn!(%refusal, "refused a request");
-        Self::Refuse { refusal }
     }
 }
 
@@ -177,20 +160,13 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let grpc = *this.grpc;
-        let (response, context, watch) = match this.state.project() {
-            StateProject::Run {
-                future,
-                context,
-                watch,
-            } => (ready!(future.poll(cx))?, *context, watch.take()),
+        let (response, admitted) = match this.state.project() {
+            StateProject::Run { future, admitted } => (ready!(future.poll(cx))?, admitted),
             StateProject::Refuse { refusal } => return Poll::Ready(Ok(refusal.answer(grpc))),
         };
-        if let Some((context, reason)) = context.zip(watch.and_then(|watch| watch.reason()))
-            && is_success(&response, grpc)
-        {
-            let xid = context.xid();
-            return Poll::Ready(Ok(Refusal::Doomed { xid, reason }.answer(grpc)));
-        }
-        Poll::Ready(Ok(response.map(|body| IncomingBody::handler(body, context))))
+        Poll::Ready(Ok(match admitted.doomed() {
+            Some(refusal) if is_success(&response, grpc) => refusal.answer(grpc),
+            _ => response.map(|body| IncomingBody::handler(body, admitted.context)),
+        }))
     }
 }

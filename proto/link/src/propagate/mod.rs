@@ -18,12 +18,14 @@
 //! | for | basic | strict (recommended) |
 //! |---|---|---|
 //! | servers | [`IncomingXidLayer`] | [`StrictIncomingXidLayer`]: refuses requests without a transaction |
+//! | actix-web servers | in the crate `accede-actix-web` | the same |
 //! | tower and tonic clients | [`OutgoingXidLayer`] | [`StrictOutgoingXidLayer`]: an error status causes a rollback |
 //! | reqwest | `OutgoingXidMiddleware` | `StrictOutgoingXidMiddleware`: an error status causes a rollback |
 //!
 //! Any caller that can send these headers can join a transaction, so use the layer only on services
 //! that are reachable solely by your own services.
 
+mod admitted;
 mod body;
 mod headers;
 mod incoming;
@@ -39,9 +41,12 @@ pub use body::IncomingBody;
 pub use headers::{DEADLINE_HEADER, InvalidHeader, read, remove, write};
 pub use incoming::{IncomingFuture, IncomingXid, IncomingXidLayer, StrictIncomingXidLayer};
 pub use outgoing::{OutgoingXid, OutgoingXidLayer};
-#[doc(hidden)]
-pub use refusal::is_grpc;
 pub(crate) use refusal::plain_answer;
 #[cfg(feature = "reqwest")]
 pub use reqwest_client::{OutgoingXidMiddleware, StrictOutgoingXidMiddleware};
 pub use strict_outgoing::{StrictOutgoingFuture, StrictOutgoingXid, StrictOutgoingXidLayer};
+#[doc(hidden)]
+pub use {
+    admitted::Admitted,
+    refusal::{Refusal, is_grpc},
+};

@@ -10,7 +10,8 @@ use super::{IncomingBody, InvalidHeader};
 
 /// Why the layer answers itself.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refusal {
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum Refusal {
     #[error(transparent)]
     Unreadable(#[from] InvalidHeader),
     #[error(
@@ -26,6 +27,12 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
+    /// The HTTP status of the response.
+    #[must_use]
+    pub fn status(&self) -> u16 {
+        self.codes().0.as_u16()
+    }
+
     fn codes(&self) -> (StatusCode, Code) {
         match self {
             Self::Unreadable(_) => (StatusCode::BAD_REQUEST, Code::InvalidArgument),

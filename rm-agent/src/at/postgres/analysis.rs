@@ -253,7 +253,10 @@ fn refused_by_name(word: &str) -> Unsupported {
             "MERGE is not supported",
             "use separate UPDATE, INSERT and DELETE statements",
         ),
-        "COPY" => Unsupported::new("COPY is not supported", "use a multi-row INSERT"),
+        "COPY" => Unsupported::new(
+            "COPY is not supported",
+            "use `copy_in_raw` or a multi-row INSERT",
+        ),
         "RESET" | "DISCARD" => Unsupported::new(
             format!("{word} changes the session"),
             "set parameters in the pool's connection options",

@@ -1,12 +1,33 @@
 //! Begins a local transaction on a connection that may have died since its last use.
 
 use super::{AtConnection, AtPool, connection::PooledConnection, session, xa};
-use crate::store::xa::Ending;
+use crate::{
+    error::Error,
+    store::{transaction::modes::Modes, xa::Ending},
+};
+
+/// Gives the transaction that `message` starts these modes.
+fn with_modes(message: String, modes: Modes) -> String {
+    const START: &str = "START TRANSACTION";
+    if modes == Modes::default() {
+        return message;
+    }
+    let isolation = modes
+        .isolation
+        .map(|level| format!("SET TRANSACTION {level}; "));
+    let access = if modes.read_only { " READ ONLY" } else { "" };
+    let start = format!("{}{START}{access}", isolation.unwrap_or_default());
+    message.replacen(START, &start, 1)
+}
 
 impl AtConnection {
     /// Everything that a branch begins with, in one message.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
         let branch = self.branch.as_ref().expect("only called for a branch");
+        if self.modes.reads_uncommitted() {
+            let reason = "a branch cannot use READ UNCOMMITTED; use READ COMMITTED or higher";
+            return Err(Error::Configuration(reason.to_owned()).into());
+        }
         // In whole seconds; rather too long than none at all.
         let seconds = branch.remaining().as_secs().max(1);
         let row = match (branch.ending, branch.xid) {
@@ -15,8 +36,8 @@ impl AtConnection {
                 xa::begin(&self.pool, &mut self.held, xid, message).await?
             }
             _ => {
-                let message = session::begin(seconds);
-                let pool = self.pool.plain();
+                let message = with_modes(session::begin(seconds), self.modes);
+                let pool = self.pool.sqlx_pool();
                 let send = self.held.first(pool, |connection, _| {
                     Box::pin(session::send(connection, message.clone()))
                 });
@@ -35,14 +56,16 @@ pub(super) async fn begin_plainly(
     held: &mut PooledConnection,
     pool: &AtPool,
     only_reads: bool,
+    modes: Modes,
 ) -> Result<(), sqlx::Error> {
     let message = if only_reads {
         session::BEGIN_READING
     } else {
-        "BEGIN"
+        "START TRANSACTION"
     };
-    held.first(pool.plain(), |connection, _| {
-        Box::pin(session::send(connection, message.to_owned()))
+    let message = with_modes(message.to_owned(), modes);
+    held.first(pool.sqlx_pool(), |connection, _| {
+        Box::pin(session::send(connection, message.clone()))
     })
     .await?;
     held.session().only_reads = only_reads;

@@ -14,6 +14,7 @@ use super::{
     plan::Plan,
     pool, session, start_check,
 };
+use crate::store::transaction::modes::Modes;
 use crate::{
     at::{
         mysql::{analysis, quote},
@@ -99,8 +100,9 @@ impl Dialect for MySql {
         held: &'c mut PooledConnection,
         pool: &'c AtPool,
         only_reads: bool,
+        modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        Box::pin(begin::begin_plainly(held, pool, only_reads))
+        Box::pin(begin::begin_plainly(held, pool, only_reads, modes))
     }
 
     fn begin(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {

@@ -67,6 +67,9 @@ pub type AtTransaction = super::transaction::AtTransaction<MySql>;
 /// The connection of an [`AtTransaction`]. Pass it to sqlx as `&mut *tx`.
 pub type AtConnection = super::transaction::AtConnection<MySql>;
 
+/// A connection from [`AtPool::acquire`], on which each statement commits by itself.
+pub type AtPoolConnection = super::transaction::AtPoolConnection<MySql>;
+
 /// A savepoint in an [`AtTransaction`], which can be rolled back on its own.
 pub type AtSavepoint<'t> = super::transaction::savepoint::AtSavepoint<'t, MySql>;
 

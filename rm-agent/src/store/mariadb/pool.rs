@@ -10,10 +10,7 @@ use super::{
 use crate::{
     at::mysql::analysis,
     context::Kind,
-    store::{
-        dialect::{Driver as _, Steps},
-        xa::pool::XaState,
-    },
+    store::{dialect::Steps, xa::pool::XaState},
 };
 
 /// What a pool keeps for MariaDB.
@@ -63,7 +60,7 @@ impl AtPool {
             || statement.split(analysis::split).is_none()
                 && self.only_reads(&statement, kind).await?;
         Ok(if goes_straight {
-            Either::Left(MySql::fetch_on_pool(self.plain(), statement))
+            Either::Left(self.fetch_straight(statement))
         } else {
             Either::Right(statement)
         })
@@ -74,7 +71,7 @@ impl AtPool {
         let plan = match self.planner().remembered(sql) {
             Some(plan) => plan,
             None => {
-                let mut connection = self.acquire(kind).await?;
+                let mut connection = self.lend_for(kind).await?;
                 match self.planner().plan(sql, connection.get()).await {
                     // It may be harmless all the same: the database sees to that.
                     Err(_) if matches!(kind, Kind::ReadOnly) => return Ok(false),

@@ -2,9 +2,13 @@
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
-use sqlx::{Connection as _, Pool, pool::PoolOptions};
+use futures_util::future::BoxFuture;
+use sqlx::{
+    Connection as _, Pool,
+    pool::{PoolConnectionMetadata, PoolOptions},
+};
 
-use super::{AtPool, cache::ConnectionCache};
+use super::{AtPool, cache::ConnectionCache, plain};
 use crate::store::{
     PoolSettings,
     dialect::{Concurrent, Dialect, Options},
@@ -48,20 +52,46 @@ pub(in crate::store) struct Connections<DB: Dialect> {
 fn tested_when_idle<DB: Dialect>() -> PoolOptions<DB> {
     PoolOptions::new()
         .test_before_acquire(false)
-        .before_acquire(|connection: &mut DB::Connection, metadata| {
-            Box::pin(async move {
-                if metadata.idle_for > limits::POOL_TEST_AFTER {
-                    connection.ping().await?;
-                }
-                Ok(true)
-            })
-        })
+        .before_acquire(test_if_idle::<DB>)
+}
+
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "sqlx prescribes the signature"
+)]
+fn test_if_idle<DB: Dialect>(
+    connection: &mut DB::Connection,
+    metadata: PoolConnectionMetadata,
+) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
+    Box::pin(async move {
+        if metadata.idle_for > limits::POOL_TEST_AFTER {
+            connection.ping().await?;
+        }
+        Ok(true)
+    })
+}
+
+/// Copies the connection options and the pool options, including the hooks. The new pool opens its own
+/// connections.
+impl<DB: Dialect> From<&Pool<DB>> for AtPoolBuilder<DB> {
+    fn from(pool: &Pool<DB>) -> Self {
+        let options = Options::<DB>::clone(&pool.connect_options());
+        Self::new(Ok(options)).pool_options(pool.options().clone())
+    }
 }
 
 impl<DB: Dialect> AtPoolBuilder<DB> {
-    pub(in crate::store) fn from_url(url: &str) -> Self {
+    pub(in crate::store) fn new(options: Result<Options<DB>, String>) -> Self {
         let settings = Settings {
             pool: tested_when_idle()
+                .after_connect(|_, _| {
+                    plain::warn_in_transaction(None);
+                    Box::pin(std::future::ready(Ok(())))
+                })
+                .before_acquire(|connection, metadata| {
+                    plain::warn_in_transaction(None);
+                    test_if_idle::<DB>(connection, metadata)
+                })
                 .max_connections(limits::POOL_CONNECTIONS)
                 .acquire_timeout(limits::POOL_ACQUIRE_TIMEOUT),
             own_pool: false,
@@ -71,7 +101,7 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
             own: DB::Settings::default(),
         };
         Self {
-            options: DB::read_url(url),
+            options,
             resource: None,
             lock_wait: limits::LOCK_WAIT,
             manner: PoolSettings::default(),

@@ -5,6 +5,7 @@ use std::{
     time::Instant,
 };
 
+use accede_link::context::suspend;
 use accede_proto::Xid;
 use parking_lot::Mutex;
 use sqlx::{Connection as _, Pool, pool::PoolConnection};
@@ -104,7 +105,7 @@ impl<DB: Lendable> ConnectionCache<DB> {
             ));
         }
         let _waiting = Waiting(self);
-        let connection = self.pool.acquire().await?;
+        let connection = suspend(self.pool.acquire()).await?;
         Ok(PooledConnection::lent(
             self,
             connection,

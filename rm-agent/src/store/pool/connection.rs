@@ -173,6 +173,10 @@ impl<DB: Lendable> PooledConnection<DB> {
         self.interrupted |= *state == State::Busy;
     }
 
+    pub(in crate::store) fn is_closed(&self) -> bool {
+        self.connection.is_none()
+    }
+
     /// Whether the driver can send something else.
     pub(in crate::store) fn can_go_on(&self) -> bool {
         (DB::CONTINUES || !self.interrupted) && !DB::is_spoilt(&self.session)
@@ -221,7 +225,7 @@ impl<DB: Lendable> PooledConnection<DB> {
     pub(in crate::store) async fn renew(&mut self, pool: &Pool<DB>) -> Result<(), sqlx::Error> {
         // First out, then in: it may be the pool's only one.
         self.close().await;
-        self.connection = Some(pool.acquire().await?);
+        self.connection = Some(crate::suspend(pool.acquire()).await?);
         self.clean();
         self.session = DB::Session::default();
         self.loans = 0;

@@ -1,6 +1,6 @@
 //! Begins a local transaction on a connection that may have died since its last use.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use sqlx::{Row as _, postgres::PgRow};
 
@@ -10,17 +10,32 @@ use super::{
     connection::{PooledConnection, Session},
     plan::Plan,
 };
-use crate::{clock, error::Error, limits};
+use crate::{clock, error::Error, limits, store::transaction::modes::Modes};
 
 /// How a local transaction outside of any global one begins.
-pub(super) fn begins(pool: &AtPool, only_reads: bool) -> String {
-    let begin = pool.begins();
+fn begins(pool: &AtPool, only_reads: bool, modes: Modes) -> String {
+    let begin = with_modes(pool.begins(), modes);
     if only_reads {
         // The database itself finds out what writes.
         format!("{begin}; SET TRANSACTION READ ONLY")
     } else {
-        begin.to_owned()
+        begin.into_owned()
     }
+}
+
+/// The modes must come before any other statement in `begin`.
+fn with_modes(begin: &'static str, modes: Modes) -> Cow<'static, str> {
+    if modes == Modes::default() {
+        return begin.into();
+    }
+    let words = [
+        Some("BEGIN"),
+        modes.isolation,
+        modes.read_only.then_some("READ ONLY"),
+        modes.deferrable.then_some("DEFERRABLE"),
+    ];
+    let words: Vec<&str> = words.into_iter().flatten().collect();
+    begin.replacen("BEGIN", &words.join(" "), 1).into()
 }
 
 impl AtConnection {
@@ -43,7 +58,7 @@ impl AtConnection {
         if !self.pool.sessions_stay() {
             *self.held.session() = Session::default();
         }
-        let begin = self.pool.begins();
+        let begin = with_modes(self.pool.begins(), self.modes);
         let message = |session: Session| match session.backend {
             Some(_) => format!("{begin}; SET LOCAL lock_timeout = {lock_timeout}"),
             None => format!(
@@ -70,6 +85,7 @@ pub(super) async fn begin_plainly(
     held: &mut PooledConnection,
     pool: &AtPool,
     only_reads: bool,
+    modes: Modes,
 ) -> Result<(), sqlx::Error> {
     // What the application does to its session is not looked at. If it takes the statement for
     // messages away, one commit fails, as sqlx's own statements would.
@@ -77,7 +93,7 @@ pub(super) async fn begin_plainly(
         message_prepared: held.session().message_prepared,
         ..Session::default()
     };
-    let begin = begins(pool, only_reads);
+    let begin = begins(pool, only_reads, modes);
     first_message(held, pool, |_| begin.clone()).await?;
     Ok(())
 }
@@ -88,7 +104,7 @@ async fn first_message(
     pool: &AtPool,
     message: impl Fn(Session) -> String + Sync,
 ) -> Result<Vec<PgRow>, sqlx::Error> {
-    let send = held.first(pool.plain(), |connection, session| {
+    let send = held.first(pool.sqlx_pool(), |connection, session| {
         let text = sqlx::AssertSqlSafe(message(*session));
         Box::pin(sqlx::raw_sql(text).fetch_all(connection))
     });

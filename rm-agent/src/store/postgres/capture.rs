@@ -10,11 +10,11 @@ pub(super) mod notes;
 
 use std::collections::HashSet;
 
-use sqlx::{AssertSqlSafe, PgConnection, Row as _};
+use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::PgCopyIn};
 
 use super::{
     AtConnection, Branch,
-    plan::lacks_capture,
+    plan::{INSTALL_CAPTURE, lacks_capture},
     settings::{ASK_NAMES, Names, restore_names},
 };
 use crate::{at::names::HOW_TO_PUBLISH, error::Error, store::transaction::watch::Watch};
@@ -67,6 +67,32 @@ impl AtConnection {
         };
         own.capture = Some(Capture { restore_names });
         Ok(())
+    }
+
+    /// Records the changes of statements that the agent does not see.
+    pub(super) async fn capture_everything(&mut self) -> Result<(), sqlx::Error> {
+        let is_on = self.own_branch().own.capture.is_some();
+        if !is_on && !Setup::read(self.held.get()).await?.installed {
+            return Err(Error::Statement {
+                part: "COPY and other statements on sqlx's own connection can be undone only with \
+                       the capture"
+                    .to_owned(),
+                advice: format!("{INSTALL_CAPTURE}, or run them on `&mut *tx`"),
+            }
+            .into());
+        }
+        self.start_capture().await
+    }
+
+    /// Starts a `COPY … FROM STDIN`. In a branch, this needs the capture, as [`raw`](Self::raw) does.
+    ///
+    /// # Errors
+    /// [`Error::Statement`] if the capture is not installed, or the database's error.
+    pub async fn copy_in_raw(
+        &mut self,
+        statement: &str,
+    ) -> Result<PgCopyIn<&mut PgConnection>, sqlx::Error> {
+        self.raw().await?.copy_in_raw(statement).await
     }
 
     /// A rollback to an earlier savepoint switches it off.

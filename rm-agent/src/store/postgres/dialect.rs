@@ -10,6 +10,7 @@ use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder, codes,
     connection::PooledConnection, plan::Plan, pool,
 };
+use crate::store::transaction::modes::Modes;
 use crate::{
     at::{postgres::analysis, savepoint::SavepointCommand},
     context::Kind,
@@ -67,12 +68,22 @@ impl Dialect for Postgres {
         Box::pin(pool.run_straight(statement, kind))
     }
 
+    /// A pooler may change the session between the two messages of a statement with parameters.
+    fn needs_transaction(pool: &AtPool, statement: &Statement) -> bool {
+        pool.is_behind_pooler() && statement.has_arguments()
+    }
+
+    fn record_everything(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(connection.capture_everything())
+    }
+
     fn begin_plainly<'c>(
         held: &'c mut PooledConnection,
         pool: &'c AtPool,
         only_reads: bool,
+        modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        Box::pin(begin::begin_plainly(held, pool, only_reads))
+        Box::pin(begin::begin_plainly(held, pool, only_reads, modes))
     }
 
     fn begin(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {

@@ -65,6 +65,9 @@ pub type AtTransaction = super::transaction::AtTransaction<Postgres>;
 /// The connection of an [`AtTransaction`]. Pass it to sqlx as `&mut *tx`.
 pub type AtConnection = super::transaction::AtConnection<Postgres>;
 
+/// A connection from [`AtPool::acquire`], on which each statement commits by itself.
+pub type AtPoolConnection = super::transaction::AtPoolConnection<Postgres>;
+
 /// A savepoint in an [`AtTransaction`], which can be rolled back on its own.
 pub type AtSavepoint<'t> = super::transaction::savepoint::AtSavepoint<'t, Postgres>;
 

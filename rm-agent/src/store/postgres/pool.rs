@@ -15,7 +15,7 @@ use crate::{
     context::Kind,
     error::Error,
     store::{
-        dialect::{Driver as _, Steps},
+        dialect::{Dialect as _, Steps},
         pool::start_check::in_time,
         xa::pool::XaState,
     },
@@ -116,7 +116,7 @@ impl AtPool {
         kind: Kind,
     ) -> Result<Either<Steps<'_, Postgres>, Statement>, sqlx::Error> {
         Ok(if self.goes_straight(&statement, kind).await? {
-            Either::Left(Postgres::fetch_on_pool(self.plain(), statement))
+            Either::Left(self.fetch_straight(statement))
         } else {
             Either::Right(statement)
         })
@@ -125,8 +125,7 @@ impl AtPool {
     /// Whether it needs no local transaction of its own.
     async fn goes_straight(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
         if matches!(kind, Kind::Plain) {
-            // A pooler may change the session between its two messages.
-            return Ok(!(self.is_behind_pooler() && statement.has_arguments()));
+            return Ok(!Postgres::needs_transaction(self, statement));
         }
         // Several statements in one text are one branch.
         if self.is_behind_pooler() || statement.split(analysis::split).is_some() {
@@ -136,7 +135,7 @@ impl AtPool {
         let plan = match self.planner().remembered(sql) {
             Some(plan) => Ok(plan),
             None => {
-                let mut connection = self.acquire(kind).await?;
+                let mut connection = self.lend_for(kind).await?;
                 self.planner().plan(sql, connection.get()).await
             }
         };

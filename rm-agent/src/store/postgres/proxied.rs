@@ -292,7 +292,7 @@ impl Proxied {
         let mut held = self.pool.lend().await?;
         let is_pooled = !self.pool.sessions_stay();
         if is_pooled {
-            begin_plainly(&mut held, &self.pool, true)
+            begin_plainly(&mut held, &self.pool, true, Default::default())
                 .await
                 .map_err(failed())?;
         }

@@ -9,6 +9,7 @@ use super::{
     AtConnection, AtPool, Branch, CHECK, Statement, branch, builder, capture::LOG_LIMIT, changes,
     connection::PooledConnection, error_number, plan::Plan, pool, read_only, session, start_check,
 };
+use crate::store::transaction::modes::Modes;
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
@@ -82,11 +83,13 @@ impl Dialect for Sqlite {
         held: &'c mut PooledConnection,
         _: &'c AtPool,
         only_reads: bool,
+        modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        let begin = if only_reads {
-            read_only::BEGIN
-        } else {
-            "BEGIN"
+        let begin = match modes.locking {
+            _ if only_reads => read_only::BEGIN,
+            Some("IMMEDIATE") => "BEGIN IMMEDIATE",
+            Some(_) => "BEGIN EXCLUSIVE",
+            None => "BEGIN",
         };
         Box::pin(async move {
             held.soil();

@@ -14,11 +14,7 @@ use super::{
 };
 use crate::{
     context::Kind,
-    store::{
-        dialect::{Driver as _, Steps},
-        planning::allowed::Allowed,
-        pool::cache::ConnectionCache,
-    },
+    store::{dialect::Steps, planning::allowed::Allowed, pool::cache::ConnectionCache},
 };
 
 /// What a pool keeps for SQLite.
@@ -76,7 +72,7 @@ impl AtPool {
             Kind::Checked(_) | Kind::Branch(_) => self.only_reads(&statement, kind).await?,
         };
         Ok(if goes_straight {
-            Either::Left(Sqlite::fetch_on_pool(self.plain(), statement))
+            Either::Left(self.fetch_straight(statement))
         } else {
             Either::Right(statement)
         })
@@ -89,7 +85,7 @@ impl AtPool {
         if let Some(plan) = known.and_then(|catalog| catalog.remembered(sql)) {
             return Ok(matches!(*plan, Plan::Read));
         }
-        let mut held = self.acquire(kind).await?;
+        let mut held = self.lend_for(kind).await?;
         held.soil();
         // One snapshot, so that the version is that of all else.
         sqlx::raw_sql("BEGIN").execute(held.get()).await?;

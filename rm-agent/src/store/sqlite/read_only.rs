@@ -21,7 +21,7 @@ impl AtPool {
     /// A lone statement.
     pub(super) fn read(&self, statement: Statement) -> BoxStream<'_, Result<Step, sqlx::Error>> {
         let steps = TryAsyncStream::new(move |steps| async move {
-            let mut held = self.acquire(Kind::ReadOnly).await?;
+            let mut held = self.lend_for(Kind::ReadOnly).await?;
             held.get().execute(ONLY_READ).await?;
             let mut made = held.get().fetch_many(statement);
             while let Some(step) = made.try_next().await? {

@@ -47,7 +47,7 @@ impl<DB: OwnTables> AtConnection<DB> {
     async fn write_message_plainly(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
         self.begin_plainly().await?;
         let is_small = self.deferred.len() + row.message.body.len() <= DEFERRED_MESSAGE_BYTES;
-        if is_small && self.savepoints.is_empty() && !self.only_reads {
+        if is_small && self.savepoints.is_empty() && !self.only_reads() {
             let statement = DB::defer_message(&self.pool, &mut self.held, row.message).await;
             if let Some(statement) = statement.map_err(outbox::explain::<DB>)? {
                 self.deferred += &statement;

@@ -32,12 +32,20 @@ pub(in crate::store) fn leave<DB: Driver>(connection: PoolConnection<DB>) {
     let mut leaving = Leaving(connection);
     runtime.spawn(tokio::time::timeout(
         limits::DROP_ROLLBACK_TIMEOUT,
-        async move {
-            // sqlx forgets a transaction only when it has ended one.
-            DB::send(&mut leaving.0, "BEGIN".to_owned()).await?;
-            DB::TransactionManager::rollback(&mut leaving.0).await
-        },
+        async move { leave_now::<DB>(&mut leaving.0).await },
     ));
+}
+
+/// Tells sqlx that no transaction is open on this connection.
+pub(in crate::store) async fn leave_now<DB: Driver>(
+    connection: &mut DB::Connection,
+) -> Result<(), sqlx::Error> {
+    if !connection.is_in_transaction() {
+        return Ok(());
+    }
+    // sqlx forgets a transaction only when it has ended one.
+    DB::send(connection, "BEGIN".to_owned()).await?;
+    DB::TransactionManager::rollback(connection).await
 }
 
 /// Closes a connection that sqlx still believes to be in a transaction.

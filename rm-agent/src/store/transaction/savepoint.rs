@@ -14,6 +14,9 @@ use crate::store::dialect::{Dialect, Steps};
 /// and row locks that the branch has recorded since. It also recovers from a statement that failed
 /// after the savepoint, unless the database rolled back the whole transaction. A dropped savepoint
 /// is rolled back before the transaction does anything else.
+///
+/// On a connection from [`AtPool::acquire`](super::AtPool::acquire), the outermost one is the whole
+/// local transaction.
 #[derive(Debug)]
 pub struct AtSavepoint<'t, DB: Dialect> {
     transaction: &'t mut AtConnection<DB>,
@@ -21,11 +24,16 @@ pub struct AtSavepoint<'t, DB: Dialect> {
     /// How many savepoints are around it.
     depth: usize,
     ended: bool,
+    /// It is the whole transaction of a connection that otherwise commits each statement.
+    is_transaction: bool,
 }
 
 impl<DB: Dialect> Drop for AtSavepoint<'_, DB> {
     fn drop(&mut self) {
-        if !self.ended {
+        if self.is_transaction {
+            // The connection rolls back what is open before its next statement, or when it is dropped.
+            self.transaction.autocommits = true;
+        } else if !self.ended {
             self.transaction.savepoints.drop_from(self.depth);
         }
     }
@@ -39,6 +47,9 @@ impl<DB: Dialect> AtSavepoint<'_, DB> {
     /// # Errors
     /// Fails if the transaction can only roll back, or if the connection is lost.
     pub async fn commit(mut self) -> Result<(), sqlx::Error> {
+        if self.is_transaction {
+            return Box::pin(self.transaction.finish_and_stay()).await;
+        }
         self.transaction.roll_back_dropped().await?;
         let release = SavepointCommand::Release(self.name.clone());
         self.transaction.run_savepoint(release).await?;
@@ -51,6 +62,9 @@ impl<DB: Dialect> AtSavepoint<'_, DB> {
     /// # Errors
     /// Fails if the connection is lost.
     pub async fn rollback(mut self) -> Result<(), sqlx::Error> {
+        if self.is_transaction {
+            return self.transaction.roll_back().await;
+        }
         self.ended = true;
         self.transaction.savepoints.drop_from(self.depth);
         self.transaction.roll_back_dropped().await
@@ -77,11 +91,23 @@ impl<DB: Dialect> AtSavepoint<'_, DB> {
 }
 
 impl<DB: Dialect> AtConnection<DB> {
-    /// Creates a savepoint, which can be rolled back without ending the transaction.
+    /// Creates a savepoint, which can be rolled back without ending the transaction. On a connection
+    /// from [`AtPool::acquire`](super::AtPool::acquire), this begins a transaction.
     ///
     /// # Errors
     /// Fails if the transaction can only roll back, or if the connection is lost.
     pub async fn begin(&mut self) -> Result<AtSavepoint<'_, DB>, sqlx::Error> {
+        if self.autocommits {
+            Box::pin(self.reset()).await?;
+            self.autocommits = false;
+            return Ok(AtSavepoint {
+                transaction: self,
+                name: String::new(),
+                depth: 0,
+                ended: false,
+                is_transaction: true,
+            });
+        }
         self.roll_back_dropped().await?;
         self.write_deferred().await?;
         let depth = self.savepoints.depth();
@@ -94,6 +120,7 @@ impl<DB: Dialect> AtConnection<DB> {
             name,
             depth,
             ended: false,
+            is_transaction: false,
         })
     }
 

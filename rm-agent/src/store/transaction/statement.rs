@@ -244,7 +244,7 @@ executor! {
     Dialect, &'c mut AtConnection<DB>: |connection| connection.connection();
     Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.connection();
     Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| savepoint.connection();
-    Dialect, &'c AtPool<DB>: |pool| pool.plain().acquire().await?;
+    Dialect, &'c AtPool<DB>: |pool| crate::suspend(pool.sqlx_pool().acquire()).await?;
     OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.connection();
     Concurrent, &'c mut XaConnection<DB>: |connection| connection.connection();
     Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.connection();

@@ -59,7 +59,7 @@ impl<DB: Concurrent> AtPool<DB> {
     /// Keeps so many branches open from now on; fewer, where the pool has too few connections for
     /// that and other work.
     pub(crate) fn keep_open(&self, most: usize) {
-        let connections = self.plain().options().get_max_connections();
+        let connections = self.sqlx_pool().options().get_max_connections();
         DB::xa(self).kept_open.allow_of(connections, most);
     }
 
@@ -127,6 +127,7 @@ impl<DB: Concurrent> XaPool<DB> {
 
     /// Returns the underlying sqlx pool, for work that must never join a global transaction.
     #[must_use]
+    #[track_caller]
     pub fn plain(&self) -> &Pool<DB> {
         self.at.plain()
     }
@@ -157,7 +158,7 @@ impl<DB: Concurrent> XaPool<DB> {
     /// acquired in time. [`Error::Configuration`] in a [`global_lock`](crate::global_lock) scope
     /// outside a global transaction, because XA does not know which rows to check.
     pub async fn begin(&self) -> Result<XaTransaction<DB>, sqlx::Error> {
-        self.begin_with(self.at.kind()).await
+        self.begin_as(self.at.kind()).await
     }
 
     /// Begins a branch of the global transaction `xid`, regardless of the current task's
@@ -167,7 +168,7 @@ impl<DB: Concurrent> XaPool<DB> {
     /// Any error from [`check`](Self::check), or [`Error::NoConnection`] if no connection can be
     /// acquired in time.
     pub async fn begin_in(&self, xid: Xid) -> Result<XaTransaction<DB>, sqlx::Error> {
-        self.begin_with(Kind::Branch(TransactionContext::new(xid)))
+        self.begin_as(Kind::Branch(TransactionContext::new(xid)))
             .await
     }
 
@@ -202,10 +203,10 @@ impl<DB: Concurrent> XaPool<DB> {
         if let Kind::Branch(_) = kind {
             self.ready().await?;
         }
-        self.at.begin_with(kind, Ending::Prepared).await
+        self.at.begin_as(kind, Ending::Prepared).await
     }
 
-    async fn begin_with(&self, kind: Kind) -> Result<XaTransaction<DB>, sqlx::Error> {
+    async fn begin_as(&self, kind: Kind) -> Result<XaTransaction<DB>, sqlx::Error> {
         match kind {
             Kind::Plain | Kind::ReadOnly => {}
             Kind::Branch(_) => self.ready().await?,
@@ -218,7 +219,7 @@ impl<DB: Concurrent> XaPool<DB> {
                 .into());
             }
         }
-        let held = self.at.acquire(kind).await?;
+        let held = self.at.lend_for(kind).await?;
         let connection = XaConnection::new(self.at.clone(), held, kind);
         Ok(XaTransaction(connection))
     }

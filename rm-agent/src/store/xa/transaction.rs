@@ -192,7 +192,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             return watch.over(DB::begin_xa(self)).await;
         }
         let only_reads = self.only_reads();
-        DB::begin_plainly(&mut self.held, &self.at, only_reads).await
+        DB::begin_plainly(&mut self.held, &self.at, only_reads, Default::default()).await
     }
 
     /// Runs one text. What is under way when the future is dropped leaves the transaction

@@ -5,4 +5,6 @@ mod handlers;
 #[cfg(feature = "coordinator")]
 mod local;
 mod sagas;
+#[cfg(feature = "coordinator")]
+mod sqlx_code;
 mod subscribers;

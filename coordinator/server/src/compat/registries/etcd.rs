@@ -26,9 +26,12 @@ use crate::{
 
 pub(crate) struct Etcd {
     remote: Remote,
-    /// The instances below each prefix, and when they must be read again.
-    cache: Mutex<HashMap<String, (Instant, Arc<[String]>)>>,
+    /// By key prefix.
+    cache: Mutex<HashMap<String, Cached>>,
 }
+
+/// When the instances of a service must be read again, and their addresses.
+type Cached = (Instant, Arc<[String]>);
 
 /// The name of a service.
 #[derive(Clone, Copy)]

@@ -20,7 +20,7 @@ pub(in crate::store::mariadb) async fn begin(
     held.session().xa = None;
     let names = pool.xa_known().names(pool).await?;
     let mut name = names.of(xid, 0);
-    let begin = held.first(pool.plain(), |connection, _| {
+    let begin = held.first(pool.sqlx_pool(), |connection, _| {
         // A connection that was lost may still hold the former one.
         name = names.of(xid, rand::random());
         Box::pin(session::send(connection, message(&name)))

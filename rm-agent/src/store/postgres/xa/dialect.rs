@@ -117,7 +117,7 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let branch = branch.as_mut().expect("only called for a branch");
     let timeout = branch.remaining().max(limits::MIN_LOCK_TIMEOUT).as_millis();
     let begin = at.begins();
-    let send = held.first(at.plain(), |connection, session| {
+    let send = held.first(at.sqlx_pool(), |connection, session| {
         let message = match session.xa {
             XaSession::XaState { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
             XaSession::Unknown => format!(

@@ -27,7 +27,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
     fn begin(&self, patience: Duration) -> BoxFuture<'_, Result<FencedTransaction<DB>, Error>> {
         Box::pin(async move {
             let held = self.lend().await?;
-            begin(self, held, self.plain(), patience).await
+            begin(self, held, self.sqlx_pool(), patience).await
         })
     }
 

@@ -1,5 +1,6 @@
 //! The local transaction types that messages can be published in.
 
+use futures_util::future::BoxFuture;
 use sqlx::{MySqlConnection, PgConnection, SqliteConnection};
 
 use super::outbox::{self, NewRow};
@@ -29,10 +30,23 @@ publishes!(PgConnection: Postgres, MySqlConnection: MySql, SqliteConnection: Sql
 
 impl<DB: OwnTables> Publish for AtConnection<DB> {
     async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+        if self.autocommits {
+            return self.publish_alone(message).await;
+        }
         let sender = self.xid().map(|xid| (xid, None));
         self.write_message(NewRow::new(&message, sender)?).await?;
         self.has_published = true;
         Ok(message.id)
+    }
+}
+
+impl<DB: OwnTables> AtConnection<DB> {
+    fn publish_alone(&mut self, message: Message) -> BoxFuture<'_, Result<MessageId, sqlx::Error>> {
+        Box::pin(async move {
+            let one = self.one_transaction().await?;
+            let id = one.0.publish(message).await?;
+            one.0.finish_and_stay().await.map(|()| id)
+        })
     }
 }
 

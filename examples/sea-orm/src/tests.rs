@@ -1,0 +1,34 @@
+//! Calls the service in global transactions.
+
+use accede_rm_agent::{current_xid, propagate::XID_HEADER, suspend};
+use accede_testkit::{BoxError, TestService};
+use actix_web::test::{TestRequest, call_and_read_body, init_service};
+
+use super::*;
+
+#[test]
+fn what_was_taken_comes_back_with_a_rollback() -> Result<(), BoxError> {
+    actix_web::rt::System::new().block_on(async {
+        let pool = sqlx::PgPool::connect(&accede_test_servers::postgres::database().await).await?;
+        let service = TestService::start(&pool).await?;
+        let db = AtDatabase::from(service.pool.clone());
+        create_table(&db).await?;
+        let app = init_service(App::new().app_data(Data::new(db)).configure(routes)).await;
+        let take = async || {
+            let header = (
+                XID_HEADER,
+                current_xid().expect("in a transaction").to_string(),
+            );
+            let request = TestRequest::post()
+                .uri("/products/tea/take")
+                .insert_header(header);
+            // Only the header carries the transaction, as between two services.
+            suspend(call_and_read_body(&app, request.to_request())).await
+        };
+        assert_eq!(service.rollback(take()).await?, "9");
+        assert_eq!(service.commit(take()).await?, "9");
+        let count = TestRequest::get().uri("/products/tea").to_request();
+        assert_eq!(call_and_read_body(&app, count).await, "9");
+        service.shutdown().await
+    })
+}

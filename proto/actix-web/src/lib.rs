@@ -1,0 +1,161 @@
+//! Middleware that runs each actix-web request in the global transaction that its headers name.
+//!
+//! ```
+//! use accede_actix_web::IncomingXid;
+//! use actix_web::{App, web};
+//!
+//! # async fn book() -> &'static str { "" }
+//! let app = App::new()
+//!     .wrap(IncomingXid::strict())
+//!     .route("/book", web::post().to(book));
+//! ```
+//!
+//! It behaves like the tower layers in [`accede_link::propagate`]. The transaction does not reach
+//! `web::block` or `rt::spawn`; wrap a spawned future in [`carry`](accede_link::context::carry).
+
+use std::{
+    future::{Ready, ready},
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use accede_link::{
+    context::{TransactionContext, sync_scope},
+    propagate::{Admitted, DEADLINE_HEADER, Refusal, XID_HEADER, XID_HEADER_SEATA},
+};
+use actix_web::{
+    Error, HttpResponse,
+    body::{BodySize, BoxBody, MessageBody},
+    dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
+    http::{StatusCode, header::ContentType},
+    web::Bytes,
+};
+use futures_util::future::LocalBoxFuture;
+
+/// The middleware, for `App::wrap`, `Scope::wrap` or `Resource::wrap`.
+///
+/// A request with invalid transaction headers gets HTTP 400. If a call made by the handler has
+/// [doomed](accede_link::context::doom) the transaction, a successful response is replaced with HTTP 424.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IncomingXid {
+    strict: bool,
+}
+
+impl IncomingXid {
+    /// Runs a request without the headers outside any transaction.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Refuses a request without a transaction with HTTP 400, unless its method is GET, HEAD, OPTIONS or
+    /// TRACE. Recommended for services whose writes must be transactional.
+    #[must_use]
+    pub fn strict() -> Self {
+        Self { strict: true }
+    }
+}
+
+impl<S, B> Transform<S, ServiceRequest> for IncomingXid
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error, Future: 'static>,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse;
+    type Error = Error;
+    type Transform = IncomingXidService<S>;
+    type InitError = ();
+    type Future = Ready<Result<Self::Transform, ()>>;
+
+    fn new_transform(&self, inner: S) -> Self::Future {
+        let strict = self.strict;
+        ready(Ok(IncomingXidService { inner, strict }))
+    }
+}
+
+/// A service that [`IncomingXid`] has wrapped.
+#[derive(Debug)]
+pub struct IncomingXidService<S> {
+    inner: S,
+    strict: bool,
+}
+
+impl<S, B> Service<ServiceRequest> for IncomingXidService<S>
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error, Future: 'static>,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse;
+    type Error = Error;
+    type Future = LocalBoxFuture<'static, Result<ServiceResponse, Error>>;
+
+    forward_ready!(inner);
+
+    fn call(&self, request: ServiceRequest) -> Self::Future {
+        let mut admitted = match admit(&request, self.strict) {
+            Ok(admitted) => admitted,
+            Err(refusal) => return Box::pin(ready(Ok(request.into_response(refuse(&refusal))))),
+        };
+        let response = admitted.call(|| self.inner.call(request));
+        Box::pin(async move {
+            let response = response.await?;
+            Ok(match admitted.doomed() {
+                Some(refusal) if response.status().as_u16() < 400 => {
+                    response.into_response(refuse(&refusal))
+                }
+                _ => {
+                    response.map_body(|_, body| ScopedBody(body.boxed(), admitted.context).boxed())
+                }
+            })
+        })
+    }
+}
+
+/// actix-web has its own versions of the HTTP types.
+fn admit(request: &ServiceRequest, strict: bool) -> Result<Admitted, Refusal> {
+    let mut headers = http::HeaderMap::new();
+    for name in [XID_HEADER, XID_HEADER_SEATA, DEADLINE_HEADER] {
+        let values = request.headers().get_all(name);
+        for value in values.flat_map(|value| http::HeaderValue::from_bytes(value.as_bytes())) {
+            headers.append(name, value);
+        }
+    }
+    let method = request
+        .method()
+        .as_str()
+        .parse()
+        .unwrap_or(http::Method::POST);
+    Admitted::read(&method, &headers, strict)
+}
+
+fn refuse(refusal: &Refusal) -> HttpResponse {
+    let status = StatusCode::from_u16(refusal.status()).unwrap_or(StatusCode::BAD_REQUEST);
+    HttpResponse::build(status)
+        .content_type(ContentType::plaintext())
+        .body(refusal.to_string())
+}
+
+/// A streaming response is produced after the handler returns, but still in its transaction.
+struct ScopedBody(BoxBody, Option<TransactionContext>);
+
+impl MessageBody for ScopedBody {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        self.0.size()
+    }
+
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        sync_scope(self.1, || Pin::new(&mut self.0).poll_next(cx))
+    }
+
+    fn try_into_bytes(self) -> Result<Bytes, Self> {
+        self.0.try_into_bytes().map_err(|body| Self(body, self.1))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! The cases of the tower layers, on a real actix-web server.
+
+use std::{convert::Infallible, io, net::SocketAddr};
+
+use accede_link::context;
+use actix_web::{App, HttpServer, rt::System, web};
+use futures_util::stream;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use super::*;
+
+const XID: &str = "00002627ba400001";
+
+fn seen() -> String {
+    context::current().map_or("none".to_owned(), |context| {
+        format!("{} {}", context.xid(), context.remaining().is_some())
+    })
+}
+
+fn routes(config: &mut web::ServiceConfig) {
+    let mirror = async || {
+        tokio::task::yield_now().await;
+        seen()
+    };
+    let stream = async || {
+        let later = stream::once(async { Ok::<_, Infallible>(Bytes::from(seen())) });
+        HttpResponse::Ok().streaming(later)
+    };
+    let dooms = async |status: web::Path<u16>| {
+        context::doom("the bank said no").expect("in a transaction");
+        HttpResponse::build(StatusCode::from_u16(*status).expect("a status")).body("of the handler")
+    };
+    config
+        .route("/mirror", web::route().to(mirror))
+        .route("/stream", web::route().to(stream))
+        .route("/dooms/{status}", web::route().to(dooms));
+}
+
+async fn ask(server: SocketAddr, line: &str, headers: &str) -> io::Result<String> {
+    let (mut stream, mut response) = (TcpStream::connect(server).await?, String::new());
+    let head = format!("{line} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\n");
+    stream.write_all(head.as_bytes()).await?;
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
+}
+
+#[test]
+fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
+    System::new().block_on(async {
+        let app = || {
+            let scope = |path, xid: IncomingXid| web::scope(path).wrap(xid).configure(routes);
+            App::new()
+                .service(scope("/plain", IncomingXid::new()))
+                .service(scope("/strict", IncomingXid::strict()))
+        };
+        let server = HttpServer::new(app)
+            .workers(1)
+            .disable_signals()
+            .bind("127.0.0.1:0")?;
+        let address = server.addrs()[0];
+        actix_web::rt::spawn(server.run());
+
+        let own = &*format!("x-accede-xid: {XID}\r\n");
+        let seata = XID.parse::<accede_proto::Xid>().expect("an XID").to_seata();
+        let (without_deadline, with_deadline) = (&*format!("{XID} false"), &*format!("{XID} true"));
+        for (line, headers, status, text) in [
+            ("POST /plain/mirror", own, 200, without_deadline),
+            // The worker's next request does not inherit it.
+            ("POST /plain/mirror", "", 200, "none"),
+            (
+                "POST /strict/mirror",
+                &format!("TX_XID: {seata}\r\n"),
+                200,
+                without_deadline,
+            ),
+            (
+                "POST /strict/mirror",
+                &format!("{own}x-accede-deadline-ms: 9000\r\n"),
+                200,
+                with_deadline,
+            ),
+            ("POST /strict/stream", own, 200, without_deadline),
+            ("GET /strict/mirror", "", 200, "none"),
+            ("POST /strict/mirror", "", 400, "requires a transaction"),
+            ("PURGE /strict/mirror", "", 400, "requires a transaction"),
+            (
+                "GET /plain/mirror",
+                "x-accede-xid: 17\r\n",
+                400,
+                "x-accede-xid",
+            ),
+            (
+                "GET /plain/mirror",
+                "x-accede-xid: ü\r\n",
+                400,
+                "x-accede-xid",
+            ),
+            (
+                "GET /plain/mirror",
+                &format!("{own}x-accede-xid: 00002627ba400002\r\n"),
+                400,
+                XID,
+            ),
+            ("POST /plain/dooms/200", own, 424, "the bank said no"),
+            ("POST /strict/dooms/409", own, 409, "of the handler"),
+        ] {
+            let response = ask(address, line, headers).await?;
+            let is_expected =
+                response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(text);
+            assert!(is_expected, "{line} with {headers}: {response}");
+        }
+        Ok(())
+    })
+}

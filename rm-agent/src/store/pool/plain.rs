@@ -1,0 +1,28 @@
+//! Warns when the application uses sqlx's own pool inside a global transaction.
+//!
+//! The agent does not see those statements, so it cannot tell reads from writes.
+
+use std::{collections::BTreeSet, panic::Location};
+
+use accede_link::context;
+use parking_lot::Mutex;
+
+type Caller = Option<&'static Location<'static>>;
+
+static WARNED: Mutex<BTreeSet<Caller>> = Mutex::new(BTreeSet::new());
+
+/// Warns once for each call of `plain()` in the code, and once for all pools that were stored.
+pub(super) fn warn_in_transaction(caller: Caller) {
+    let Some(context) = context::joinable() else {
+        return;
+    };
+    if WARNED.lock().insert(caller) {
+        tracing::warn!(
+            xid = %context.xid(),
+            at = caller.map(tracing::field::display),
+            "pool.plain() is used inside a global transaction: whatever it writes stays even if the \
+             transaction rolls back. Use the AtPool itself, or accede-sea-orm for SeaORM. If this is \
+             intended, wrap the call in `suspend`"
+        );
+    }
+}

@@ -1,0 +1,133 @@
+//! A connection without a transaction, on which each statement commits by itself.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+
+use super::{
+    AtConnection, AtTransaction, State,
+    branch::Branch,
+    retry::Retry,
+    savepoint::{AtSavepoint, Savepoints},
+    statement::Statement,
+};
+use crate::{
+    context::Kind,
+    store::{
+        dialect::{Dialect, Step, Steps},
+        xa::Ending,
+    },
+};
+
+/// A connection of an [`AtPool`](super::AtPool), like sqlx's `PoolConnection`. Pass it to sqlx as
+/// `&mut *connection`.
+///
+/// Each statement commits by itself. Inside a global transaction it is its own branch, and its rows
+/// are read before the first one is returned.
+#[derive(Debug)]
+pub struct AtPoolConnection<DB: Dialect>(AtConnection<DB>);
+
+hands_on!(AtPoolConnection: 0, AtConnection, Dialect);
+
+impl<DB: Dialect> AtPoolConnection<DB> {
+    pub(in crate::store) fn of(AtTransaction(mut connection): AtTransaction<DB>) -> Self {
+        connection.autocommits = true;
+        Self(connection)
+    }
+
+    /// Begins a transaction on this connection, as [`AtPool::begin`](super::AtPool::begin) would.
+    ///
+    /// # Errors
+    /// Fails if the connection is lost.
+    pub async fn begin(&mut self) -> Result<AtSavepoint<'_, DB>, sqlx::Error> {
+        self.0.begin().await
+    }
+}
+
+/// Switches autocommit back on, also if the statement is canceled.
+pub(in crate::store) struct OneTransaction<'c, DB: Dialect>(
+    pub(in crate::store) &'c mut AtConnection<DB>,
+);
+
+impl<DB: Dialect> Drop for OneTransaction<'_, DB> {
+    fn drop(&mut self) {
+        self.0.autocommits = true;
+    }
+}
+
+impl<DB: Dialect> AtConnection<DB> {
+    /// Prepares for the next local transaction, which belongs to the task's current global one. Rolls
+    /// back whatever the last one has left.
+    pub(in crate::store) async fn reset(&mut self) -> Result<Kind, sqlx::Error> {
+        let kind = self.pool.kind();
+        let lender = |kind| DB::lender(&self.pool, kind).map(std::sync::Arc::as_ptr);
+        let needs_other_lender = lender(kind) != lender(self.kind);
+        if self.state != State::Idle {
+            self.roll_back().await?;
+        }
+        if needs_other_lender || self.held.is_closed() {
+            drop(self.held.take());
+            self.held = self.pool.lend_for(kind).await?;
+        }
+        (self.kind, self.state) = (kind, State::Idle);
+        self.branch = Branch::new(kind, &self.pool, Ending::Recorded);
+        self.savepoints = Savepoints::new(DB::SAVEPOINTS_REPLACE);
+        self.deferred.clear();
+        Ok(kind)
+    }
+
+    /// Lets the connection run one transaction.
+    pub(in crate::store) async fn one_transaction(
+        &mut self,
+    ) -> Result<OneTransaction<'_, DB>, sqlx::Error> {
+        self.reset().await?;
+        self.autocommits = false;
+        Ok(OneTransaction(self))
+    }
+
+    /// Commits the transaction of a connection that outlives it.
+    pub(in crate::store) async fn finish_and_stay(&mut self) -> Result<(), sqlx::Error> {
+        self.finish().await.inspect(|()| self.state = State::Idle)
+    }
+
+    /// Boxed, because it is recursive and would enlarge the futures of all transactions.
+    pub(super) fn start_alone(
+        &mut self,
+        statement: Statement<DB>,
+    ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
+        Box::pin(async move {
+            let kind = self.reset().await?;
+            if matches!(kind, Kind::Plain) && !DB::needs_transaction(&self.pool, &statement) {
+                self.forget_session();
+                return Ok(self.held.fetch_many(statement));
+            }
+            let is_locking = matches!(kind, Kind::Branch(_) | Kind::Checked(_));
+            let mut retry = Retry::new(kind.patience(self.pool.lock_wait()));
+            loop {
+                match self.run_alone(statement.clone()).await {
+                    Err(error) if is_locking && retry.may_repeat(&error) => {
+                        retry.pause(Some(&error)).await;
+                    }
+                    steps => return Ok(stream::iter(steps?.into_iter().map(Ok)).boxed()),
+                }
+            }
+        })
+    }
+
+    async fn run_alone(&mut self, statement: Statement<DB>) -> Result<Vec<Step<DB>>, sqlx::Error> {
+        let one = self.one_transaction().await?;
+        let steps = async { one.0.start(statement).await?.try_collect().await }.await;
+        match steps {
+            Ok(steps) => one.0.finish_and_stay().await.map(|()| steps),
+            Err(error) => {
+                // Its locks must not last until the next statement. `reset` tries again if this fails.
+                let _ = one.0.roll_back().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// The application may do anything to the session, and even leave a transaction open.
+    pub(super) fn forget_session(&mut self) {
+        *self.held.session() = DB::Session::default();
+        self.held.soil();
+    }
+}

@@ -1,0 +1,82 @@
+//! Lends sqlx's own connection to code that cannot take Accede's types.
+
+use futures_util::future::BoxFuture;
+use sqlx::{Acquire, Connection as _, Transaction};
+
+use super::{AtConnection, AtTransaction, State, nesting, savepoint::AtSavepoint};
+use crate::{context::Kind, error::Error, store::dialect::Dialect};
+
+impl<DB: Dialect> AtConnection<DB> {
+    /// Returns sqlx's own connection, for functions that take `&mut PgConnection`.
+    ///
+    /// The agent does not see the statements on it. In a branch, this therefore needs PostgreSQL with
+    /// the capture installed, which records their changes. Never send `COMMIT` on it. A transaction
+    /// that you begin on it is a savepoint.
+    ///
+    /// # Errors
+    /// [`Error::Statement`] if the changes could not be undone.
+    pub async fn raw(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
+        if self.autocommits {
+            return self.raw_without_transaction().await;
+        }
+        self.roll_back_dropped().await?;
+        if self.branch.is_none() {
+            self.write_deferred().await?;
+            self.begin_plainly().await?;
+        } else {
+            if self.usable()? == State::Idle {
+                self.begin_branch().await?;
+            }
+            match DB::record_everything(self).await {
+                Err(error) if Error::from_sqlx(&error).is_none() => {
+                    return Err(self.break_by(error));
+                }
+                // After a refusal, the transaction can go on.
+                recorded => {
+                    self.state = State::Open;
+                    recorded?;
+                }
+            }
+        }
+        nesting::enter::<DB>(self.held.get()).await?;
+        Ok(self.held.get())
+    }
+
+    async fn raw_without_transaction(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
+        if !matches!(self.reset().await?, Kind::Plain) {
+            return Err(Error::Statement {
+                part: "sqlx's own connection would commit behind the agent's back".to_owned(),
+                advice: "begin a transaction, and pass `&mut *tx`".to_owned(),
+            }
+            .into());
+        }
+        self.forget_session();
+        nesting::leave_now::<DB>(self.held.get()).await?;
+        Ok(self.held.get())
+    }
+}
+
+macro_rules! acquire {
+    ($($type:ty),*) => {$(
+        /// Gives sqlx's own connection, as [`AtConnection::raw`] does.
+        impl<'c, DB: Dialect> Acquire<'c> for $type {
+            type Database = DB;
+            type Connection = &'c mut DB::Connection;
+
+            fn acquire(self) -> BoxFuture<'c, Result<Self::Connection, sqlx::Error>> {
+                Box::pin(self.raw())
+            }
+
+            fn begin(self) -> BoxFuture<'c, Result<Transaction<'c, DB>, sqlx::Error>> {
+                Box::pin(async move { self.raw().await?.begin().await })
+            }
+        }
+    )*};
+}
+
+acquire!(
+    &'c mut AtConnection<DB>,
+    &'c mut AtTransaction<DB>,
+    &'c mut AtSavepoint<'_, DB>,
+    &'c mut super::AtPoolConnection<DB>
+);
