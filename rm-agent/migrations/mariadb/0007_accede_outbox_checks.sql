@@ -1,4 +1,6 @@
 -- Makes accede_outbox refuse messages that cannot be sent.
+-- MariaDB's JSON functions cannot tell whether all values are strings. So the check of the headers removes escaped
+-- backslashes and quotes, and then expects a string after every key.
 
 -- Existing rows that would violate a constraint are set aside for an operator.
 UPDATE accede_outbox SET problem = CASE
@@ -11,8 +13,9 @@ UPDATE accede_outbox SET problem = CASE
         WHEN NOT (LENGTH(headers) <= 16384)
             THEN 'it violates accede_outbox_headers_have_at_most_16384_bytes'
         WHEN NOT (IF(LENGTH(headers) > 0, CASE WHEN JSON_VALID(headers)
-            THEN JSON_TYPE(headers) = 'OBJECT' AND JSON_DEPTH(headers) <= 2
-                AND JSON_LENGTH(headers) = COALESCE(JSON_LENGTH(JSON_SEARCH(headers, 'all', '%')), 0)
+            THEN JSON_TYPE(headers) = 'OBJECT'
+                AND REPLACE(REPLACE(headers, CHAR(92, 92 USING utf8mb4), ''), CHAR(92, 34 USING utf8mb4), '')
+                    REGEXP '^[^"]*+("[^"]*+"[[:space:]]*+:[[:space:]]*+"[^"]*+"[^"]*+)*+$'
             ELSE FALSE END, TRUE))
             THEN 'it violates accede_outbox_headers_are_a_json_object_of_strings'
         WHEN NOT (message_id REGEXP '^([0-9a-fA-F]{32}|[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12})$')
@@ -37,8 +40,9 @@ SET @accede_change = IF(EXISTS (SELECT 1 FROM information_schema.table_constrain
         CHECK (problem IS NOT NULL OR LENGTH(headers) <= 16384),
     ADD CONSTRAINT accede_outbox_headers_are_a_json_object_of_strings
         CHECK (problem IS NOT NULL OR IF(LENGTH(headers) > 0, CASE WHEN JSON_VALID(headers)
-            THEN JSON_TYPE(headers) = ''OBJECT'' AND JSON_DEPTH(headers) <= 2
-                AND JSON_LENGTH(headers) = COALESCE(JSON_LENGTH(JSON_SEARCH(headers, ''all'', ''%'')), 0)
+            THEN JSON_TYPE(headers) = ''OBJECT''
+                AND REPLACE(REPLACE(headers, CHAR(92, 92 USING utf8mb4), ''''), CHAR(92, 34 USING utf8mb4), '''')
+                    REGEXP ''^[^"]*+("[^"]*+"[[:space:]]*+:[[:space:]]*+"[^"]*+"[^"]*+)*+$''
             ELSE FALSE END, TRUE)),
     ADD CONSTRAINT accede_outbox_message_id_is_a_uuid
         CHECK (problem IS NOT NULL OR message_id REGEXP ''^([0-9a-fA-F]{32}|[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12})$''),

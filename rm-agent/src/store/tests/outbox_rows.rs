@@ -44,6 +44,8 @@ fn unsendable<DB: Tested>() -> Vec<(&'static str, String, &'static str)> {
         "null",
         r#"{"a":null}"#,
         r#"{"a":1}"#,
+        r#"{"a":"\\","b":true,"c":"\""}"#,
+        r#"{"a":"b","c":{}}"#,
         r#"{"a":{"b":"c"}}"#,
         r#"{"a":["b"]}"#,
     ] {
@@ -79,6 +81,14 @@ pub(super) async fn the_table_refuses_what_cannot_be_sent<DB: Tested>() {
         ("headers", DB::text("{}")),
         (
             "headers",
+            DB::text("{\n\"a\":\t\"\\\\\",\n\"ü\" : \"😀\"\n}"),
+        ),
+        (
+            "headers",
+            DB::text(&format!("{{{}\"\":\"\"}}", "\"\":\"\",".repeat(2700))),
+        ),
+        (
+            "headers",
             DB::text(r#" { "a" : "", "b": "\\u0000 \u0000 \" {" } "#),
         ),
     ];
@@ -91,7 +101,7 @@ pub(super) async fn the_table_refuses_what_cannot_be_sent<DB: Tested>() {
     tx.commit().await.expect("commits");
     let found = f.pool.read(100, &[]).await.expect("readable");
     let defects: Vec<_> = found.iter().map(|row| row.defect.as_deref()).collect();
-    assert_eq!(defects, [None; 8]);
+    assert_eq!(defects, [None; 10]);
 }
 
 pub(super) async fn an_older_table_migrates_and_its_bad_rows_stop_no_others<DB: Tested>() {
