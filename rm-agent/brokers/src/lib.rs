@@ -12,8 +12,8 @@ mod nats;
 mod rabbitmq;
 #[cfg(feature = "redis")]
 mod redis;
-#[cfg(any(feature = "nats", feature = "rabbitmq", feature = "redis"))]
-mod tls;
+#[doc(hidden)]
+pub mod tls;
 
 use std::{fmt, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Chooses the cryptography for the brokers' TLS clients.
+//! Chooses the cryptography for the TLS clients of brokers and databases.
 //!
 //! Left to itself, rustls panics in a program whose dependencies enable two providers, as `reqwest`
 //! with its default features does beside this crate.
@@ -6,8 +6,7 @@
 use rustls::crypto::{CryptoProvider, ring};
 
 /// For clients that use the process's default provider. The application's own choice wins.
-#[cfg(any(feature = "rabbitmq", feature = "redis"))]
-pub(crate) fn ensure_default_provider() {
+pub fn ensure_default_provider() {
     if CryptoProvider::get_default().is_none() {
         // It fails only if another thread was faster.
         let _ = ring::default_provider().install_default();

@@ -7,6 +7,7 @@ pub(super) mod connection;
 pub(super) mod newest;
 mod plain;
 pub(super) mod start_check;
+pub(super) mod tls;
 pub(super) mod url;
 
 use std::{fmt, sync::Arc, time::Duration};

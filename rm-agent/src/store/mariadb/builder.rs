@@ -8,7 +8,10 @@ use super::{plan::Planner, pool, session};
 use crate::{
     error::Error,
     limits,
-    store::pool::builder::{Connections, Settings},
+    store::pool::{
+        builder::{Connections, Settings},
+        tls,
+    },
 };
 
 /// Zero dates and keys go back as they were; what does not fit is found when the row
@@ -61,6 +64,7 @@ pub(super) fn connect(
             "the database URL has no database name: use mysql://user@host:port/database".to_owned(),
         ));
     };
+    tls::prepare_mariadb(&options);
     let phase_two = settings
         .finishing()
         .after_connect(|connection, _| Box::pin(set_up_phase_two(connection)))

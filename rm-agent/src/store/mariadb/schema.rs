@@ -10,7 +10,7 @@ use crate::{
     schema::{OtherRole, TableSupport},
     store::{
         planning::{allowed::Allowed, samples::Samples},
-        pool::url,
+        pool::{tls, url},
     },
 };
 
@@ -33,6 +33,7 @@ const SQL: &str = concat!(
 
 async fn connect(url: &str) -> Result<MySqlPool, Error> {
     let options: MySqlConnectOptions = url::read(url).map_err(Error::Configuration)?;
+    tls::prepare_mariadb(&options);
     url::connect(url, options).await
 }
 

@@ -7,7 +7,7 @@ use crate::{
     error::Error,
     store::pool::{
         builder::{Connections, Settings},
-        url,
+        tls, url,
     },
 };
 
@@ -75,6 +75,7 @@ pub(super) fn connect(
         undoer,
     } = std::mem::take(&mut settings.own);
     let adapted = |options: PgConnectOptions| {
+        tls::prepare_postgres(&options);
         if behind_pooler {
             options.extra_float_digits(None).statement_cache_capacity(0)
         } else {

@@ -11,7 +11,7 @@ use crate::{
     schema::{Captured, OtherRole, TableSupport},
     store::{
         planning::{allowed::Allowed, samples::Samples},
-        pool::url,
+        pool::{tls, url},
     },
 };
 
@@ -34,6 +34,7 @@ const SQL: &str = concat!(
 
 async fn connect(url: &str) -> Result<PgPool, Error> {
     let options: PgConnectOptions = url::read(url).map_err(Error::Configuration)?;
+    tls::prepare_postgres(&options);
     // Poolers refuse the setting, and may know nothing of prepared statements.
     let options = options.extra_float_digits(None).statement_cache_capacity(0);
     url::connect(url, options).await

@@ -1,0 +1,20 @@
+//! Keeps sqlx from panicking when it verifies only a certificate's authority. In that mode it uses
+//! rustls's default provider, and there is none in a program whose dependencies enable two.
+
+use accede_brokers::tls::ensure_default_provider;
+use sqlx::{
+    mysql::{MySqlConnectOptions, MySqlSslMode},
+    postgres::{PgConnectOptions, PgSslMode},
+};
+
+pub(in crate::store) fn prepare_postgres(options: &PgConnectOptions) {
+    if matches!(options.get_ssl_mode(), PgSslMode::VerifyCa) {
+        ensure_default_provider();
+    }
+}
+
+pub(in crate::store) fn prepare_mariadb(options: &MySqlConnectOptions) {
+    if matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa) {
+        ensure_default_provider();
+    }
+}
