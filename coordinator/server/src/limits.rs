@@ -7,10 +7,12 @@ use std::time::Duration;
 pub const BATCH_COMMANDS: usize = 4096;
 /// A log entry accepts no more commands once it holds this many bytes.
 pub const BATCH_BYTES: usize = 1024 * 1024;
-/// Maximum number of log entries that are proposed but not yet applied: one being written, and one
-/// queued behind it. Further commands wait and share the next entry. A burst may have more full
-/// parts in flight, up to the capacity of this many maximum-size entries.
+/// The commands and bytes that are proposed but not yet applied are limited to the capacity of this
+/// many maximum-size entries. Further commands wait in the queue.
 pub const ENTRIES_IN_FLIGHT: usize = 2;
+/// A log entry counts as at least this many commands toward that limit. This keeps the number of
+/// entries in flight below the 300 that one Raft request replicates.
+pub const ENTRY_COMMANDS_LEAST: usize = 32;
 /// A burst is logged in parts of this many commands, so that the disk, the daemon and the clients
 /// work in parallel.
 pub const PART_COMMANDS: usize = 256;

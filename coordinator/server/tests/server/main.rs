@@ -9,6 +9,7 @@ mod one_phase;
 mod orders;
 mod plain;
 mod row_locks;
+mod slow_disk;
 mod support;
 mod web_pages;
 mod whole;

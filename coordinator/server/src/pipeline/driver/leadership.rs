@@ -36,7 +36,7 @@ impl Driver {
                 callers: Vec::new(),
                 reads: Vec::new(),
                 kind: Kind::CatchUp,
-                weight: Weight::default(),
+                weight: Weight::BARRIER,
             });
         }
     }

@@ -24,7 +24,7 @@ use self::{
 use crate::{
     clock,
     context::ServerContext,
-    limits::{ORDER_TICK, PART_COMMANDS, SWEEP_TICKS},
+    limits::{BATCH_COMMANDS, ENTRIES_IN_FLIGHT, ORDER_TICK, PART_COMMANDS, SWEEP_TICKS},
     pipeline::{
         machine::Applied,
         queue::{Drained, Read},
@@ -33,6 +33,9 @@ use crate::{
     telemetry::metrics::Timed,
     wire::submit_error::SubmitError,
 };
+
+/// Enough for all parts of a burst.
+const SPARE_LISTS: usize = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;
 
 /// An entry that is proposed, with those who wait for it.
 struct InFlight {
@@ -132,7 +135,7 @@ impl Driver {
         loop {
             let hub = Arc::clone(&self.hub);
             let weights = self.in_flight.iter().map(|entry| entry.weight);
-            let room = self.parts.has_room(weights, || hub.intake.len());
+            let room = self.parts.has_room(weights);
             let takes = room && (self.in_office || self.in_flight.is_empty());
             self.note_idle();
             tokio::select! {
@@ -218,7 +221,7 @@ impl Driver {
         reads: Vec<Read>,
         kind: Kind,
     ) {
-        let mut weight = Weight::default();
+        let mut weight = Weight::BARRIER;
         let pending = if commands.is_empty() {
             self.barrier()
         } else {
@@ -269,7 +272,7 @@ impl Driver {
                     self.parts.observe(self.hub.log.stats());
                 }
                 self.applied(applied, callers.drain(..), kind);
-                if callers.capacity() > 0 {
+                if callers.capacity() > 0 && self.spare_callers.len() < SPARE_LISTS {
                     self.spare_callers.push(callers);
                 }
                 self.answer_reads(reads);

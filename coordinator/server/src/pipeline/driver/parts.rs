@@ -10,14 +10,26 @@ use accede_log::LogStats;
 
 use crate::{
     clock,
-    limits::{BATCH_BYTES, BATCH_COMMANDS, ENTRIES_IN_FLIGHT, PART_COMMANDS, PART_WRITE},
+    limits::{
+        BATCH_BYTES, BATCH_COMMANDS, ENTRIES_IN_FLIGHT, ENTRY_COMMANDS_LEAST, PART_COMMANDS,
+        PART_WRITE,
+    },
 };
 
 /// How much an entry holds.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct Weight {
     pub(super) commands: usize,
     pub(super) bytes: usize,
+}
+
+impl Weight {
+    /// Read barriers run one after another, and each delays the responses behind it. Counting one
+    /// as a full entry makes further reads wait in the queue, where they share the next.
+    pub(super) const BARRIER: Self = Self {
+        commands: BATCH_COMMANDS,
+        bytes: 0,
+    };
 }
 
 #[derive(Default)]
@@ -45,22 +57,18 @@ impl Parts {
         ((PART_COMMANDS as f64 * slowness) as usize).clamp(PART_COMMANDS, BATCH_COMMANDS)
     }
 
-    /// Whether one more entry may be proposed. A full part gains nothing by waiting for company, so
-    /// it may exceed the number of entries in flight, though not what they could hold.
-    pub(super) fn has_room(
-        &self,
-        in_flight: impl ExactSizeIterator<Item = Weight>,
-        queued: impl FnOnce() -> usize,
-    ) -> bool {
+    /// Whether one more entry may be proposed. The log writes all entries that are waiting with
+    /// one fsync, so a command that is held back here would miss the next fsync.
+    pub(super) fn has_room(&self, in_flight: impl ExactSizeIterator<Item = Weight>) -> bool {
         if in_flight.len() < ENTRIES_IN_FLIGHT {
             return true;
         }
         let (commands, bytes) = in_flight.fold((0, 0), |(commands, bytes), entry| {
-            (commands + entry.commands, bytes + entry.bytes)
+            let counted = entry.commands.max(ENTRY_COMMANDS_LEAST);
+            (commands + counted, bytes + entry.bytes)
         });
         commands + self.commands() <= ENTRIES_IN_FLIGHT * BATCH_COMMANDS
             && bytes + BATCH_BYTES <= ENTRIES_IN_FLIGHT * BATCH_BYTES
-            && queued() >= self.commands()
     }
 }
 
@@ -93,24 +101,22 @@ mod tests {
         assert_eq!(after_writes_of(&mut parts, PART_WRITE / 4), PART_COMMANDS);
     }
 
-    fn has_room(entries: usize, bytes: usize, queued: usize) -> bool {
-        let commands = PART_COMMANDS;
-        Parts::default().has_room(repeat_n(Weight { commands, bytes }, entries), || queued)
-    }
-
-    #[test]
-    fn only_a_full_part_exceeds_the_entries_in_flight() {
-        assert!(has_room(ENTRIES_IN_FLIGHT - 1, BATCH_BYTES, 1));
-        assert!(!has_room(ENTRIES_IN_FLIGHT, 1, PART_COMMANDS - 1));
-        assert!(has_room(ENTRIES_IN_FLIGHT, 1, PART_COMMANDS));
+    /// How many such entries may be in flight.
+    fn most(commands: usize, bytes: usize) -> usize {
+        let fits =
+            |entries| Parts::default().has_room(repeat_n(Weight { commands, bytes }, entries));
+        (0..BATCH_COMMANDS)
+            .take_while(|&entries| fits(entries))
+            .count()
     }
 
     /// The rest must stay in the queue, whose length decides when new work is refused.
     #[test]
-    fn parts_in_flight_hold_no_more_than_whole_entries() {
-        let most = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;
-        assert!(has_room(most - 1, 1, usize::MAX));
-        assert!(!has_room(most, 1, usize::MAX));
-        assert!(!has_room(ENTRIES_IN_FLIGHT, BATCH_BYTES, usize::MAX));
+    fn commands_and_bytes_in_flight_are_bounded() {
+        let parts = ENTRIES_IN_FLIGHT * BATCH_COMMANDS / PART_COMMANDS;
+        assert_eq!(most(PART_COMMANDS, 1), parts);
+        assert_eq!(most(1, BATCH_BYTES), ENTRIES_IN_FLIGHT);
+        assert_eq!(most(1, 1), 249);
+        assert_eq!(most(Weight::BARRIER.commands, 0), ENTRIES_IN_FLIGHT);
     }
 }

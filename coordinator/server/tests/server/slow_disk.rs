@@ -1,0 +1,205 @@
+//! Tests the daemon on a disk whose fsyncs finish only when the test lets them.
+
+use std::{any::Any, collections::HashSet, io, path::Path, sync::Arc, time::Duration};
+
+use accede_log::fs::{Fs, FsFile, Mode, RealFs};
+use accede_proto::v1::{self, refusal::Code, transaction_event, transaction_request::Body};
+use accede_server::{
+    Server,
+    limits::{BATCH_COMMANDS, ENTRIES_IN_FLIGHT, PART_COMMANDS, QUEUE_FOR_NEW_WORK},
+};
+use parking_lot::{Condvar, Mutex};
+
+use crate::support::{Daemon, Tm, config, soon};
+
+const TIMEOUT_MS: u32 = 600_000;
+
+#[derive(Debug, Default)]
+struct Gate {
+    /// How many more fsyncs may finish. `None`: all.
+    permits: Mutex<Option<u32>>,
+    changed: Condvar,
+}
+
+impl Gate {
+    fn permit(&self, fsyncs: Option<u32>) {
+        *self.permits.lock() = fsyncs;
+        self.changed.notify_all();
+    }
+
+    fn pass(&self) {
+        let mut permits = self.permits.lock();
+        self.changed
+            .wait_while(&mut permits, |left| *left == Some(0));
+        *permits = permits.map(|left| left - 1);
+    }
+}
+
+/// Opens the gate when a test fails, so that the daemon can stop.
+struct Disk(Arc<Gate>);
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.0.permit(None);
+    }
+}
+
+#[derive(Debug)]
+struct Gated<T>(T, Arc<Gate>);
+
+impl Fs for Gated<RealFs> {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.0.create_dir_all(dir)
+    }
+
+    fn open(&self, path: &Path, mode: Mode) -> io::Result<Box<dyn FsFile>> {
+        let file = self.0.open(path, mode)?;
+        Ok(Box::new(Gated(file, Arc::clone(&self.1))))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.0.remove(path)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.0.list(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.0.sync_dir(dir)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>> {
+        self.0.lock(path)
+    }
+
+    fn available_bytes(&self, dir: &Path) -> io::Result<u64> {
+        self.0.available_bytes(dir)
+    }
+}
+
+impl FsFile for Gated<Box<dyn FsFile>> {
+    fn size(&self) -> io::Result<u64> {
+        self.0.size()
+    }
+
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.0.read_at(buf, offset)
+    }
+
+    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
+        self.0.write_at(buf, offset)
+    }
+
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        self.0.reserve(bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        // Another thread prepares the next segment, and must not take a permit.
+        if std::thread::current().name() == Some("accede-log-writer") {
+            self.1.pass();
+        }
+        Ok(())
+    }
+}
+
+async fn start() -> (Daemon, Disk) {
+    let (dir, gate) = (tempfile::tempdir().expect("a directory"), Arc::default());
+    let mut config = config(dir.path());
+    config.fs = Arc::new(Gated(RealFs, Arc::clone(&gate)));
+    let server = Server::start(config).await.expect("it starts");
+    (Daemon { dir, server }, Disk(gate))
+}
+
+/// The sum of a metric's series.
+async fn metric(daemon: &Daemon, name: &str) -> f64 {
+    let page = daemon.page("/metrics").await;
+    let series = page.lines().filter(|line| line.starts_with(name));
+    let value = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
+    series.filter_map(value).sum()
+}
+
+/// Sends a commit, and waits until it has left the queue for the log.
+async fn propose_commit(daemon: &Daemon, tm: &mut Tm, xid: u64) {
+    let before = metric(daemon, "accede_commands_total").await;
+    tm.send(xid, Body::Commit(v1::CommitRequest { xid })).await;
+    soon(async {
+        while metric(daemon, "accede_commands_total").await <= before {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn requests_that_arrive_during_an_fsync_share_the_next() {
+    let (daemon, disk) = start().await;
+    let mut tm = Tm::connect(&daemon).await;
+    let mut xids = Vec::new();
+    for _ in 0..50 {
+        xids.push(tm.begun(TIMEOUT_MS).await);
+    }
+    disk.0.permit(Some(0));
+    for &xid in &xids {
+        propose_commit(&daemon, &mut tm, xid).await;
+    }
+    // The last one may not have reached the writer yet.
+    xids.pop();
+
+    disk.0.permit(Some(2));
+    let mut waiting: HashSet<u64> = xids.into_iter().collect();
+    while !waiting.is_empty() {
+        let event = tm.next().await;
+        if let Some(transaction_event::Body::Outcome(outcome)) = event.body {
+            assert_eq!(outcome.status(), v1::Status::Committing);
+            waiting.remove(&event.tag);
+        }
+    }
+}
+
+#[tokio::test]
+async fn overload_is_refused_and_the_backlog_takes_few_fsyncs() {
+    let (daemon, disk) = start().await;
+    let mut tm = Tm::connect(&daemon).await;
+    let open = tm.begun(TIMEOUT_MS).await;
+    disk.0.permit(Some(0));
+
+    let room = QUEUE_FOR_NEW_WORK + ENTRIES_IN_FLIGHT * BATCH_COMMANDS;
+    let mut last = 0;
+    for _ in 0..=room {
+        last = tm.begin(TIMEOUT_MS).await;
+    }
+    let mut refused = Vec::new();
+    while refused.last() != Some(&last) {
+        if let Some(transaction_event::Body::BeginRefused(begin)) = tm.next().await.body {
+            assert_eq!(begin.refusal.expect("a reason").code(), Code::Overloaded);
+            refused.push(begin.xid);
+        }
+    }
+    assert!(room + 1 - refused.len() >= QUEUE_FOR_NEW_WORK);
+
+    // A commit is never refused. It is queued behind everything that was accepted, and gets its
+    // response after no more than two fsyncs per part.
+    tm.send(open, Body::Commit(v1::CommitRequest { xid: open }))
+        .await;
+    disk.0.permit(Some((room / PART_COMMANDS * 2) as u32));
+    loop {
+        let event = tm.next().await;
+        if let Some(transaction_event::Body::Outcome(outcome)) = event.body {
+            assert_eq!(
+                (event.tag, outcome.status()),
+                (open, v1::Status::Committing)
+            );
+            break;
+        }
+    }
+
+    disk.0.permit(None);
+    let next = tm.begun(TIMEOUT_MS).await;
+    assert_eq!(tm.commit(next).await.status(), v1::Status::Committing);
+}
