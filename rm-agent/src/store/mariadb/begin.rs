@@ -30,22 +30,33 @@ impl AtConnection {
         }
         // In whole seconds; rather too long than none at all.
         let seconds = branch.remaining().as_secs().max(1);
+        let loan = self.held.loans();
         let row = match (branch.ending, branch.xid) {
             (Ending::Prepared, Some(xid)) => {
                 let message = |name: &_| session::begin_beside_at(seconds, name);
                 xa::begin(&self.pool, &mut self.held, xid, message).await?
             }
             _ => {
-                let message = with_modes(session::begin(seconds), self.modes);
-                let pool = self.pool.sqlx_pool();
-                let send = self.held.first(pool, |connection, _| {
-                    Box::pin(session::send(connection, message.clone()))
+                let modes = self.modes;
+                let send = self.held.first(self.pool.sqlx_pool(), |connection, known| {
+                    let message = match known.still_checked(loan) {
+                        Some(_) => session::begin_unchecked(seconds),
+                        None => session::begin(seconds),
+                    };
+                    Box::pin(session::send(connection, with_modes(message, modes)))
                 });
                 send.await?
             }
         };
-        let row = row.ok_or(sqlx::Error::RowNotFound)?;
-        let session = session::read(&row, self.pool.database())?;
+        // A lost connection has been replaced by one from the pool.
+        let loan = self.held.loans();
+        let unchanged = self.held.session().still_checked(loan);
+        self.held.session().checked = None;
+        let session = match row {
+            Some(row) => session::read(&row, self.pool.database())?,
+            None => unchanged.ok_or(sqlx::Error::RowNotFound)?,
+        };
+        self.held.session().checked = Some((session.again(), loan));
         self.own_branch().begin(session);
         Ok(())
     }
@@ -64,6 +75,7 @@ pub(super) async fn begin_plainly(
         "START TRANSACTION"
     };
     let message = with_modes(message.to_owned(), modes);
+    held.session().checked = None;
     held.first(pool.sqlx_pool(), |connection, _| {
         Box::pin(session::send(connection, message.clone()))
     })

@@ -122,8 +122,8 @@ impl AtConnection {
 /// the table refuses, once that has passed on the database's clock.
 pub(super) fn in_time(session: &Session, left: Duration) -> String {
     format!(
-        "CASE WHEN SYSDATE(6) >= '{began}' \
-         AND SYSDATE(6) < '{began}' + INTERVAL {} MICROSECOND THEN SYSDATE(6) END",
+        "CASE WHEN SYSDATE(6) >= {began} \
+         AND SYSDATE(6) < {began} + INTERVAL {} MICROSECOND THEN SYSDATE(6) END",
         left.as_micros(),
         began = session.began,
     )

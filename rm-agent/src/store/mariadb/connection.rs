@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection};
 use super::{
     error_number,
     failure::connection_is_lost,
-    session::{COMMIT_READING, ROLLBACK, XA_SETTINGS},
+    session::{COMMIT_READING, ROLLBACK, Session, XA_SETTINGS},
     xa::XaName,
 };
 use crate::store::pool::connection::{self, Lendable};
@@ -20,9 +20,18 @@ pub(in crate::store) struct SessionState {
     pub(super) xa: Option<XaName>,
     /// The database refuses writes there.
     pub(super) only_reads: bool,
+    /// What the latest branch knew about the settings, and the loan during which it ran.
+    pub(super) checked: Option<(Session, u32)>,
 }
 
 impl SessionState {
+    /// The checked settings, if only branches have used the connection since. They refuse SET and
+    /// USE, but any other borrower may have run either.
+    pub(super) fn still_checked(&self, loan: u32) -> Option<Session> {
+        let (session, checked_in) = self.checked.as_ref()?;
+        (loan <= checked_in + 1).then(|| session.again())
+    }
+
     /// The text that commits a transaction that is not a branch.
     pub(super) fn commit_text(&mut self) -> &'static str {
         if std::mem::take(&mut self.only_reads) {

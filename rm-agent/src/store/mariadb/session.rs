@@ -1,5 +1,7 @@
 //! Begins a branch and checks the session settings that its row images depend on.
 
+use std::borrow::Cow;
+
 use futures_util::TryStreamExt as _;
 use sqlx::{Executor as _, MySqlConnection, Row as _, mysql::MySqlRow};
 
@@ -19,13 +21,27 @@ const UNFIT_MODES: &[&str] = &[
 /// What the database said when the branch began.
 #[derive(Clone, Debug)]
 pub(in crate::store) struct Session {
-    /// By the database's clock, as a literal.
-    pub(super) began: String,
+    /// By the database's clock, as an SQL expression.
+    pub(super) began: Cow<'static, str>,
     /// The session's number in the database.
     pub(super) backend: Option<i64>,
     /// The step between generated keys.
     pub(super) increment: u64,
 }
+
+impl Session {
+    /// The same session, for a branch that began with [`begin_unchecked`].
+    pub(super) fn again(&self) -> Self {
+        Self {
+            began: BEGAN.into(),
+            ..*self
+        }
+    }
+}
+
+/// The variable that holds the time at which a branch began. Setting it costs the server less than
+/// a result set.
+const BEGAN: &str = "@accede_began";
 
 /// The variable that carries a before image to RETURNING.
 pub(super) const CAPTURED: &str = "@accede_before";
@@ -128,7 +144,15 @@ pub(super) fn begin(lock_timeout_s: u64) -> String {
     )
 }
 
-/// The same for a branch that the database prepares, which takes no statement any more once it has
+/// The same in a session whose settings are known to be suitable. It returns no row.
+pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
+    format!(
+        "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
+         {EMPTY_CAPTURE}, {BEGAN} = SYSDATE(6); START TRANSACTION; SAVEPOINT {ANCHOR}"
+    )
+}
+
+/// [`begin`] for a branch that the database prepares, which takes no statement any more once it has
 /// rolled all back.
 pub(super) fn begin_beside_at(lock_timeout_s: u64, name: &XaName) -> String {
     format!(
@@ -180,7 +204,7 @@ pub(super) fn read(row: &MySqlRow, database: &str) -> Result<Session, Error> {
     }
     check_flush(&value(8)?)?;
     Ok(Session {
-        began: value(6)?,
+        began: format!("'{}'", value(6)?).into(),
         backend: value(9)?.parse().ok(),
         increment: value(7)?.parse().unwrap_or(1),
     })
@@ -222,7 +246,7 @@ pub(super) fn read_xa(row: &MySqlRow) -> Result<Session, Error> {
     }
     check_flush(&value(1)?)?;
     Ok(Session {
-        began: value(2)?,
+        began: format!("'{}'", value(2)?).into(),
         backend: value(3)?.parse().ok(),
         increment: 1,
     })

@@ -100,6 +100,11 @@ impl<DB: Lendable> PooledConnection<DB> {
         &mut self.session
     }
 
+    /// How often it has been lent since it came from the pool.
+    pub(in crate::store) fn loans(&self) -> u32 {
+        self.loans
+    }
+
     /// The connection itself.
     pub(in crate::store) fn get(&mut self) -> &mut DB::Connection {
         self.touched = true;

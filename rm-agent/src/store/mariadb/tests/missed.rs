@@ -157,19 +157,25 @@ async fn the_rows_of_the_table_are_not_searched() {
     )
     .await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
-    for sql in [
-        "UPDATE long_one SET n = 1 WHERE id = 5001",
-        "UPDATE long_one SET n = 1 WHERE name = 'x77' AND n = 3",
-        "INSERT IGNORE INTO long_one VALUES (7, 'x8', 0)",
-    ] {
-        let done = sqlx::query(sql).execute(&mut tx).await.expect(sql);
-        assert_eq!(done.rows_affected(), 0);
+    // The first pass also reads the catalog, whose size depends on the other tests.
+    let mut totals: Vec<u64> = Vec::new();
+    for _ in 0..2 {
+        for sql in [
+            "UPDATE long_one SET n = 1 WHERE id = 5001",
+            "UPDATE long_one SET n = 1 WHERE name = 'x77' AND n = 3",
+            "INSERT IGNORE INTO long_one VALUES (7, 'x8', 0)",
+        ] {
+            let done = sqlx::query(sql).execute(&mut tx).await.expect(sql);
+            assert_eq!(done.rows_affected(), 0);
+        }
+        let counts: Vec<(String, String)> =
+            sqlx::query_as("SHOW SESSION STATUS LIKE 'Handler_read%'")
+                .fetch_all(&mut tx)
+                .await
+                .expect("readable");
+        let count = |(_, count): &(String, String)| count.parse::<u64>().expect("a number");
+        totals.push(counts.iter().map(count).sum());
     }
-    let counts: Vec<(String, String)> = sqlx::query_as("SHOW SESSION STATUS LIKE 'Handler_read%'")
-        .fetch_all(&mut tx)
-        .await
-        .expect("readable");
-    let count = |(_, count): &(String, String)| count.parse::<u64>().expect("a number");
-    let read: u64 = counts.iter().map(count).sum();
+    let read = totals[1] - totals[0];
     assert!(read < 5000, "{read} rows were read");
 }

@@ -13,6 +13,7 @@ mod phase_one;
 mod proof;
 mod refusals;
 mod savepoints;
+mod sessions;
 mod settings;
 mod shapes;
 mod sizes;
