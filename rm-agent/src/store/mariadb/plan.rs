@@ -126,7 +126,7 @@ impl Planner {
 
     /// The remembered plan of a text, if it is fresh. Needs no connection.
     pub(super) fn remembered(&self, sql: &str) -> Option<Arc<Plan>> {
-        self.plans.get(sql).map(|(plan, _)| plan)
+        self.plans.peek(sql)
     }
 
     /// Plans a statement. Reads the catalog over `connection` for what is not remembered.
@@ -135,7 +135,7 @@ impl Planner {
         sql: &str,
         connection: &mut MySqlConnection,
     ) -> Result<Arc<Plan>, Error> {
-        if let Some(plan) = self.remembered(sql) {
+        if let Some((plan, _)) = self.plans.get(sql) {
             return Ok(plan);
         }
         let analysis = analysis::analyse(sql).map_err(|found| refuse(found.part, found.advice))?;

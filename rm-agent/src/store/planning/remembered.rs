@@ -1,17 +1,32 @@
 //! The planners' cache of catalog data, which can change without notice.
 
-use std::{borrow::Borrow, collections::HashMap, hash::Hash, time::Instant};
+use std::{
+    borrow::Borrow,
+    collections::HashMap,
+    hash::Hash,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 
 use crate::{clock, limits};
+
+const RENEW_AFTER: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(1));
 
 /// Answers of the catalog, each for [`METADATA_RECHECK`](limits::METADATA_RECHECK) after it was
 /// read.
 #[derive(Debug)]
 pub(in crate::store) struct Remembered<K, V> {
     most: usize,
-    answers: Mutex<HashMap<K, (V, Instant)>>,
+    answers: Mutex<HashMap<K, Answer<V>>>,
+}
+
+#[derive(Debug)]
+struct Answer<V> {
+    value: V,
+    read: Instant,
+    /// A caller has been told to read it again.
+    is_renewed: bool,
 }
 
 impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
@@ -23,16 +38,32 @@ impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
         }
     }
 
-    /// The answer, if it is fresh, and when it was read.
+    /// The answer, if it is fresh, and when it was read. The caller reads the catalog otherwise.
+    ///
+    /// Shortly before an answer expires, one caller gets `None`, and renews it while the others
+    /// still use it. If it expired instead, all of them would wait for the catalog at the same time.
     pub(in crate::store) fn get<Q>(&self, key: &Q) -> Option<(V, Instant)>
     where
         K: Borrow<Q>,
         Q: Eq + Hash + ?Sized,
     {
+        let mut answers = self.answers.lock();
+        let answer = answers.get_mut(key)?;
+        let age = clock::now().saturating_duration_since(answer.read);
+        let renews = age >= RENEW_AFTER && !std::mem::replace(&mut answer.is_renewed, true);
+        (!renews && age < limits::METADATA_RECHECK).then(|| (answer.value.clone(), answer.read))
+    }
+
+    /// The answer, if it is fresh, for a caller that would not renew it.
+    pub(in crate::store) fn peek<Q>(&self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ?Sized,
+    {
         let answers = self.answers.lock();
-        let (value, read) = answers.get(key)?;
-        let age = clock::now().saturating_duration_since(*read);
-        (age < limits::METADATA_RECHECK).then(|| (value.clone(), *read))
+        let answer = answers.get(key)?;
+        let age = clock::now().saturating_duration_since(answer.read);
+        (age < limits::METADATA_RECHECK).then(|| answer.value.clone())
     }
 
     /// Keeps an answer that was `read` at this time. Forgets all others first when it is full.
@@ -41,10 +72,44 @@ impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
         if answers.len() >= self.most {
             answers.clear();
         }
-        answers.insert(key, (value, read));
+        answers.insert(
+            key,
+            Answer {
+                value,
+                read,
+                is_renewed: false,
+            },
+        );
     }
 
     pub(in crate::store) fn forget(&self) {
         self.answers.lock().clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn aged(age: Duration) -> Remembered<(), u8> {
+        let remembered = Remembered::new(1);
+        remembered.insert((), 7, clock::now() - age);
+        remembered
+    }
+
+    #[test]
+    fn only_one_caller_renews_an_answer_before_it_expires() {
+        let remembered = aged(RENEW_AFTER);
+        assert_eq!(remembered.peek(&()), Some(7));
+        assert!(remembered.get(&()).is_none());
+        assert!(remembered.get(&()).is_some());
+    }
+
+    #[test]
+    fn an_answer_that_was_not_renewed_expires() {
+        let remembered = aged(limits::METADATA_RECHECK);
+        assert!(remembered.get(&()).is_none());
+        assert!(remembered.get(&()).is_none());
+        assert_eq!(remembered.peek(&()), None);
     }
 }
