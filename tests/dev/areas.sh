@@ -22,7 +22,7 @@ declare -A needs=(
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
     [browser]='postgres mariadb chromium prometheus'
     [guide]='postgres curl git venv node'
-    [matrix]='postgres mariadb redis ip faketime'
+    [matrix]='postgres mariadb redis ip faketime java'
     [kubernetes]='ip venv helm'
 )
 
@@ -156,6 +156,8 @@ area_matrix() {
     suite tests/fuzz:corpus
     suite tests/fuzz:lib
     suite tests/bench:accede-bench
+    suite tests/bench:orders in_rust
+    slow suite tests/bench:orders in_java
     for mode in xa tcc saga 3pc message; do demo_run --mode "$mode"; done
     demo_run --gateway
     # MySQL runs the first two in CI.

@@ -3,12 +3,18 @@
 use std::{ffi::OsStr, fs::File, path::PathBuf, process::Stdio, time::Duration};
 
 use accede_test_servers::launch::script;
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
+use tokio::{
+    net::TcpStream,
+    process::{Child, Command},
+};
 
-use crate::report;
+use crate::{clock, report};
 
+/// How long a program may take to start.
+const START: Duration = Duration::from_secs(180);
+const LOOK: Duration = Duration::from_millis(50);
 /// How long a program may take to end.
 const STOP: Duration = Duration::from_secs(20);
 /// How much of a program's output is shown when it fails.
@@ -66,6 +72,47 @@ impl Running {
     /// How long the program has run, on Linux.
     pub(crate) fn on_cpu(&self) -> anyhow::Result<Duration> {
         on_cpu(&[self.program()?])
+    }
+
+    /// The CPU time of the program and all its descendants, including those that have exited. The
+    /// resolution is 10 ms per process.
+    pub(crate) fn on_cpu_with_children(&self) -> anyhow::Result<Duration> {
+        let (mut ticks, mut processes) = (0, vec![self.program()?]);
+        while let Some(process) = processes.pop() {
+            let read = |file: &str| std::fs::read_to_string(format!("/proc/{process}/{file}"));
+            // It may have exited meanwhile.
+            let stat = read("stat").unwrap_or_default();
+            let after_name = stat.rsplit(')').next().unwrap_or_default();
+            // utime, stime, cutime and cstime.
+            for time in after_name.split_whitespace().skip(11).take(4) {
+                ticks += time.parse::<u64>()?;
+            }
+            let children = read(&format!("task/{process}/children")).unwrap_or_default();
+            processes.extend(children.split_whitespace().map(str::to_owned));
+        }
+        Ok(Duration::from_millis(10 * ticks))
+    }
+
+    /// Waits until the program accepts connections on this port.
+    pub(crate) async fn listening(&self, port: u16) -> anyhow::Result<()> {
+        let until = clock::now() + START;
+        while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
+            let (name, has_exited) = (self.name, self.has_exited());
+            ensure!(
+                !has_exited && clock::now() < until,
+                "{name} did not start; {}",
+                self.tail()
+            );
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(())
+    }
+
+    /// The supervisor reaps the program only when it is told to stop.
+    fn has_exited(&self) -> bool {
+        let stat = |process| std::fs::read_to_string(format!("/proc/{process}/stat"));
+        let stat = self.program().ok().and_then(|process| stat(process).ok());
+        stat.is_some_and(|stat| stat.contains(") Z "))
     }
 
     /// The megabytes of the program that are in memory, its code included, on Linux.

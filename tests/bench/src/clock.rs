@@ -9,3 +9,9 @@ use std::time::Instant;
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
+
+/// Blocks the thread. Tokio's timers round up to a millisecond.
+#[expect(clippy::disallowed_methods, reason = "the delay is the purpose")]
+pub(crate) fn sleep_until(due: Instant) {
+    std::thread::sleep(due.saturating_duration_since(now()));
+}

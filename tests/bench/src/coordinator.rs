@@ -43,7 +43,18 @@ impl Coordinator {
     /// # Errors
     /// When it does not come up; the message shows what it wrote.
     pub(crate) async fn start(program: &Path) -> anyhow::Result<Self> {
-        Self::spawn(program, "TERM", &[])?.serving().await
+        Self::start_with(&[], program, &[]).await
+    }
+
+    /// The same with these flags. `wrapper` is a command that runs it, such as `env NAME=VALUE`.
+    pub(crate) async fn start_with(
+        wrapper: &[String],
+        program: &Path,
+        flags: &[&str],
+    ) -> anyhow::Result<Self> {
+        Self::spawn(wrapper, program, "TERM", flags)?
+            .serving()
+            .await
     }
 
     /// Starts a cluster; the leader comes first. `signal` is what [`Self::stop`] sends.
@@ -51,20 +62,47 @@ impl Coordinator {
     /// # Errors
     /// As [`Self::start`].
     pub(crate) async fn start_three(program: &Path, signal: &str) -> anyhow::Result<Vec<Self>> {
-        let mut names =
-            [free_port(), free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
+        Self::start_three_with(&[], program, signal, Ok).await
+    }
+
+    /// The same with a wrapper. `route` returns the address through which the others reach a member.
+    pub(crate) async fn start_three_with(
+        wrapper: &[String],
+        program: &Path,
+        signal: &str,
+        route: impl Fn(String) -> anyhow::Result<String>,
+    ) -> anyhow::Result<Vec<Self>> {
+        let mut addresses = Vec::new();
+        for _ in 0..3 {
+            let listen = format!("127.0.0.1:{}", free_port());
+            addresses.push((route(listen.clone())?, listen));
+        }
         // The first by name founds the cluster, and leads it.
-        names.sort();
+        addresses.sort();
+        let names: Vec<&str> = addresses.iter().map(|(name, _)| name.as_str()).collect();
         let members = names.join(",");
-        let spawn = async |name| {
-            Self::spawn(program, signal, &["--name", name, "--members", &members])?
+        let spawn = async |(name, listen): &(String, String)| {
+            let flags = [
+                "--name",
+                name,
+                "--peer-listen",
+                listen,
+                "--members",
+                &members,
+            ];
+            Self::spawn(wrapper, program, signal, &flags)?
                 .serving()
                 .await
         };
-        try_join_all(names.iter().map(String::as_str).map(spawn)).await
+        try_join_all(addresses.iter().map(spawn)).await
     }
 
-    fn spawn(program: &Path, signal: &str, flags: &[&str]) -> anyhow::Result<Self> {
+    fn spawn(
+        wrapper: &[String],
+        program: &Path,
+        signal: &str,
+        flags: &[&str],
+    ) -> anyhow::Result<Self> {
         if !program.is_file() {
             bail!(
                 "{} does not exist: build it with `cargo build --release -p accede-cli`, or \
@@ -83,7 +121,8 @@ impl Coordinator {
             "--listen".as_ref(),
             listen.as_ref(),
         ];
-        let words = words.into_iter().chain(flags.iter().map(AsRef::as_ref));
+        let wrapper = wrapper.iter().map(AsRef::as_ref);
+        let words = wrapper.chain(words).chain(flags.iter().map(AsRef::as_ref));
         let running = Running::start("the coordinator", signal, folder, words)?;
         let address = format!("http://{listen}");
         let channel = Endpoint::from_shared(address.clone())?.connect_lazy();

@@ -8,6 +8,8 @@ mod coordinator;
 mod doors;
 mod messages;
 mod modes;
+mod orders;
+mod own_network;
 mod plain_http;
 mod proxy;
 mod quiet;
@@ -43,6 +45,14 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum What {
+    /// Measure whole orders through three services: plain SQL, XA by hand, Accede and Seata.
+    Orders(orders::Options),
+    /// Draw latency against rate from the JSON of `orders`, as SVG on stdout.
+    Chart {
+        /// Files with the output of `orders --json`.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
     /// Measure the coordinator with durable two-branch transactions over the network.
     Tc(tc::Options),
     /// Compare three coordinators with one: throughput, overload and failover time.
@@ -64,6 +74,9 @@ enum What {
     /// Compare all modes with plain transactions and hand-written two-phase commit, on two
     /// databases.
     Modes(modes::Options),
+    /// Run one service of the shop; started by `orders`.
+    #[command(hide = true)]
+    Shop(orders::service::Options),
     /// Run the echo server; started by `tc`.
     #[command(hide = true)]
     Echo {
@@ -78,6 +91,8 @@ fn main() -> ExitCode {
         // The load and the echo server have one thread, as the daemon has: they shall not take
         // more of the machine than they need.
         What::Tc(_)
+        | What::Orders(_)
+        | What::Chart { .. }
         | What::Cluster(_)
         | What::Console(_)
         | What::Doors(_)
@@ -85,7 +100,7 @@ fn main() -> ExitCode {
         | What::Services(_)
         | What::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
         // Services have as many as there are cores.
-        What::At(_) | What::Proxy(_) | What::Modes(_) | What::Messages(_) => {
+        What::At(_) | What::Proxy(_) | What::Modes(_) | What::Messages(_) | What::Shop(_) => {
             tokio::runtime::Builder::new_multi_thread()
         }
     };
@@ -129,6 +144,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         What::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
         What::Proxy(options) => proxy::run(options, &accede(arguments)?, arguments.json).await,
         What::Modes(options) => modes::run(options, &accede(arguments)?, arguments.json).await,
+        What::Orders(options) => orders::run(options, &accede(arguments)?, arguments.json).await,
+        What::Chart { files } => orders::chart::draw(files),
+        What::Shop(options) => orders::service::run(options).await,
         What::Echo { address } => tc::echo(*address).await,
     }
 }

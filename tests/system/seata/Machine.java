@@ -15,6 +15,7 @@ import org.springframework.context.support.GenericApplicationContext;
 public class Machine {
     static boolean mayDie, hasFailed;
 
+    /** Starts one run for each line of input. */
     public static void main(String[] urls) throws Exception {
         Service.plain = Service.pool(urls[0]);
         GenericApplicationContext spring = new GenericApplicationContext();
@@ -48,12 +49,15 @@ public class Machine {
         Runtime.getRuntime().halt(0);
     }
 
+    /** A forward step, which fails as `fault` says. */
     public boolean book(String what, String fault) throws SQLException {
         if (fault.equals("die") && mayDie) {
             System.out.println("> ok " + RootContext.getXID());
             Runtime.getRuntime().halt(0);
         }
-        if (fault.equals("refuse")) throw new IllegalStateException("sold out");
+        if (fault.equals("refuse")) {
+            throw new IllegalStateException("sold out");
+        }
         if (fault.equals("flaky") && !hasFailed) {
             hasFailed = true;
             throw new UnsupportedOperationException("not now");
@@ -62,6 +66,7 @@ public class Machine {
         return true;
     }
 
+    /** Its compensation. */
     public boolean cancel(String what) throws SQLException {
         Service.note("cancel " + what);
         return true;

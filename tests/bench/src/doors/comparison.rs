@@ -1,8 +1,6 @@
 //! Runs the servers in turn under load, in a separate network namespace.
 
-use std::{
-    os::unix::process::CommandExt as _, path::PathBuf, process::Command, sync::Arc, time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
@@ -15,7 +13,7 @@ use super::{
     servers::{ACCEDE, Server},
 };
 use crate::{
-    clock, repeat,
+    clock, own_network, repeat,
     report::{Row, Sample, median, progress, rounded},
     tc::load::Load,
 };
@@ -39,28 +37,12 @@ pub(super) struct Comparison {
     /// Path to your DTM server binary. It runs with its default file store.
     #[arg(long, env = "DTM_SERVER", value_name = "PROGRAM")]
     dtm_server: Option<PathBuf>,
-    #[arg(long, hide = true)]
-    in_own_network: bool,
 }
 
 impl Comparison {
     /// Re-executes this program in a loopback-only network namespace, unless it is already in one.
     pub(super) async fn prepare(&self) -> anyhow::Result<()> {
-        if !self.in_own_network {
-            let failed = Command::new("unshare")
-                .args([
-                    "--net",
-                    "--map-root-user",
-                    "sh",
-                    "-c",
-                    r#"ip link set lo up && exec "$@""#,
-                    "sh",
-                ])
-                .args(std::env::args_os())
-                .arg("--in-own-network")
-                .exec();
-            return Err(failed).context("cannot run unshare; install util-linux and iproute2");
-        }
+        own_network::enter()?;
         dtm::serve_branches().await
     }
 

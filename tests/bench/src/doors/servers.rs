@@ -8,16 +8,10 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
-use tokio::{
-    net::TcpStream,
-    time::{sleep, timeout},
-};
 
 use super::dtm::BRANCHES;
 use crate::{child::Running, plain_http};
 
-const START: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(100);
 /// Where Accede listens for its own protocol.
 pub(super) const ACCEDE: &str = "http://127.0.0.1:7700";
 /// Seata's and DTM's own ports.
@@ -91,14 +85,7 @@ impl Server {
     }
 
     async fn listening(self, port: u16) -> anyhow::Result<Self> {
-        let listens = async {
-            while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-                sleep(LOOK).await;
-            }
-        };
-        timeout(START, listens)
-            .await
-            .with_context(|| format!("a server did not start; {}", self.running.tail()))?;
+        self.running.listening(port).await?;
         Ok(self)
     }
 }

@@ -10,6 +10,7 @@ import org.springframework.security.web.SecurityFilterChain;
 @EnableAutoConfiguration
 @EnableEurekaServer
 public class EurekaServer {
+    /** Reports when it is ready. */
     public static void main(String[] properties) {
         SpringApplication.run(EurekaServer.class, properties);
         System.out.println("> ok");

@@ -1,0 +1,114 @@
+//! The front in Rust, which calls the services of an order one after another.
+
+use std::{fmt::Display, sync::Arc, time::Duration};
+
+use accede_tm_client::{CommitError, Options, TransactionClient, propagate};
+use axum::{Json, Router, extract::State, routing::post};
+use reqwest::{Client, RequestBuilder, StatusCode, header::HeaderMap};
+
+use super::{hand_written::Decisions, way::Way, workload::Order};
+
+/// The order was rolled back.
+pub(super) const REFUSED: StatusCode = StatusCode::CONFLICT;
+/// The same, because it names a row that does not exist.
+pub(super) const INVALID: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// With any other status than these two, the outcome is unknown.
+pub(super) type Failure = (StatusCode, String);
+
+pub(super) fn refused(error: impl Display) -> Failure {
+    (REFUSED, error.to_string())
+}
+
+pub(super) fn unknown(error: impl Display) -> Failure {
+    (StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
+}
+
+pub(super) fn client() -> reqwest::Result<Client> {
+    Client::builder().no_proxy().timeout(3 * TIMEOUT).build()
+}
+
+pub(super) async fn send(request: RequestBuilder) -> Result<(), Failure> {
+    let response = request.send().await.map_err(unknown)?;
+    let (status, text) = (response.status(), response.text().await.map_err(unknown)?);
+    if status.is_success() {
+        Ok(())
+    } else {
+        Err((status, text))
+    }
+}
+
+enum Atomicity {
+    None,
+    ByHand(Decisions),
+    Accede(TransactionClient),
+}
+
+struct Front {
+    client: Client,
+    services: Vec<String>,
+    atomicity: Atomicity,
+}
+
+/// `services` are URLs, separated by commas.
+pub(super) async fn routes(way: Way, decider: &str, services: &str) -> anyhow::Result<Router> {
+    let (client, services) = (
+        client()?,
+        services.split(',').map(str::to_owned).collect::<Vec<_>>(),
+    );
+    let atomicity = match way {
+        Way::Plain => Atomicity::None,
+        Way::XaByHand => Atomicity::ByHand(Decisions::recover(decider, &client, &services).await?),
+        _ => {
+            let transactions = TransactionClient::builder(decider).name("front").build()?;
+            transactions.ready().await?;
+            Atomicity::Accede(transactions)
+        }
+    };
+    let front = Arc::new(Front {
+        client,
+        services,
+        atomicity,
+    });
+    Ok(Router::new().route("/", post(place)).with_state(front))
+}
+
+async fn place(State(front): State<Arc<Front>>, Json(order): Json<Order>) -> Result<(), Failure> {
+    match &front.atomicity {
+        Atomicity::None => front.call_all(&order, "", HeaderMap::new()).await,
+        Atomicity::ByHand(decisions) => {
+            let prepared = front
+                .call_all(&order, &format!("/prepare/{}", order.id), HeaderMap::new())
+                .await;
+            decisions.finish(order.id, prepared).await
+        }
+        Atomicity::Accede(transactions) => {
+            let options = Options::new("order").timeout(TIMEOUT);
+            let transaction = transactions.begin(options).await.map_err(refused)?;
+            let mut headers = HeaderMap::new();
+            propagate::write(&mut headers, Some(transaction.context()));
+            if let Err(failure) = front.call_all(&order, "", headers).await {
+                transaction.rollback(&failure.1).await.map_err(unknown)?;
+                return Err(failure);
+            }
+            match transaction.commit().await {
+                Ok(_) => Ok(()),
+                Err(error @ CommitError::RolledBack(_)) => Err(refused(error)),
+                Err(error) => Err(unknown(error)),
+            }
+        }
+    }
+}
+
+impl Front {
+    async fn call_all(&self, order: &Order, path: &str, headers: HeaderMap) -> Result<(), Failure> {
+        for call in &order.calls {
+            let request = self
+                .client
+                .post(format!("{}{path}", self.services[call.service]));
+            send(request.headers(headers.clone()).json(&call.statements)).await?;
+        }
+        Ok(())
+    }
+}

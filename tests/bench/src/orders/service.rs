@@ -1,0 +1,149 @@
+//! One process of the shop in Rust. A service runs the statements of a call in one local transaction.
+
+use std::{sync::LazyLock, time::Duration};
+
+use accede_rm_agent::{RmAgent, postgres::AtPool, propagate::IncomingXidLayer};
+use anyhow::Context as _;
+use axum::{Json, Router, routing::post, serve::ListenerExt as _};
+use clap::Args;
+use sqlx::{PgExecutor, PgPool, postgres::PgPoolOptions};
+use tokio::net::TcpListener;
+
+use super::{
+    front::{self, Failure, INVALID, refused},
+    hand_written,
+    way::Way,
+    workload::{STATEMENTS, Statement},
+};
+
+const CONNECTIONS: u32 = 32;
+/// How long a branch waits for a row, as in the example shop.
+pub(super) const LOCK_WAIT: Duration = Duration::from_secs(3);
+/// Far enough away that no order waits for them.
+const BOUNDS: std::ops::RangeInclusive<i64> = 0..=1_000_000_000_000;
+
+/// With PostgreSQL's placeholders instead of JDBC's.
+static SQL: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let numbered = |line: &str| {
+        let numbers = 1..=line.matches('?').count();
+        numbers.fold(line.to_owned(), |sql, number| {
+            sql.replacen('?', &format!("${number}"), 1)
+        })
+    };
+    STATEMENTS.lines().map(numbered).collect()
+});
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    way: Way,
+    /// front, stock, order or account.
+    name: String,
+    port: u16,
+    /// The address of what decides the transactions.
+    decider: String,
+    /// The front's list of services, or a service's database.
+    reaches: String,
+}
+
+/// Serves until it is killed.
+pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
+    let Options {
+        way,
+        name,
+        port,
+        decider,
+        reaches,
+    } = options;
+    let (routes, _agent) = match way {
+        _ if name == "front" => (front::routes(*way, decider, reaches).await?, None),
+        Way::Plain => (plain(pool().connect(reaches).await?), None),
+        Way::XaByHand => (hand_written::routes(reaches).await?, None),
+        _ => {
+            let (routes, agent) = with_agent(options).await?;
+            (routes, Some(agent))
+        }
+    };
+    let listener = TcpListener::bind(("127.0.0.1", *port)).await?;
+    let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
+    axum::serve(listener, routes).await.context("cannot serve")
+}
+
+/// Neither the agent nor Java's pool tests a connection that was just used.
+pub(super) fn pool() -> PgPoolOptions {
+    PgPoolOptions::new()
+        .max_connections(CONNECTIONS)
+        .test_before_acquire(false)
+}
+
+/// Fails with [`sqlx::Error::RowNotFound`] if a statement finds no row.
+pub(super) async fn execute<T>(tx: &mut T, statements: &[Statement]) -> sqlx::Result<()>
+where
+    for<'t> &'t mut T: PgExecutor<'t>,
+{
+    for Statement { sql, values } in statements {
+        let query = sqlx::query(LazyLock::force(&SQL)[*sql].as_str());
+        let query = values.iter().fold(query, |query, value| query.bind(*value));
+        if query.execute(&mut *tx).await?.rows_affected() == 0 {
+            return Err(sqlx::Error::RowNotFound);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn failure(error: sqlx::Error) -> Failure {
+    match error {
+        sqlx::Error::RowNotFound => (INVALID, "no such row".to_owned()),
+        error => refused(error),
+    }
+}
+
+fn plain(pool: PgPool) -> Router {
+    let call = move |Json(statements): Json<Vec<Statement>>| async move {
+        let mut tx = pool.begin().await.map_err(failure)?;
+        execute::<sqlx::PgConnection>(&mut tx, &statements)
+            .await
+            .map_err(failure)?;
+        tx.commit().await.map_err(failure)
+    };
+    Router::new().route("/", post(call))
+}
+
+/// A handler that runs each call as a branch on this AT or XA pool.
+macro_rules! branch_on {
+    ($pool:expr) => {{
+        let pool = $pool;
+        post(move |Json(statements): Json<Vec<Statement>>| async move {
+            let branch = pool.run(|tx| {
+                let statements = statements.clone();
+                Box::pin(async move { execute(tx, &statements).await })
+            });
+            branch.await.map_err(failure)
+        })
+    }};
+}
+
+async fn with_agent(options: &Options) -> anyhow::Result<(Router, RmAgent)> {
+    let pool = AtPool::builder(&options.reaches)
+        .max_connections(CONNECTIONS)
+        .lock_wait(LOCK_WAIT);
+    let pool = match (options.way, options.name.as_str()) {
+        (Way::AtEscrow, "stock") => pool.escrow_column("stock", "count", BOUNDS),
+        (Way::AtEscrow, "order") => pool.escrow_column("districts", "orders", BOUNDS),
+        _ => pool,
+    };
+    // Several ways share a coordinator.
+    let resource = format!("bench-{}-{:08x}", options.name, rand::random::<u32>());
+    let agent = RmAgent::builder(&resource)
+        .coordinator(&options.decider)
+        .require_transaction();
+    let agent = agent.postgres_pool(&resource, pool).start().await?;
+    let pool = agent.postgres_pool(&resource)?;
+    let call = match options.way {
+        Way::Xa | Way::XaCluster => branch_on!(pool.xa()),
+        _ => branch_on!(pool),
+    };
+    Ok((
+        Router::new().route("/", call).layer(IncomingXidLayer),
+        agent,
+    ))
+}

@@ -1,0 +1,112 @@
+//! The processes and the three databases of one way.
+
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+
+use accede_test_servers::free_port;
+use futures_util::future::try_join_all;
+use tempfile::TempDir;
+
+use super::{
+    books,
+    java::{self, Java},
+    servers::{Database, Servers},
+    way::{Decider, Way},
+    workload::SERVICES,
+};
+use crate::child::Running;
+
+pub(super) struct Shop {
+    pub(super) way: Way,
+    /// The URL that takes orders.
+    pub(super) front: String,
+    pub(super) processes: Vec<Running>,
+    /// In the order of [`SERVICES`].
+    pub(super) databases: Vec<Database>,
+    last_order: AtomicI64,
+}
+
+impl Shop {
+    pub(super) async fn open(
+        way: Way,
+        servers: &Servers,
+        java: Option<&Java>,
+    ) -> anyhow::Result<Self> {
+        let mut databases = Vec::new();
+        for (server, mut tables) in servers.databases.iter().zip(books::tables()) {
+            if way.is_java() && way.decider() != Decider::Nobody {
+                tables += include_str!("../../../../examples/shop/java/undo_log.sql");
+            }
+            let database = server.create(tables).await?;
+            if way.has_agent() {
+                accede_rm_agent::schema::create(database.direct.as_str()).await?;
+            }
+            sqlx::raw_sql("VACUUM ANALYZE")
+                .execute(&database.pool)
+                .await?;
+            databases.push(database);
+        }
+        let (ports, front) = (SERVICES.map(|_| free_port()), free_port());
+        let route = |port| {
+            anyhow::Ok(format!(
+                "http://{}",
+                servers.delays.route(format!("127.0.0.1:{port}"))?
+            ))
+        };
+        let urls = ports
+            .iter()
+            .map(route)
+            .collect::<Result<Vec<_>, _>>()?
+            .join(",");
+        let decider = servers.address_for(way).to_owned();
+        let processes = if let Some(java) = java.filter(|_| way.is_java()) {
+            let mut words = java.services();
+            words.extend([decider, front.to_string(), urls]);
+            for (port, database) in ports.iter().zip(&databases) {
+                words.extend([port.to_string(), java::jdbc(&database.routed)]);
+            }
+            vec![start("the shop in Java", front, words).await?]
+        } else {
+            let program = std::env::current_exe()?.display().to_string();
+            let in_rust = |name: &'static str, port: u16, reaches: &str| {
+                let words = [
+                    &program,
+                    "shop",
+                    &way.to_string(),
+                    name,
+                    &port.to_string(),
+                    &decider,
+                    reaches,
+                ];
+                start(name, port, words.map(str::to_owned).into())
+            };
+            let services = (0..SERVICES.len())
+                .map(|at| in_rust(SERVICES[at], ports[at], databases[at].routed.as_str()));
+            let mut processes = try_join_all(services).await?;
+            processes.push(in_rust("front", front, &urls).await?);
+            processes
+        };
+        Ok(Self {
+            way,
+            front: format!("http://127.0.0.1:{front}"),
+            processes,
+            databases,
+            last_order: AtomicI64::new(0),
+        })
+    }
+
+    pub(super) fn next_order(&self) -> i64 {
+        self.last_order.fetch_add(1, Relaxed) + 1
+    }
+
+    pub(super) async fn close(self) -> anyhow::Result<()> {
+        try_join_all(self.processes.into_iter().map(Running::stop)).await?;
+        try_join_all(self.databases.into_iter().map(Database::remove)).await?;
+        Ok(())
+    }
+}
+
+async fn start(name: &'static str, port: u16, words: Vec<String>) -> anyhow::Result<Running> {
+    let running = Running::start(name, "KILL", TempDir::with_prefix("accede-bench-")?, words)?;
+    running.listening(port).await?;
+    Ok(running)
+}

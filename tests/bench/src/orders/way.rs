@@ -1,0 +1,108 @@
+//! The ways to place an order that are compared.
+
+use std::fmt;
+
+use anyhow::ensure;
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Way {
+    /// Three local transactions, not atomic.
+    Plain,
+    /// Two-phase commit by hand, with its decision in a fourth database.
+    XaByHand,
+    /// Accede's AT on one node.
+    At,
+    /// The same with escrow on the stock and the districts' counters.
+    AtEscrow,
+    /// Accede's AT on three nodes.
+    AtCluster,
+    /// Accede's XA on one node.
+    Xa,
+    /// Accede's XA on three nodes.
+    XaCluster,
+    /// Three local transactions in Java, not atomic.
+    JavaPlain,
+    /// Seata's AT with its Java client 2.6.0, on its server 2.0.0 with a PostgreSQL store.
+    Seata,
+    /// The same services on one node of Accede.
+    SeataOnAccede,
+}
+
+/// What decides a way's transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decider {
+    Nobody,
+    Database,
+    Node,
+    Cluster,
+    Seata,
+}
+
+impl Way {
+    /// The chosen ways, or all that can run, and the plain ways that they are compared with.
+    pub(super) fn with_baselines(
+        chosen: &[Self],
+        on_own_servers: bool,
+    ) -> anyhow::Result<Vec<Self>> {
+        ensure!(
+            !(on_own_servers && chosen.contains(&Self::Seata)),
+            "the way seata runs in its own network namespace, which cannot reach your servers; leave it out"
+        );
+        let is_wanted = |way: &Self| match chosen {
+            [] => !(on_own_servers && *way == Self::Seata),
+            _ => chosen
+                .iter()
+                .any(|one| one == way || one.baseline() == *way),
+        };
+        Ok(Self::value_variants()
+            .iter()
+            .copied()
+            .filter(is_wanted)
+            .collect())
+    }
+
+    pub(super) fn is_java(self) -> bool {
+        matches!(self, Self::JavaPlain | Self::Seata | Self::SeataOnAccede)
+    }
+
+    /// Plain SQL in the same language.
+    pub(super) fn baseline(self) -> Self {
+        if self.is_java() {
+            Self::JavaPlain
+        } else {
+            Self::Plain
+        }
+    }
+
+    pub(super) fn decider(self) -> Decider {
+        match self {
+            Self::Plain | Self::JavaPlain => Decider::Nobody,
+            Self::XaByHand => Decider::Database,
+            Self::At | Self::AtEscrow | Self::Xa | Self::SeataOnAccede => Decider::Node,
+            Self::AtCluster | Self::XaCluster => Decider::Cluster,
+            Self::Seata => Decider::Seata,
+        }
+    }
+
+    /// Whether the services use Accede's Rust libraries.
+    pub(super) fn has_agent(self) -> bool {
+        !self.is_java() && matches!(self.decider(), Decider::Node | Decider::Cluster)
+    }
+}
+
+impl fmt::Display for Way {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&name(self))
+    }
+}
+
+/// The name of a value on the command line.
+pub(super) fn name(value: &impl ValueEnum) -> String {
+    let value = value.to_possible_value();
+    value
+        .map(|value| value.get_name().to_owned())
+        .unwrap_or_default()
+}

@@ -1,0 +1,186 @@
+//! Generates orders. An order lists the statements that each service runs, so that Rust and Java
+//! run exactly the same SQL.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use clap::ValueEnum;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use serde::{Deserialize, Serialize};
+
+/// The number of products, and of users.
+pub(super) const ROWS: i64 = 100_000;
+pub(super) const DISTRICTS: i64 = 1000;
+/// The price of every product, in cents.
+pub(super) const PRICE: i64 = 250;
+const HOT_ROWS: i64 = 10;
+
+/// One per line, in the order of [`Sql`].
+pub(super) const STATEMENTS: &str = include_str!("../../orders/statements.sql");
+
+#[derive(Clone, Copy)]
+enum Sql {
+    Price,
+    Deduct,
+    Count,
+    Order,
+    Item,
+    Debit,
+}
+
+/// The services' names, in the order of [`Service`].
+pub(super) const SERVICES: [&str; 3] = ["stock", "order", "account"];
+
+#[derive(Clone, Copy)]
+enum Service {
+    Stock,
+    Order,
+    Account,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Workload {
+    /// The example shop's order of one product: three branches with four statements.
+    Order,
+    /// Shaped like TPC-C's new-order: 5 to 15 lines and a district's counter, and 1 % roll back.
+    NewOrder,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Rows {
+    /// 100,000 products and 1,000 districts.
+    Uniform,
+    /// 10 products for order, and 10 districts for new-order.
+    Hot,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Order {
+    pub(super) id: i64,
+    pub(super) calls: Vec<Call>,
+    /// It names a product that does not exist, after its first branch has committed.
+    #[serde(skip)]
+    pub(super) is_invalid: bool,
+}
+
+/// One local transaction.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Call {
+    pub(super) service: usize,
+    pub(super) statements: Vec<Statement>,
+}
+
+/// It fails the order unless it finds or changes a row.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Statement {
+    /// A line of [`STATEMENTS`].
+    pub(super) sql: usize,
+    pub(super) values: Vec<i64>,
+}
+
+fn call(service: Service, statements: impl IntoIterator<Item = (Sql, Vec<i64>)>) -> Call {
+    let statement = |(sql, values)| Statement {
+        sql: sql as usize,
+        values,
+    };
+    Call {
+        service: service as usize,
+        statements: statements.into_iter().map(statement).collect(),
+    }
+}
+
+impl Order {
+    /// `place` counts the orders of a round.
+    pub(super) fn new(
+        id: i64,
+        place: usize,
+        workload: Workload,
+        rows: Rows,
+        random: &mut StdRng,
+    ) -> Self {
+        let hot_or = |all| if rows == Rows::Hot { HOT_ROWS } else { all };
+        let (lines, products) = match workload {
+            Workload::Order => (1, hot_or(ROWS)),
+            Workload::NewOrder => (random.random_range(5..=15), ROWS),
+        };
+        // Sorted by product, so that two orders cannot deadlock.
+        let mut counts = BTreeMap::new();
+        while counts.len() < lines {
+            counts.insert(
+                random.random_range(1..=products),
+                random.random_range(1..=10),
+            );
+        }
+        let is_invalid = workload == Workload::NewOrder && place % 100 == 10;
+        if is_invalid {
+            counts.pop_last();
+            counts.insert(ROWS + 1, 1);
+        }
+        let (user, paid) = (
+            random.random_range(1..=ROWS),
+            PRICE * counts.values().sum::<i64>(),
+        );
+        let items = (1..)
+            .zip(&counts)
+            .map(|(position, (&product, &count))| (Sql::Item, vec![id, position, product, count]));
+        let saved = [(Sql::Order, vec![id, id, user, paid])]
+            .into_iter()
+            .chain(items);
+        let deduct = |(&product, &count)| (Sql::Deduct, vec![count, product]);
+        let debit = call(Service::Account, [(Sql::Debit, vec![paid, user])]);
+        let calls = match workload {
+            Workload::Order => vec![
+                call(Service::Stock, counts.iter().map(deduct)),
+                call(Service::Order, saved),
+                debit,
+            ],
+            Workload::NewOrder => {
+                let count = (Sql::Count, vec![random.random_range(1..=hot_or(DISTRICTS))]);
+                let priced = counts
+                    .iter()
+                    .flat_map(|line| [(Sql::Price, vec![*line.0]), deduct(line)]);
+                vec![
+                    call(Service::Order, [count].into_iter().chain(saved)),
+                    call(Service::Stock, priced),
+                    debit,
+                ]
+            }
+        };
+        Self {
+            id,
+            calls,
+            is_invalid,
+        }
+    }
+}
+
+/// The orders of one round. Every way gets the same.
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    pub(super) workload: Workload,
+    pub(super) rows: Rows,
+    pub(super) rate: u32,
+    pub(super) time: Duration,
+    pub(super) seed: u32,
+}
+
+impl Load {
+    /// The orders, each with the time at which it is due. `id` numbers them.
+    pub(super) fn orders(self, mut id: impl FnMut() -> i64) -> Vec<(Duration, Order)> {
+        let mut random = StdRng::seed_from_u64(u64::from(self.rate) << 32 | u64::from(self.seed));
+        // A fixed number of uniformly distributed times is a Poisson process with exactly this rate.
+        let count = u64::from(self.rate) * self.time.as_secs();
+        let mut times: Vec<_> = (0..count)
+            .map(|_| self.time.mul_f64(random.random()))
+            .collect();
+        times.sort_unstable();
+        let order = |(place, due)| {
+            (
+                due,
+                Order::new(id(), place, self.workload, self.rows, &mut random),
+            )
+        };
+        times.into_iter().enumerate().map(order).collect()
+    }
+}

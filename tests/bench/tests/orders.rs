@@ -1,0 +1,55 @@
+//! Runs `orders` briefly, to see that the ways take orders and balance their books.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+fn bench(arguments: &[&str]) -> String {
+    let bench = Command::new(env!("CARGO_BIN_EXE_accede-bench"))
+        .args(arguments)
+        .output();
+    let output = bench.expect("it starts");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+/// The round is long enough to have an order that must be rolled back.
+fn measures(ways: &str, count: usize) -> String {
+    let arguments = format!(
+        "orders --json --way {ways} --workload new-order --rates 9 --seconds 2 --warm-up 3"
+    );
+    let json = bench(&arguments.split(' ').collect::<Vec<_>>());
+    let report: Value = serde_json::from_str(&json).expect("JSON");
+    let rows = report["rows"].as_array().expect("rows");
+    assert_eq!(rows.len(), count, "{report}");
+    for row in rows {
+        // Three calls and three fsyncs of the imitated cloud.
+        assert!(row["points"][0]["p50_ms"].as_f64() > Some(6.0), "{row}");
+        assert_ne!(row["points"][0]["invalid_orders"], 0, "{row}");
+    }
+    json
+}
+
+#[test]
+fn in_rust() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, measures("xa-by-hand,at-escrow,xa-cluster", 4)).expect("written");
+    let svg = bench(&["chart", &file.path().display().to_string()]);
+    for part in [
+        "<svg",
+        "cloud, new-order, uniform",
+        "xa-cluster",
+        "<polyline",
+    ] {
+        assert!(svg.contains(part), "{part} is missing");
+    }
+}
+
+#[test]
+fn in_java() {
+    measures("seata,seata-on-accede", 3);
+}
