@@ -89,8 +89,7 @@ struct Connection {
 
 impl Connection {
     async fn open(Address { url, is_durable }: &Address) -> Result<Self, Error> {
-        let mut options =
-            once_only(url).tls_client_config(tls::client_config().map_err(unavailable)?);
+        let mut requires_tls = false;
         let mut settles_after = if *is_durable {
             Duration::ZERO
         } else {
@@ -99,7 +98,7 @@ impl Connection {
         for (name, value) in url.query_pairs() {
             match (&*name, &*value) {
                 ("sync", "always") => settles_after = Duration::ZERO,
-                ("tls", "required") => options = options.require_tls(true),
+                ("tls", "required") => requires_tls = true,
                 _ => {
                     return Err(Error::Unfit(format!(
                         "unrecognized option {name:?} or value in the NATS URL; use \
@@ -108,6 +107,12 @@ impl Connection {
                 }
             }
         }
+        let options = once_only(url).tls_client_config(tls::client_config().map_err(unavailable)?);
+        let options = match requires_tls {
+            true => options.require_tls(true),
+            // The client would otherwise take its TLS configuration as a demand for TLS.
+            false => options.tls_optional(),
+        };
         let client =
             options
                 .connect(host_and_port(url))

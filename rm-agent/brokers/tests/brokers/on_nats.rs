@@ -60,6 +60,13 @@ async fn promises_are_kept_and_streams_that_lose_are_refused() -> Result<()> {
         nats.delete_stream("SHOP").await?;
     }
     nats.create_stream(stream()).await?;
+    let encrypted = Broker::new(&format!("nats://{}/SHOP?tls=required", server.address()))?;
+    let error = encrypted
+        .sender()
+        .await
+        .err()
+        .context("sent in the clear")?;
+    ensure!(error.to_string().contains("TLS"), "{error}");
     let odd = [
         ("order.x", 3_000),
         ("order.x", 1),

@@ -103,6 +103,10 @@ async fn nats() -> Result<()> {
     ensure!(installed.is_ok(), "the application can still choose");
     let nats = async_nats::jetstream::new(async_nats::connect(server.address()).await?);
     nats.create_stream(on_nats::stream()).await?;
+    // A server that demands TLS gets it without the option too.
+    Broker::new(&url.replace("tls=required&", ""))?
+        .sender()
+        .await?;
     delivers(&url).await
 }
 
