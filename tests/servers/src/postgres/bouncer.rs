@@ -13,6 +13,8 @@ set -eu
 dir=$(mktemp -d /tmp/accede-bouncer-XXXXXX)
 trap 'rm -rf "$dir"' EXIT
 printf '%s' "$1" > "$dir/settings"
+# runuser lowers the limit to 1,024 files, too few for the benchmark's idle connections.
+ulimit -n "$(ulimit -Hn)"
 PATH="$PATH:/usr/sbin" pgbouncer -q "$dir/settings" </dev/null &
 pooler=$!
 read -r _ || true
