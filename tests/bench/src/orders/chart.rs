@@ -1,6 +1,7 @@
 //! `chart`: draws the median latency against the rate, with one panel per case and a line per way.
 
 use std::{
+    collections::BTreeSet,
     io::Write as _,
     path::{Path, PathBuf},
 };
@@ -19,6 +20,9 @@ const LEGEND_HEIGHT: u32 = 60;
 const LEGEND_COLUMNS: i32 = 5;
 /// Higher latencies are drawn at the top edge.
 const HIGHEST_MS: f64 = 500.0;
+const MARKS_MS: [f64; 10] = [
+    0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, HIGHEST_MS,
+];
 const FONT: &str = "sans-serif";
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
@@ -108,28 +112,33 @@ fn legend(area: &Area<'_>, curves: &[Curve]) -> anyhow::Result<()> {
 
 fn panel(area: &Area<'_>, case: Case, curves: &[Curve]) -> anyhow::Result<()> {
     let points = || curves.iter().flat_map(|curve| &curve.points);
-    let rates = points().map(|point| f64::from(point.rate));
-    let (least, most) = rates.fold((f64::MAX, 1.0), |(least, most), rate| {
-        (rate.min(least), rate.max(most))
-    });
+    let rates: BTreeSet<u32> = points().map(|point| point.rate).collect();
+    let rates: Vec<f64> = rates.into_iter().map(f64::from).collect();
+    let (&least, &most) = rates
+        .first()
+        .zip(rates.last())
+        .with_context(|| format!("{case} has no results"))?;
+    let times = points().map(|point| point.p50_ms).filter(|&ms| ms > 0.0);
+    let fastest = times.fold(HIGHEST_MS, f64::min);
+    let below = MARKS_MS.iter().rposition(|&mark| mark < fastest);
+    let marks = &MARKS_MS[below.unwrap_or(0)..];
     let mut chart = ChartBuilder::on(area)
         .caption(case.to_string(), (FONT, 18))
         .margin(12)
         .x_label_area_size(38)
         .y_label_area_size(48)
         .build_cartesian_2d(
-            (0.9 * least..1.1 * most).log_scale(),
-            (1.0..HIGHEST_MS).log_scale(),
+            (0.9 * least..1.1 * most).log_scale().with_key_points(rates),
+            (marks[0]..HIGHEST_MS)
+                .log_scale()
+                .with_key_points(marks.to_vec()),
         )?;
-    let whole_number = |value: &f64| format!("{value:.0}");
     chart
         .configure_mesh()
         .x_desc("orders per second")
         .y_desc("median latency in ms")
-        .x_labels(20)
-        .y_labels(20)
-        .x_label_formatter(&whole_number)
-        .y_label_formatter(&whole_number)
+        .x_label_formatter(&f64::to_string)
+        .y_label_formatter(&f64::to_string)
         .label_style((FONT, 14))
         .max_light_lines(0)
         .bold_line_style(BLACK.mix(0.08))
