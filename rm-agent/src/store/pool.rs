@@ -4,6 +4,7 @@ pub(super) mod admission;
 pub(super) mod builder;
 pub(super) mod cache;
 pub(super) mod connection;
+mod lone;
 pub(super) mod newest;
 mod plain;
 pub(super) mod start_check;
@@ -14,8 +15,8 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use accede_link::context::{TransactionContext, sync_scope};
 use accede_proto::Xid;
-use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
-use sqlx::{Either, Pool, SqlSafeStr};
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
+use sqlx::{Pool, SqlSafeStr};
 use tokio::{
     sync::{Notify, Semaphore},
     time::sleep,
@@ -23,7 +24,7 @@ use tokio::{
 
 use super::{
     PoolSettings,
-    dialect::{Dialect, Step, Steps},
+    dialect::{Dialect, Steps},
     pool::{
         builder::{AtPoolBuilder, Connections},
         cache::ConnectionCache,
@@ -32,7 +33,7 @@ use super::{
     transaction::{
         AtConnection, AtPoolConnection, AtTransaction,
         modes::Modes,
-        retry::{self, Retry},
+        retry,
         statement::Statement,
         watch::{Watch, Watched},
     },
@@ -425,62 +426,6 @@ impl<DB: Dialect> AtPool<DB> {
         E: From<sqlx::Error>,
     {
         retry::repeat(self.patience(), || self.begin(), with, work).await
-    }
-
-    /// Runs a lone statement.
-    pub(super) async fn start(
-        &self,
-        statement: Statement<DB>,
-    ) -> Result<Steps<'_, DB>, sqlx::Error> {
-        let kind = self.kind();
-        let statement = match DB::run_straight(self, statement, kind).await? {
-            Either::Left(steps) => return Ok(steps),
-            Either::Right(statement) => statement,
-        };
-        let steps = match kind {
-            Kind::Plain => self.run_alone(statement, kind).await?,
-            Kind::ReadOnly => {
-                let run = self.run_alone(statement, kind).await;
-                run.map_err(|error| self.name_refusal(error, true))?
-            }
-            Kind::Checked(_) | Kind::Branch(_) => self.run_patiently(&statement, kind).await?,
-        };
-        Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
-    }
-
-    /// Runs it again when it was refused for a passing reason.
-    async fn run_patiently(
-        &self,
-        statement: &Statement<DB>,
-        kind: Kind,
-    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
-        let mut retry = Retry::new(kind.patience(self.lock_wait()));
-        loop {
-            match self.run_alone(statement.clone(), kind).await {
-                Err(error) if retry.may_repeat(&error) => retry.pause(Some(&error)).await,
-                result => return result,
-            }
-        }
-    }
-
-    async fn run_alone(
-        &self,
-        statement: Statement<DB>,
-        kind: Kind,
-    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
-        let mut transaction = self.begin_as(kind, Ending::Recorded).await?;
-        let result = match transaction.0.start(statement).await {
-            Ok(steps) => steps.try_collect().await,
-            Err(error) => Err(error),
-        };
-        match result {
-            Ok(steps) => transaction.commit().await.map(|()| steps),
-            Err(error) => {
-                // The connection is closed if this fails, which rolls back as well.
-                let _ = transaction.rollback().await;
-                Err(error)
-            }
-        }
     }
 }
 

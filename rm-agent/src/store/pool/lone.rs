@@ -1,0 +1,72 @@
+//! Runs a statement that is executed directly on the pool.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sqlx::Either;
+
+use super::AtPool;
+use crate::{
+    context::Kind,
+    store::{
+        dialect::{Dialect, Step, Steps},
+        transaction::{retry::Retry, statement::Statement},
+        xa::Ending,
+    },
+};
+
+impl<DB: Dialect> AtPool<DB> {
+    /// Runs a lone statement.
+    pub(in crate::store) async fn start(
+        &self,
+        statement: Statement<DB>,
+    ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        let kind = self.kind();
+        let statement = match DB::run_straight(self, statement, kind).await? {
+            Either::Left(steps) => return Ok(steps),
+            Either::Right(statement) => statement,
+        };
+        let steps = match kind {
+            Kind::Plain => self.run_alone(statement, kind).await?,
+            Kind::ReadOnly => {
+                let run = self.run_alone(statement, kind).await;
+                run.map_err(|error| self.name_refusal(error, true))?
+            }
+            Kind::Checked(_) | Kind::Branch(_) => self.run_patiently(&statement, kind).await?,
+        };
+        Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
+    }
+
+    /// Runs it again when it was refused for a passing reason.
+    async fn run_patiently(
+        &self,
+        statement: &Statement<DB>,
+        kind: Kind,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
+        let mut retry = Retry::new(kind.patience(self.lock_wait()));
+        loop {
+            match self.run_alone(statement.clone(), kind).await {
+                Err(error) if retry.may_repeat(&error) => retry.pause(Some(&error)).await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn run_alone(
+        &self,
+        statement: Statement<DB>,
+        kind: Kind,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
+        let mut transaction = self.begin_as(kind, Ending::Recorded).await?;
+        let result = match transaction.0.start(statement).await {
+            Ok(steps) => steps.try_collect().await,
+            Err(error) => Err(error),
+        };
+        match result {
+            Ok(steps) => transaction.commit().await.map(|()| steps),
+            Err(error) => {
+                // The connection is closed if this fails, which rolls back as well.
+                let _ = transaction.rollback().await;
+                Err(error)
+            }
+        }
+    }
+}
