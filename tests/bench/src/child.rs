@@ -1,8 +1,17 @@
 //! Child processes that stop when this process exits, for any reason.
 
-use std::{ffi::OsStr, fs::File, path::PathBuf, process::Stdio, time::Duration};
+use std::{
+    ffi::{OsStr, OsString},
+    fs::File,
+    path::PathBuf,
+    process::Stdio,
+    time::Duration,
+};
 
-use accede_test_servers::launch::script;
+use accede_test_servers::{
+    free_port,
+    launch::{Kind, script},
+};
 use anyhow::{Context as _, bail, ensure};
 use tempfile::TempDir;
 use tokio::{
@@ -12,8 +21,6 @@ use tokio::{
 
 use crate::{clock, report};
 
-/// How long a program may take to start.
-const START: Duration = Duration::from_secs(180);
 const LOOK: Duration = Duration::from_millis(50);
 /// How long a program may take to end.
 const STOP: Duration = Duration::from_secs(20);
@@ -69,6 +76,22 @@ impl Running {
         })
     }
 
+    /// Starts a new database server with these options, and returns it with its address. `wrapper`
+    /// is a command that runs it, such as `env NAME=VALUE`.
+    pub(crate) fn database(
+        name: &'static str,
+        server: Kind,
+        wrapper: &[String],
+        options: &[&str],
+    ) -> anyhow::Result<(Self, String)> {
+        let (folder, port) = (server.init(&std::env::temp_dir())?, free_port());
+        let mut words: Vec<OsString> = wrapper.iter().map(Into::into).collect();
+        words.extend(server.server(folder.path(), port));
+        words.extend(options.iter().map(Into::into));
+        let running = Self::start(name, server.stop_signal(), folder, words)?;
+        Ok((running, format!("127.0.0.1:{port}")))
+    }
+
     /// How long the program has run, on Linux.
     pub(crate) fn on_cpu(&self) -> anyhow::Result<Duration> {
         on_cpu(&[self.program()?])
@@ -94,8 +117,8 @@ impl Running {
     }
 
     /// Waits until the program accepts connections on this port.
-    pub(crate) async fn listening(&self, port: u16) -> anyhow::Result<()> {
-        let until = clock::now() + START;
+    pub(crate) async fn listening(&self, port: u16, limit: Duration) -> anyhow::Result<()> {
+        let until = clock::now() + limit;
         while TcpStream::connect(("127.0.0.1", port)).await.is_err() {
             let (name, has_exited) = (self.name, self.has_exited());
             ensure!(

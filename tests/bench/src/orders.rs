@@ -87,6 +87,8 @@ pub(crate) struct Options {
     own: Own,
 }
 
+/// How long a service or a server may take to start.
+const START: Duration = Duration::from_secs(180);
 /// The ways in Rust only have to open their connections and prepare their statements.
 const RUST_WARM_UP: Duration = Duration::from_secs(1);
 

@@ -2,6 +2,7 @@
 
 use std::{os::unix::process::CommandExt as _, process::Command};
 
+use accede_test_servers::is_root;
 use anyhow::Context as _;
 
 const ENTERED: &str = "BENCH_IN_OWN_NETWORK";
@@ -13,7 +14,7 @@ pub(crate) fn enter() -> anyhow::Result<()> {
     }
     let mut unshare = Command::new("unshare");
     // PostgreSQL refuses to run as root, so other users keep their id.
-    if !rustix::process::geteuid().is_root() {
+    if !is_root() {
         unshare.args(["--map-current-user", "--keep-caps"]);
     }
     let failed = unshare

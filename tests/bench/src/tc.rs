@@ -22,7 +22,6 @@ use tempfile::TempDir;
 
 use crate::{
     child::Running,
-    clock,
     coordinator::Coordinator,
     quiet::Gate,
     report::{self, Row, Sample, median, progress, rounded},
@@ -244,13 +243,7 @@ async fn start_echo() -> anyhow::Result<(String, Running)> {
     let port = address.to_string();
     let words = [program.as_os_str(), "echo".as_ref(), port.as_ref()];
     let running = Running::start("the echo server", "TERM", folder, words)?;
-    let until = clock::now() + ECHO_START;
-    while tokio::net::TcpStream::connect(address).await.is_err() {
-        if clock::now() >= until {
-            bail!("the echo server did not start; {}", running.tail());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    running.listening(address.port(), ECHO_START).await?;
     Ok((format!("http://{address}"), running))
 }
 

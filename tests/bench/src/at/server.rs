@@ -6,7 +6,7 @@ mod sqlite;
 
 use std::time::Duration;
 
-use accede_test_servers::{free_port, launch};
+use accede_test_servers::launch;
 use clap::ValueEnum;
 use tempfile::TempDir;
 
@@ -116,9 +116,6 @@ fn stock_values() -> String {
 
 /// Starts a new server with these options. Returns it with its address.
 fn launch(server: launch::Kind, kind: Kind, options: &[&str]) -> anyhow::Result<(Home, String)> {
-    let (folder, port) = (server.init(&std::env::temp_dir())?, free_port());
-    let mut words = server.server(folder.path(), port);
-    words.extend(options.iter().map(Into::into));
-    let running = Running::start(kind.name(), server.stop_signal(), folder, words)?;
-    Ok((Home::Server(running.into()), format!("127.0.0.1:{port}")))
+    let (running, address) = Running::database(kind.name(), server, &[], options)?;
+    Ok((Home::Server(running.into()), address))
 }

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use super::dtm::BRANCHES;
 use crate::{child::Running, plain_http};
 
+const START: Duration = Duration::from_secs(120);
 /// Where Accede listens for its own protocol.
 pub(super) const ACCEDE: &str = "http://127.0.0.1:7700";
 /// Seata's and DTM's own ports.
@@ -85,7 +86,7 @@ impl Server {
     }
 
     async fn listening(self, port: u16) -> anyhow::Result<Self> {
-        self.running.listening(port).await?;
+        self.running.listening(port, START).await?;
         Ok(self)
     }
 }

@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, PgPool, postgres::PgPoolOptions};
 use tempfile::TempDir;
 
 use super::{
-    hand_written,
+    START, hand_written,
     java::Java,
     place::{Delays, Place, Stores},
     way::{Decider, Way, name},
@@ -70,17 +70,10 @@ fn pool(url: &Url) -> sqlx::Result<PgPool> {
 
 impl DatabaseServer {
     fn start(delays: &Delays, stores: Stores) -> anyhow::Result<Self> {
-        let (folder, port) = (Postgres.init(&std::env::temp_dir())?, free_port());
-        let mut words: Vec<_> = delays.wrapper(stores).into_iter().map(Into::into).collect();
-        words.extend(Postgres.server(folder.path(), port));
-        words.extend(
-            SETTINGS
-                .iter()
-                .flat_map(|setting| ["-c".into(), setting.into()]),
-        );
-        let running = Running::start("PostgreSQL", Postgres.stop_signal(), folder, words)?;
+        let options = SETTINGS.map(|setting| ["-c", setting]).concat();
+        let (running, address) =
+            Running::database("PostgreSQL", Postgres, &delays.wrapper(stores), &options)?;
         let url = |address: &str| Url::parse(&format!("postgres://postgres@{address}/postgres"));
-        let address = format!("127.0.0.1:{port}");
         Ok(Self {
             running: Some(running),
             routed: url(&delays.route(address.clone())?)?,
@@ -242,7 +235,7 @@ impl Servers {
         let running = self
             .seata
             .insert(Running::start("Seata", "KILL", folder, words)?);
-        running.listening(port).await?;
+        running.listening(port, START).await?;
         self.addresses.seata = self.delays.route(format!("127.0.0.1:{port}"))?;
         Ok(())
     }

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use tempfile::TempDir;
 
 use super::{
-    books,
+    START, books,
     java::{self, Java},
     servers::{Database, Servers},
     way::{Decider, Way},
@@ -107,6 +107,6 @@ impl Shop {
 
 async fn start(name: &'static str, port: u16, words: Vec<String>) -> anyhow::Result<Running> {
     let running = Running::start(name, "KILL", TempDir::with_prefix("accede-bench-")?, words)?;
-    running.listening(port).await?;
+    running.listening(port, START).await?;
     Ok(running)
 }
