@@ -32,7 +32,7 @@ show_failure() {
     say '---'
     # A linker that ran out of space seldom says so.
     if [ "$(df -Pk "$target" | awk 'NR == 2 { print $4 }')" -lt $((2 * 1024 * 1024)) ]; then
-        say "the disk that holds $target is nearly full; ./dev test --all needs about 8 GiB"
+        say "the disk that holds $target is nearly full; ./dev test --all needs about 10 GiB"
     fi
 }
 

@@ -78,6 +78,14 @@ start_databases() {
     export "${variables[@]?}"
 }
 
+# Waits until their files are removed. CI kills whatever is still running when this script ends.
+stop_databases() {
+    local pid=${databases_PID:-} input=${databases[1]:-}
+    [ -n "$pid" ] || return 0
+    exec {input}>&-
+    wait "$pid"
+}
+
 run_suite() {
     cd "${1%:*}" || return
     if [ "${ACCEDE_TEST_SERVER:-}" = mysql ]; then unset ACCEDE_TEST_MARIADB_URL; fi
@@ -261,6 +269,7 @@ run_tests() {
     $ran_any || { say "error: no test in ${areas[0]} has \"$filter\" in its name"; return 2; }
     if $all && $long; then long_steps; fi
     finish || passed=1
+    stop_databases
     show_proof
     return "$passed"
 }

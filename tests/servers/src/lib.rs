@@ -67,7 +67,7 @@ pub struct Server {
     /// The server's URL, without a database name.
     pub base_url: String,
     /// Keeps the pipe open.
-    _supervisor: Option<Child>,
+    supervisor: Option<Child>,
 }
 
 impl Server {
@@ -75,14 +75,24 @@ impl Server {
     fn named_or(variable: &str, start: fn() -> Self) -> Self {
         let named = |url: String| Self {
             base_url: url.trim_end_matches('/').to_owned(),
-            _supervisor: None,
+            supervisor: None,
         };
         std::env::var(variable).map_or_else(|_| start(), named)
     }
+
+    /// Stops the server and waits until its files are removed, which dropping it does not.
+    ///
+    /// # Errors
+    /// If waiting for its process fails.
+    pub fn stop(self) -> std::io::Result<()> {
+        // Waiting closes the pipe first.
+        self.supervisor
+            .map_or(Ok(()), |mut supervisor| supervisor.wait().map(drop))
+    }
 }
 
-/// Makes an empty database, as soon as the server answers, and returns its name.
-async fn new_database<C>(admin: &str, options: &str) -> String
+/// Creates an empty database as soon as the server answers. Returns its name, which ends in `suffix`.
+async fn new_database<C>(admin: &str, suffix: &str, options: &str) -> String
 where
     C: Connection,
     for<'c> &'c mut C: Executor<'c, Database = C::Database>,
@@ -100,7 +110,7 @@ where
         .await
         .expect("the server answers within a minute");
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let name = format!("t{}_{number}", std::process::id());
+    let name = format!("t{}_{number}{suffix}", std::process::id());
     let create = AssertSqlSafe(format!("CREATE DATABASE {name} {options}"));
     let created = connection.execute(sqlx::raw_sql(create)).await;
     created.expect("a database");

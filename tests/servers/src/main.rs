@@ -1,11 +1,12 @@
 //! Starts the database servers that all tests of a run share, and prints the environment variables
-//! that point to them. The servers stop when standard input closes.
+//! that point to them. When standard input closes, it stops them, removes their files and exits.
 
 use std::io::{self, Write as _};
 
 use accede_test_servers::{mariadb, postgres};
 
-fn main() -> io::Result<()> {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> io::Result<()> {
     let (postgres, mariadb) = (postgres::start(), mariadb::start());
     writeln!(
         io::stdout(),
@@ -13,5 +14,11 @@ fn main() -> io::Result<()> {
         postgres.base_url,
         mariadb.base_url
     )?;
-    io::copy(&mut io::stdin(), &mut io::sink()).map(drop)
+    let input = tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()));
+    tokio::select! {
+        closed = input => closed??,
+        never = postgres::drop_finished_databases(&postgres) => never,
+    };
+    postgres.stop()?;
+    mariadb.stop()
 }

@@ -67,7 +67,7 @@ pub fn start_with(options: &str) -> Server {
     let supervisor = kind.supervised(&memory(), port, &format!("{usual} {options}"));
     Server {
         base_url: format!("mysql://root@127.0.0.1:{port}"),
-        _supervisor: Some(supervisor),
+        supervisor: Some(supervisor),
     }
 }
 
@@ -113,6 +113,6 @@ pub async fn database() -> String {
 /// If the server does not respond.
 pub async fn database_on(base_url: &str) -> String {
     let admin = format!("{base_url}/mysql");
-    let name = new_database::<MySqlConnection>(&admin, "CHARACTER SET utf8mb4").await;
+    let name = new_database::<MySqlConnection>(&admin, "", "CHARACTER SET utf8mb4").await;
     format!("{base_url}/{name}")
 }

@@ -1,6 +1,7 @@
 //! PostgreSQL: one server for all tests, and servers that a test can kill.
 
 mod bouncer;
+mod cleanup;
 mod killable;
 
 use std::sync::OnceLock;
@@ -8,6 +9,7 @@ use std::sync::OnceLock;
 use sqlx::PgConnection;
 
 pub use bouncer::Bouncer;
+pub use cleanup::drop_finished_databases;
 pub use killable::Postgres;
 
 use crate::{Server, free_port, launch::Kind, new_database};
@@ -24,7 +26,7 @@ pub fn start() -> Server {
     let port = free_port();
     Server {
         base_url: format!("postgres://postgres@127.0.0.1:{port}"),
-        _supervisor: Some(Kind::Postgres.supervised(&std::env::temp_dir(), port, OPTIONS)),
+        supervisor: Some(Kind::Postgres.supervised(&std::env::temp_dir(), port, OPTIONS)),
     }
 }
 
@@ -36,6 +38,8 @@ fn server() -> &'static Server {
 /// Creates an empty database on the shared server and returns its URL. Set
 /// `ACCEDE_TEST_DATABASE_URL` to use another server.
 ///
+/// Call it from the test's own thread: the database may be dropped once that thread has ended.
+///
 /// # Panics
 /// If PostgreSQL is not installed or does not respond.
 pub async fn database() -> String {
@@ -43,6 +47,6 @@ pub async fn database() -> String {
         .await
         .expect("the server starts");
     let admin = format!("{}/postgres", server.base_url);
-    let name = new_database::<PgConnection>(&admin, "").await;
+    let name = new_database::<PgConnection>(&admin, &cleanup::owner_suffix(), "").await;
     format!("{}/{name}", server.base_url)
 }

@@ -1,0 +1,54 @@
+//! Drops the databases of finished tests. Each takes 8 MB, and a full run creates hundreds.
+//!
+//! Tests hold only a URL, so there is nothing to implement `Drop` for. But each test runs in its own
+//! thread, and the name of its database says which.
+
+use std::{path::Path, time::Duration};
+
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
+
+use crate::Server;
+
+/// Every drop forces a checkpoint. In a batch, only the first has anything to write.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// `DROP DATABASE` would wait for sessions and prepared transactions, and then fail.
+const UNUSED: &str = "SELECT datname::text FROM pg_database d
+    WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE datid = d.oid)
+      AND NOT EXISTS (SELECT FROM pg_prepared_xacts WHERE database = d.datname)";
+
+/// The end of the name of a database that the current thread creates. Without `/proc` it is empty,
+/// and the database is kept.
+pub(crate) fn owner_suffix() -> String {
+    let thread = std::fs::read_link("/proc/thread-self").ok();
+    let id = thread.as_deref().and_then(Path::file_name);
+    id.map_or_else(String::new, |id| format!("_thread{}", id.display()))
+}
+
+fn owner_has_ended(database: &str) -> bool {
+    let id = database.rsplit_once("_thread").map(|(_, id)| id.parse());
+    matches!(id, Some(Ok::<u32, _>(id)) if !Path::new(&format!("/proc/{id}")).exists())
+}
+
+/// Keeps dropping the databases of finished tests, until the future is dropped.
+pub async fn drop_finished_databases(server: &Server) -> ! {
+    let admin = format!("{}/postgres", server.base_url);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        // The server may still be starting. The next round tries again.
+        let _ = drop_once(&admin).await;
+    }
+}
+
+async fn drop_once(admin: &str) -> sqlx::Result<()> {
+    let mut connection = PgConnection::connect(admin).await?;
+    let unused: Vec<String> = sqlx::query_scalar(UNUSED)
+        .fetch_all(&mut connection)
+        .await?;
+    for name in unused.iter().filter(|name| owner_has_ended(name)) {
+        // One that cannot be dropped must not keep the others.
+        let drop = AssertSqlSafe(format!("DROP DATABASE {name}"));
+        let _ = connection.execute(sqlx::raw_sql(drop)).await;
+    }
+    connection.close().await
+}
