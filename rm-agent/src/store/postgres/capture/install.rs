@@ -10,7 +10,13 @@ use crate::{
     store::postgres::{codes, settings::literal},
 };
 
-const SQL: &str = include_str!("capture.sql");
+const SQL: &str = concat!(
+    include_str!("tables.sql"),
+    "\n",
+    include_str!("capture.sql"),
+    "\n",
+    include_str!("view.sql"),
+);
 
 /// How long one attempt waits for a table's lock. Other writers of the table queue up behind it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
@@ -74,7 +80,7 @@ pub(crate) async fn remove(pool: &PgPool) -> Result<Vec<String>, Error> {
     Ok(removed)
 }
 
-/// Calls a function of `capture.sql` for each table, in a transaction of its own, so that no lock is
+/// Calls a function of `tables.sql` for each table, in a transaction of its own, so that no lock is
 /// held while another is awaited.
 async fn on_each(
     pool: &PgPool,
