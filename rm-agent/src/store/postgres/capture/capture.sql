@@ -7,8 +7,8 @@ RETURN nullif(nullif(current_setting('accede.xid', true), ''), 'required');
 
 CREATE OR REPLACE FUNCTION accede_capture.has_triggers(id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
 BEGIN
-  RETURN 3 <= (SELECT count(*) FROM pg_catalog.pg_trigger t WHERE t.tgrelid = id
-               AND t.tgenabled = 'A' AND starts_with(t.tgname, 'accede_capture_'));
+  RETURN 3 = (SELECT count(*) FROM accede_capture.triggers t WHERE t.table_id = has_triggers.id AND t.is_enabled
+              AND t.name IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete'));
 END $$;
 
 -- Triggers that call this function do not look at accede.xid, and must be installed again.
@@ -78,7 +78,7 @@ BEGIN
       WHEN c.relkind NOT IN ('r', 'p', 'f', 'm') OR c.relpersistence = 't' THEN NULL
       WHEN accede_capture.is_kept(c.oid) THEN NULL
       WHEN held_mode = 'AccessExclusiveLock' THEN 'altered'
-      WHEN c.relname = 'accede_outbox' THEN 'outbox'
+      WHEN c.relname = 'accede_outbox' AND accede_capture.is_own(c.oid) THEN 'outbox'
       WHEN accede_capture.is_own(c.oid) OR accede_capture.has_triggers(c.oid) THEN 'captured'
       WHEN c.relkind = 'f' OR c.relnamespace = 'pg_catalog'::regnamespace THEN 'uncapturable'
       ELSE 'uncaptured' END

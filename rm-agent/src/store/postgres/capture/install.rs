@@ -12,7 +12,9 @@ use crate::{
 
 const SQL: &str = concat!(
     include_str!("tables.sql"),
-    "\n",
+    "\nCREATE OR REPLACE VIEW accede_capture.own AS\n",
+    include_str!("../own_tables.sql"),
+    ";\nGRANT SELECT ON accede_capture.own TO PUBLIC;\n\n",
     include_str!("capture.sql"),
     "\n",
     include_str!("view.sql"),

@@ -3,53 +3,147 @@
 CREATE SCHEMA IF NOT EXISTS accede_capture;
 GRANT USAGE ON SCHEMA accede_capture TO PUBLIC;
 
--- Tables whose rows stay after a rollback, such as logs.
+-- Accede's triggers. An application's trigger may have a similar name, or even the same one.
+CREATE OR REPLACE VIEW accede_capture.triggers AS
+SELECT t.oid AS id, t.tgrelid AS table_id, t.tgname AS name, t.tgenabled = 'A' AS is_enabled,
+  t.tgparentid <> 0 AS is_inherited
+FROM pg_catalog.pg_trigger t
+WHERE t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete',
+                   'accede_capture_attempt', 'accede_capture_kept')
+  AND t.tgqual IS NOT NULL AND t.tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc;
+GRANT SELECT ON accede_capture.triggers TO PUBLIC;
+
+-- Tables whose rows stay after a rollback, such as logs. A schema dump has no rows, so each table
+-- also gets the trigger accede_capture_kept as a mark. Either of the two counts.
 CREATE TABLE IF NOT EXISTS accede_capture.kept (name regclass PRIMARY KEY);
 GRANT SELECT ON accede_capture.kept TO PUBLIC;
 
 -- Also true for the partitions of a kept table.
-CREATE OR REPLACE FUNCTION accede_capture.is_kept(id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION accede_capture.is_kept(id oid) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  root oid := coalesce(pg_partition_root(id), id);
 BEGIN
-  RETURN EXISTS (SELECT FROM accede_capture.kept k WHERE k.name = coalesce(pg_partition_root(id), id));
+  RETURN EXISTS (SELECT FROM accede_capture.kept k WHERE k.name::oid = root)
+    OR EXISTS (SELECT FROM accede_capture.triggers t WHERE t.table_id = root AND t.name = 'accede_capture_kept');
 END $$;
 
-CREATE OR REPLACE FUNCTION accede_capture.is_own(id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+-- Whether it is one of Accede's tables that are not captured.
+CREATE OR REPLACE FUNCTION accede_capture.is_own(id oid) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  RETURN EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.oid = id AND (c.relname = 'undo_log'
-    OR starts_with(c.relname, 'accede_') AND c.relname NOT IN ('accede_inbox', 'accede_answer')));
+  -- Spares most tables the query.
+  IF id::regclass::text NOT LIKE ALL ('{%accede_%, %undo_log%}') THEN
+    RETURN false;
+  END IF;
+  RETURN EXISTS (SELECT FROM accede_capture.own o WHERE o.id = is_own.id AND NOT o.is_undone);
 END $$;
 
-GRANT EXECUTE ON FUNCTION accede_capture.is_kept(oid), accede_capture.is_own(oid) TO PUBLIC;
+-- The function that a table's triggers call. If possible it is a wrapper in the table's own schema,
+-- so that a dump of that schema alone can be restored: PL/pgSQL resolves names only when it runs.
+CREATE OR REPLACE FUNCTION accede_capture.recorder(name regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN (
+    SELECT CASE WHEN CASE
+        WHEN p.oid IS NULL THEN has_schema_privilege(c.relnamespace, 'CREATE')
+        -- The wrapper's owner can run code as any writer of the table, which only the table's owner may.
+        ELSE pg_has_role(p.proowner, c.relowner, 'MEMBER') AND p.prosrc LIKE '%accede_capture.record(%' END
+      THEN format('%s.accede_capture_record', c.relnamespace::regnamespace)
+      ELSE 'accede_capture.record' END
+    FROM pg_catalog.pg_class c
+    LEFT JOIN pg_catalog.pg_proc p ON p.proname = 'accede_capture_record' AND p.pronamespace = c.relnamespace
+      AND oidvectortypes(p.proargtypes) = 'regclass, bytea, bytea'
+    WHERE c.oid = name);
+END $$;
 
+GRANT EXECUTE ON FUNCTION accede_capture.is_kept(oid), accede_capture.is_own(oid), accede_capture.recorder
+  TO PUBLIC;
+
+-- Keeps CREATE OR REPLACE TRIGGER from replacing a trigger of the application.
+CREATE OR REPLACE FUNCTION accede_capture.claim(name regclass, trigger_name text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+  taken regclass;
+BEGIN
+  SELECT t.tgrelid INTO taken FROM pg_catalog.pg_trigger t
+  WHERE t.tgrelid IN (SELECT name UNION SELECT relid FROM pg_partition_tree(name))
+    AND t.tgname = trigger_name AND NOT EXISTS (SELECT FROM accede_capture.triggers o WHERE o.id = t.oid);
+  IF FOUND THEN
+    RAISE duplicate_object USING MESSAGE = format(
+      'the capture needs the name of the trigger %I on %s; rename that trigger', trigger_name, taken);
+  END IF;
+END $$;
+
+-- Older agents accept a table only if exactly three triggers whose names start with accede_capture_
+-- are ENABLE ALWAYS.
 CREATE OR REPLACE FUNCTION accede_capture.install(name regclass) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
+  recorder text := accede_capture.recorder(name);
   event text;
   images text;
 BEGIN
+  IF to_regprocedure(recorder || '(regclass, bytea, bytea)') IS NULL THEN
+    EXECUTE format($sql$
+      CREATE FUNCTION %1$s(regclass, bytea, bytea) RETURNS boolean LANGUAGE plpgsql
+      AS 'BEGIN RETURN accede_capture.record($1, $2, $3); END';
+      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea) TO PUBLIC $sql$, recorder);
+  END IF;
   FOR event, images IN VALUES
     ('insert', 'NULL, record_send(NEW.*)'),
     ('update', 'record_send(OLD.*), record_send(NEW.*)'),
     ('delete', 'record_send(OLD.*), NULL')
   LOOP
+    PERFORM accede_capture.claim(name, 'accede_capture_' || event);
     -- The table is a constant because tableoid can be 0 in a condition. The trigger's function
     -- never runs; it is one that older agents accept.
     EXECUTE format($sql$
       CREATE OR REPLACE TRIGGER accede_capture_%2$s AFTER %2$s ON %1$s FOR EACH ROW
-      WHEN (current_setting('accede.xid', true) <> '' AND accede_capture.record(%1$L, %3$s))
+      WHEN (current_setting('accede.xid', true) <> '' AND %4$s(%1$L::regclass, %3$s))
       EXECUTE FUNCTION suppress_redundant_updates_trigger();
-      ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_%2$s $sql$, name, event, images);
+      ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_%2$s $sql$, name, event, images, recorder);
   END LOOP;
 END $$;
 
+-- Drops all of Accede's triggers from a table, including the mark of a kept one.
 CREATE OR REPLACE FUNCTION accede_capture.uninstall(name regclass) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   trigger_name text;
 BEGIN
-  FOR trigger_name IN SELECT t.tgname FROM pg_catalog.pg_trigger t
-                      WHERE t.tgrelid = name AND starts_with(t.tgname, 'accede_capture_')
-  LOOP
+  FOR trigger_name IN SELECT t.name FROM accede_capture.triggers t WHERE t.table_id = uninstall.name LOOP
     EXECUTE format('DROP TRIGGER %I ON %s', trigger_name, name);
   END LOOP;
+END $$;
+
+-- Replaces a table's capture with the mark of a kept table, a trigger that never fires.
+CREATE OR REPLACE FUNCTION accede_capture.mark(name regclass) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM accede_capture.uninstall(name);
+  PERFORM accede_capture.claim(name, 'accede_capture_kept');
+  EXECUTE format('CREATE TRIGGER accede_capture_kept AFTER TRUNCATE ON %s WHEN (false)
+    EXECUTE FUNCTION suppress_redundant_updates_trigger()', name);
+END $$;
+
+-- Deleting a table's row is how users stop keeping it.
+CREATE OR REPLACE FUNCTION accede_capture.unmark() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+  marked regclass;
+BEGIN
+  FOR marked IN SELECT t.table_id FROM accede_capture.triggers t
+                WHERE t.name = 'accede_capture_kept' AND (TG_OP = 'TRUNCATE' OR t.table_id = OLD.name)
+  LOOP
+    EXECUTE format('DROP TRIGGER accede_capture_kept ON %s', marked);
+  END LOOP;
+  RETURN NULL;
+END $$;
+
+DO $$ BEGIN
+  -- Creating a trigger waits for the table's writers.
+  IF NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = 'accede_capture.kept'::regclass) THEN
+    CREATE TRIGGER unmark AFTER DELETE ON accede_capture.kept
+      FOR EACH ROW EXECUTE FUNCTION accede_capture.unmark();
+    CREATE TRIGGER unmark_all AFTER TRUNCATE ON accede_capture.kept
+      EXECUTE FUNCTION accede_capture.unmark();
+  END IF;
 END $$;
 
 CREATE OR REPLACE FUNCTION accede_capture.keep(names text[]) RETURNS void LANGUAGE plpgsql AS $$
@@ -58,6 +152,10 @@ DECLARE
   found_table regclass;
   key record;
 BEGIN
+  -- After a restore, the number of a dropped table could be that of another one.
+  DELETE FROM accede_capture.kept k WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.oid = k.name);
+  INSERT INTO accede_capture.kept
+  SELECT t.table_id FROM accede_capture.triggers t WHERE t.name = 'accede_capture_kept' ON CONFLICT DO NOTHING;
   FOREACH given IN ARRAY names LOOP
     SELECT t.name INTO found_table FROM accede_capture.tables t
     JOIN pg_catalog.pg_class c ON c.oid = t.name
@@ -68,7 +166,10 @@ BEGIN
         'cannot keep %L: there is no such table; name it as table or schema.table', given);
     END IF;
     INSERT INTO accede_capture.kept VALUES (found_table) ON CONFLICT DO NOTHING;
-    PERFORM accede_capture.uninstall(found_table);
+    IF EXISTS (SELECT FROM accede_capture.triggers t
+               WHERE t.table_id = found_table AND t.name <> 'accede_capture_kept') THEN
+      PERFORM accede_capture.mark(found_table);
+    END IF;
   END LOOP;
   FOR key IN
     SELECT k.conname, k.conrelid::regclass AS child, k.confrelid::regclass AS parent
@@ -76,7 +177,7 @@ BEGIN
     WHERE k.contype = 'f' AND k.conparentid = 0
       AND NOT (k.confdeltype IN ('a', 'r') AND k.confupdtype IN ('a', 'r'))
       AND k.conrelid IN (SELECT name FROM accede_capture.kept)
-      AND k.confrelid NOT IN (SELECT name FROM accede_capture.kept)
+      AND NOT accede_capture.is_kept(k.confrelid)
   LOOP
     RAISE feature_not_supported USING MESSAGE = format(
       'cannot keep %s: its foreign key %I changes its rows along with those of %s, and a rollback '
