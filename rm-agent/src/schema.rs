@@ -9,6 +9,8 @@ pub use crate::agent::adopt::{Adoption, StillOpen};
 use crate::{
     agent::adopt,
     error::Error,
+    postgres::AtPoolBuilder,
+    proxied::Mode,
     store::{mariadb::schema as mariadb, postgres::schema as postgres, sqlite::schema as sqlite},
 };
 
@@ -64,6 +66,9 @@ pub async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
 }
 
 /// Creates any missing tables. Idempotent.
+///
+/// On PostgreSQL, it also restores what the tables have lost in a schema dump, such as time zones,
+/// identities, defaults and checks.
 ///
 /// # Errors
 /// If the scheme is unknown, or the database is unreachable or returns an error.
@@ -138,7 +143,7 @@ pub async fn adopt(url: &str, cluster: ClusterId) -> Result<Adoption, Error> {
     adopt::adopt(url, cluster).await
 }
 
-/// Returns the SQL that [`create`] runs, which is identical to the shipped migration file.
+/// Returns the migrations that [`create`] runs, which are identical to the shipped files.
 ///
 /// # Errors
 /// If the scheme is unknown.
@@ -176,6 +181,71 @@ pub struct Captured {
 pub async fn capture(url: &str, keep: &[String]) -> Result<Captured, Error> {
     only_postgres(url)?;
     postgres::capture(url, keep).await
+}
+
+/// The state of the capture in a database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct CaptureStatus {
+    /// Why [`capture`] must run again, if the installed capture is outdated or incomplete.
+    pub problem: Option<String>,
+    /// The foreign keys between a kept table and one that is not kept.
+    pub kept_keys: Vec<KeptKey>,
+}
+
+/// A foreign key between a kept table and one that is not kept. A rollback restores only one side.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct KeptKey {
+    /// The constraint's name.
+    pub key: String,
+    /// The referencing table, with its schema.
+    pub child: String,
+    /// The referenced table, with its schema.
+    pub parent: String,
+    /// Whether the kept table is the child.
+    pub child_is_kept: bool,
+    /// Which branches are refused because of it.
+    pub consequence: String,
+    /// Whether every INSERT, UPDATE or DELETE of the parent can be expected to reach the kept child.
+    #[serde(skip)]
+    pub(crate) reaches_kept: [bool; 3],
+}
+
+/// Examines what [`capture`] has installed. Changes nothing. Databases without the capture have
+/// nothing to report.
+///
+/// # Errors
+/// If the scheme is unknown, or the database is unreachable or returns an error.
+pub async fn capture_status(url: &str) -> Result<CaptureStatus, Error> {
+    match kind(url)? {
+        Kind::Postgres => postgres::capture_status(url).await,
+        Kind::MariaDb | Kind::Sqlite => Ok(CaptureStatus::default()),
+    }
+}
+
+/// What `accede proxy` would accept.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct ProxySupport {
+    /// What is wrong with the database as a whole.
+    pub problem: Option<String>,
+    /// The tables that are not kept. Empty in XA mode, which accepts all of them.
+    pub tables: Vec<TableSupport>,
+    /// The tables whose rows stay after a rollback.
+    pub kept: Vec<String>,
+    /// The foreign keys between those and the others.
+    pub kept_keys: Vec<KeptKey>,
+}
+
+/// Internal to `accede schema check --proxy`: answers for a proxy with this pool. Changes nothing.
+///
+/// # Errors
+/// If Accede's tables are not in order, or the database is unreachable or returns an error.
+#[doc(hidden)]
+pub async fn check_proxy(pool: AtPoolBuilder, mode: Mode) -> Result<ProxySupport, Error> {
+    postgres::check_proxy(&adopt::build(pool)?, mode).await
 }
 
 /// Returns what [`capture`] does as SQL, for use in a migration.

@@ -23,7 +23,7 @@ pub(crate) use self::{
     example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
     message::{Message, Repaired, Selected, Which},
-    proxy::{Proxy, ProxyMode},
+    proxy::{ForProxy, Proxy},
     relay::{AgentOf, Relay},
     repair::{Repair, Scope},
     subscription::{Delivery, Remove, Subscription},
@@ -321,7 +321,7 @@ fn not_blank(text: &str) -> Result<String, String> {
 /// What to do with a database. The URL's scheme selects its kind.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schema {
-    /// Create any missing tables; safe to run again.
+    /// Create any missing tables, and repair what a schema dump has lost; safe to run again.
     #[command(
         after_help = "Example:\n  accede schema create postgres://app:secret@localhost:5432/stock"
     )]
@@ -331,13 +331,20 @@ pub(crate) enum Schema {
         url: String,
     },
     /// Check Accede's tables, and show which statements AT accepts on each of yours.
-    #[command(
-        after_help = "Example:\n  accede schema check postgres://app:secret@localhost:5432/stock"
-    )]
+    #[command(after_help = "\
+It answers for the Rust library, unless --proxy is given. Then pass the URL and the flags of `accede
+proxy`. The exit code is not 0 if the proxy would refuse a write to a table that is not kept, so run
+it in CI after your migrations.
+
+Examples:
+  accede schema check postgres://app:secret@localhost:5432/stock
+  accede schema check postgres://agent@db/orders --proxy --allow-trigger orders:notify")]
     Check {
         /// The database: postgres://user:password@host:port/database, mysql://… for MariaDB
         /// and MySQL, or sqlite:///path/to/file.db.
         url: String,
+        #[command(flatten)]
+        proxy: ForProxy,
     },
     /// Install the capture on PostgreSQL, so that AT can undo triggers, functions, views and MERGE.
     #[command(after_help = "\

@@ -1,9 +1,9 @@
 //! Implements `accede proxy`.
 
-use accede_proxy::{Config, Error, Mode, Proxy, with_proxy_advice};
+use accede_proxy::{Config, Error, Proxy, with_proxy_advice};
 
 use crate::{
-    args::{self, ProxyMode},
+    args,
     failure::Failure,
     output::Output,
     relay::{agent_of, postgres_pool},
@@ -19,14 +19,7 @@ pub(crate) async fn run(
     coordinator: &str,
     output: Output,
 ) -> Result<(), Failure> {
-    if !matches!(
-        given.url.split_once("://"),
-        Some(("postgres" | "postgresql", _))
-    ) {
-        return Err(Failure::usage(
-            "the proxy supports only PostgreSQL; its URL must start with postgres://",
-        ));
-    }
+    check_scheme(&given.url)?;
     let (agent, name) = agent_of(&given.agent, &given.url, "proxy", coordinator, output)?;
     let mut signals = Signals::new()?;
     // Each client takes two descriptors.
@@ -61,6 +54,15 @@ pub(crate) async fn run(
     )
 }
 
+pub(crate) fn check_scheme(url: &str) -> Result<(), Failure> {
+    match url.split_once("://") {
+        Some(("postgres" | "postgresql", _)) => Ok(()),
+        _ => Err(Failure::usage(
+            "the proxy supports only PostgreSQL; its URL must start with postgres://",
+        )),
+    }
+}
+
 fn pool(given: &args::Proxy) -> accede_rm_agent::AtPoolBuilder {
     let mut pool = postgres_pool(&given.agent, &given.url).lock_wait(given.lock_wait);
     for (table, trigger) in &given.allow_trigger {
@@ -74,10 +76,7 @@ fn config(given: &args::Proxy) -> Config {
         url: given.url.clone(),
         listen: given.listen.clone(),
         http_listen: given.http_listen,
-        mode: match given.mode {
-            ProxyMode::At => Mode::At,
-            ProxyMode::Xa => Mode::Xa,
-        },
+        mode: given.mode.into(),
         tls: given.tls_certificate.clone().zip(given.tls_key.clone()),
         insecure: given.insecure,
         max_connections: given.max_connections as usize,

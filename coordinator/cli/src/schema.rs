@@ -1,12 +1,14 @@
 //! Implements the `accede schema` commands.
 
+mod proxy;
+
 use std::fmt::Display;
 
 use accede_link::session::ClusterId;
 use accede_proto::v1::GetStatusRequest;
 use accede_rm_agent::{
     Error,
-    schema::{self, Adoption, OtherRole, TableSupport},
+    schema::{self, Adoption, CaptureStatus, KeptKey, OtherRole, TableSupport},
 };
 use serde::Serialize;
 use serde_json::json;
@@ -35,6 +37,10 @@ struct Answer {
     /// Why they are not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     tables_unknown: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    capture_problem: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    kept_keys: Vec<KeptKey>,
 }
 
 /// `accede schema …`.
@@ -55,7 +61,10 @@ pub(crate) async fn run(
                 "The tables exist; run `accede schema check` to verify them.",
             )
         }
-        Schema::Check { url } => {
+        Schema::Check { url, proxy } if proxy.proxy => {
+            return proxy::check(url, proxy, output).await;
+        }
+        Schema::Check { url, .. } => {
             schema::check(url).await.map_err(|error| failure(&error))?;
             ("check", None, "The database is prepared for AT mode.")
         }
@@ -72,17 +81,27 @@ pub(crate) async fn run(
         }
     };
     let others = match what {
-        Schema::Create { url } | Schema::Check { url } => schema::other_roles(url).await,
+        Schema::Create { url } | Schema::Check { url, .. } => schema::other_roles(url).await,
         _ => Ok(Vec::new()),
     };
     let others = others.map_err(|error| sentence(&error));
     let tables = match what {
-        Schema::Check { url } => Some(schema::tables(url).await.map_err(|e| sentence(&e))),
+        Schema::Check { url, .. } => Some(schema::tables(url).await.map_err(|e| sentence(&e))),
         _ => None,
     };
     let support = tables.as_ref().map(|t| view::table_support(t, output));
     let support = support.unwrap_or_default();
-    let text = format!("{text}{support}{}", view::other_roles(&others));
+    let status = match what {
+        Schema::Check { url, .. } => schema::capture_status(url).await,
+        _ => Ok(CaptureStatus::default()),
+    };
+    let status = status.map_err(|error| failure(&error))?;
+    let text = format!(
+        "{text}{}{support}{}{}",
+        view::capture_problem(status.problem.as_deref()),
+        view::kept_keys(&status.kept_keys),
+        view::other_roles(&others)
+    );
     let answer = Answer {
         done,
         sql,
@@ -90,6 +109,8 @@ pub(crate) async fn run(
         other_roles: others.unwrap_or_default(),
         tables_unknown: tables.clone().and_then(Result::err),
         tables: tables.and_then(Result::ok),
+        capture_problem: status.problem,
+        kept_keys: status.kept_keys,
     };
     output.write(&answer, &text)
 }
@@ -101,8 +122,11 @@ async fn capture(url: &str, keep: &[String], print: bool, output: Output) -> Res
     }
     let captured = schema::capture(url, keep).await;
     let captured = captured.map_err(|error| failure(&error))?;
-    let answer = json!({ "done": "capture", "tables": captured });
-    output.write(&answer, &view::captured(&captured))
+    let status = schema::capture_status(url).await;
+    let keys = status.map_err(|error| failure(&error))?.kept_keys;
+    let answer = json!({ "done": "capture", "tables": captured, "kept_keys": keys });
+    let text = view::captured(&captured) + &view::kept_keys(&keys);
+    output.write(&answer, &text)
 }
 
 async fn remove_capture(url: &str, output: Output) -> Result<(), Failure> {
@@ -187,12 +211,17 @@ mod tests {
     /// Is never asked.
     const NOBODY: &str = "no address";
 
+    fn check(url: String) -> Schema {
+        let proxy = crate::args::ForProxy::default();
+        Schema::Check { url, proxy }
+    }
+
     #[tokio::test]
     async fn an_unknown_scheme_is_wrong_use() {
         for url in ["oracle://a/b", "stock", "", "POSTGRES"] {
             for what in [
                 Schema::Create { url: url.into() },
-                Schema::Check { url: url.into() },
+                check(url.into()),
                 Schema::Adopt { url: url.into() },
                 Schema::Print { url: url.into() },
             ] {
@@ -209,7 +238,7 @@ mod tests {
         let port = free.local_addr().expect("bound").port();
         drop(free);
         let url = format!("postgres://a@127.0.0.1:{port}/b");
-        let failure = run(&Schema::Check { url }, &Target::at(NOBODY), PLAIN)
+        let failure = run(&check(url), &Target::at(NOBODY), PLAIN)
             .await
             .expect_err("nobody listens");
         assert_eq!(failure.code(), 1);

@@ -95,7 +95,7 @@ pub(crate) fn unattached_postgres(url: &str) -> Result<AtPool<Postgres>, Error> 
     build(AtPool::<Postgres>::builder(url).behind_pooler())
 }
 
-fn build<DB: PhaseTwo>(pool: AtPoolBuilder<DB>) -> Result<AtPool<DB>, Error> {
+pub(crate) fn build<DB: PhaseTwo>(pool: AtPoolBuilder<DB>) -> Result<AtPool<DB>, Error> {
     let registrar = Arc::clone(Prepared::new(&[NAME]).registrar());
     pool.resource(NAME).build(registrar)
 }

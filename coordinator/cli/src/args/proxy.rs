@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
 
-use accede_proxy::Address;
+use accede_proxy::{Address, Mode};
 use clap::{Args, ValueEnum};
 
 use super::AgentOf;
@@ -57,6 +57,26 @@ pub(crate) struct Proxy {
     pub(crate) threads: NonZeroUsize,
 }
 
+/// The flags of `schema check` that describe a proxy.
+#[derive(Debug, Default, Args)]
+pub(crate) struct ForProxy {
+    /// Answer for `accede proxy`, and fail if it would refuse a write to a table that is not kept.
+    #[arg(long)]
+    pub(crate) proxy: bool,
+    /// The proxy's mode; `at` unless given.
+    #[arg(long, value_enum, requires = "proxy")]
+    pub(crate) mode: Option<ProxyMode>,
+    /// A trigger that the proxy accepts, although a rollback cannot undo its effects. May be repeated.
+    #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger, requires = "proxy")]
+    pub(crate) allow_trigger: Vec<(String, String)>,
+    /// The URL with which the proxy rolls back branches. Defaults to `UNDO_DATABASE_URL`, as it does there.
+    #[arg(long, value_name = "URL", requires = "proxy")]
+    pub(crate) undo_url: Option<String>,
+    /// The URL leads to a pooler in transaction mode, such as PgBouncer.
+    #[arg(long, requires = "proxy")]
+    pub(crate) behind_pooler: bool,
+}
+
 /// `proxy --mode`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum ProxyMode {
@@ -64,6 +84,15 @@ pub(crate) enum ProxyMode {
     At,
     /// It is prepared. For services with one local transaction per request.
     Xa,
+}
+
+impl From<ProxyMode> for Mode {
+    fn from(mode: ProxyMode) -> Self {
+        match mode {
+            ProxyMode::At => Self::At,
+            ProxyMode::Xa => Self::Xa,
+        }
+    }
 }
 
 fn table_and_trigger(text: &str) -> Result<(String, String), &'static str> {

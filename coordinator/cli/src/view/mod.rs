@@ -18,7 +18,9 @@ pub(crate) use roles::other_roles;
 pub(crate) use row_locks::RowLocksView;
 pub(crate) use status::StatusView;
 pub(crate) use subscriptions::{DeliveryView, SubscriptionsView};
-pub(crate) use tables::{captured, table_support};
+pub(crate) use tables::{
+    capture_problem, captured, kept_keys, proxy_support, refusals, table_support,
+};
 pub(crate) use transactions::{DetailView, ListView};
 pub(crate) use waiting::WaitingMessagesView;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use accede_rm_agent::schema::{Captured, Refusal, TableSupport};
+use accede_rm_agent::schema::{Captured, KeptKey, ProxySupport, Refusal, TableSupport};
 
 use crate::{
     escape,
@@ -11,20 +11,63 @@ use crate::{
 
 const STATEMENTS: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
 
-fn refusals(table: &TableSupport) -> [Option<&Refusal>; 3] {
+pub(crate) fn refusals(table: &TableSupport) -> [Option<&Refusal>; 3] {
     [&table.insert, &table.update, &table.delete].map(Option::as_ref)
 }
 
 /// The tables that refuse a statement, and the reasons grouped by their remedy.
 pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: Output) -> String {
-    let tables = match found {
-        Ok(tables) if tables.is_empty() => return String::new(),
-        Ok(tables) => tables,
+    match found {
+        Ok(tables) => by_remedy(tables, false, output),
         Err(reason) => {
             let reason = escape::line(reason);
-            return format!("\nCould not determine which statements your tables accept: {reason}");
+            format!("\nCould not determine which statements your tables accept: {reason}")
         }
+    }
+}
+
+/// What follows the verdict of `schema check --proxy`.
+pub(crate) fn proxy_support(found: &ProxySupport, output: Output) -> String {
+    let kept = match found.kept.join(", ") {
+        kept if kept.is_empty() => kept,
+        kept => format!("\n\nKept, so not undone: {}.", escape::line(&kept)),
     };
+    format!(
+        "{}{}{kept}{}",
+        capture_problem(found.problem.as_deref()),
+        by_remedy(&found.tables, true, output),
+        kept_keys(&found.kept_keys)
+    )
+}
+
+pub(crate) fn capture_problem(problem: Option<&str>) -> String {
+    let shown = problem.map(|problem| format!("\n\nProblem: {}.", escape::line(problem)));
+    shown.unwrap_or_default()
+}
+
+pub(crate) fn kept_keys(keys: &[KeptKey]) -> String {
+    if keys.is_empty() {
+        return String::new();
+    }
+    let line = |key: &KeptKey| {
+        let line = format!(
+            "{} ({} references {}): {}.",
+            key.key, key.child, key.parent, key.consequence
+        );
+        format!("  {}", escape::line(&line))
+    };
+    let lines: Vec<String> = keys.iter().map(line).collect();
+    format!(
+        "\n\nWarning: a rollback restores only one side of these foreign keys. Drop them, or keep \
+         both tables or neither.\n{}",
+        lines.join("\n")
+    )
+}
+
+fn by_remedy(tables: &[TableSupport], with_alternatives: bool, output: Output) -> String {
+    if tables.is_empty() {
+        return String::new();
+    }
     let is_limited = |table: &&TableSupport| refusals(table).iter().any(Option::is_some);
     let limited: Vec<&TableSupport> = tables.iter().filter(is_limited).collect();
     let (all, accepted) = (tables.len(), tables.len() - limited.len());
@@ -42,6 +85,7 @@ pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: O
             // Alternatives follow the first semicolon, and are specific to one table.
             let remedy = advice
                 .split_once("; ")
+                .filter(|_| !with_alternatives)
                 .map_or(&**advice, |(first, _)| first);
             let line = format!("  {name}: {}", escape::line(reason));
             let lines = by_remedy.entry(remedy).or_default();
@@ -58,7 +102,9 @@ pub(crate) fn table_support(found: &Result<Vec<TableSupport>, String>, output: O
             lines.join("\n")
         ));
     }
-    parts.push("With --json, each refusal also lists its alternatives.".to_owned());
+    if !with_alternatives {
+        parts.push("With --json, each refusal also lists its alternatives.".to_owned());
+    }
     parts.join("\n\n")
 }
 
@@ -79,6 +125,6 @@ pub(crate) fn captured(found: &Captured) -> String {
             lines.push(format!("{what}: {}.", escape::line(&tables.join(", "))));
         }
     }
-    lines.push("Run `accede schema check` with the application's URL to see what remains.".into());
+    lines.push("Run `accede schema check` with the application's URL to see what remains; add --proxy if it uses the proxy.".into());
     lines.join("\n")
 }

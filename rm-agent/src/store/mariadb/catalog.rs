@@ -165,11 +165,11 @@ fn table_obstacle(
 ) -> Result<Option<(String, &'static str)>, sqlx::Error> {
     let (kind, engine) = (required(found, 2)?, required(found, 3)?);
     Ok(
-        if let Some((part, advice)) = own_tables::obstacle(&name.name) {
-            Some((part.to_owned(), advice))
-        } else if name.schema.is_some() && text(found, 0)? != text(found, 5)? {
+        if name.schema.is_some() && text(found, 0)? != text(found, 5)? {
             let advice = "write to it through a separate pool for that database, or use XA mode";
             Some(("it is in another database".to_owned(), advice))
+        } else if let Some((part, advice)) = own_tables::obstacle(&required(found, 1)?) {
+            Some((part.to_owned(), advice))
         } else if kind != "BASE TABLE" {
             let advice = "write to plain tables, or use XA mode";
             Some((format!("it is a {kind}"), advice))

@@ -33,7 +33,8 @@ impl Samples {
                 .collect::<Result<Vec<_>, sqlx::Error>>()
         };
         let mut columns = read.await.map_err(Error::database("listing the tables"))?;
-        columns.retain(|((_, table), ..)| !own_tables::is_own(table));
+        // Where there are schemas, a name does not tell, so the query leaves Accede's tables out.
+        columns.retain(|((schema, table), ..)| schema.is_some() || !own_tables::is_own(table));
         let tables = columns.chunk_by(|a, b| a.0 == b.0).map(|columns| {
             let (schema, table) = &columns[0].0;
             let names: Vec<&str> = schema.iter().chain([table]).map(String::as_str).collect();
@@ -61,27 +62,8 @@ impl Samples {
         self,
         planned: Vec<Result<(), Error>>,
     ) -> Result<TableSupport, Error> {
-        let mut refusals = planned.into_iter().map(|planned| match planned {
-            Ok(()) => Ok(None),
-            Err(Error::Statement { part, advice }) => Ok(Some(Refusal {
-                reason: part,
-                advice,
-            })),
-            Err(Error::Table {
-                table,
-                part,
-                advice,
-            }) => {
-                let is_own = table == self.table || table.ends_with(&format!(".{}", self.table));
-                let reason = if is_own {
-                    part
-                } else {
-                    format!("{table}: {part}")
-                };
-                Ok(Some(Refusal { reason, advice }))
-            }
-            Err(error) => Err(error),
-        });
+        let planned = planned.into_iter();
+        let mut refusals = planned.map(|planned| refusal(&self.table, planned));
         let mut next = || refusals.next().unwrap_or(Ok(None));
         let (insert, update, delete) = (next()?, next()?, next()?);
         Ok(TableSupport {
@@ -91,4 +73,28 @@ impl Samples {
             delete,
         })
     }
+}
+
+/// Why a write to the table `written` is refused. Other errors are passed on.
+pub(in crate::store) fn refusal(
+    written: &str,
+    planned: Result<(), Error>,
+) -> Result<Option<Refusal>, Error> {
+    let (reason, advice) = match planned {
+        Ok(()) => return Ok(None),
+        Err(Error::Statement { part, advice }) => (part, advice),
+        Err(Error::Table {
+            table,
+            part,
+            advice,
+        }) => {
+            if table == written || table.ends_with(&format!(".{written}")) {
+                (part, advice)
+            } else {
+                (format!("{table}: {part}"), advice)
+            }
+        }
+        Err(error) => return Err(error),
+    };
+    Ok(Some(Refusal { reason, advice }))
 }

@@ -38,7 +38,13 @@ impl Setup {
         if !installed.fetch_one(&mut *connection).await? {
             return Ok(Self::default());
         }
-        let kept = sqlx::query_scalar("SELECT name::oid::int8 FROM accede_capture.kept");
+        // A schema dump has only the marks, and an older capture only the rows.
+        let kept = sqlx::query_scalar(
+            "SELECT name::oid::int8 FROM accede_capture.kept
+             UNION SELECT tgrelid::int8 FROM pg_catalog.pg_trigger
+             WHERE tgname = 'accede_capture_kept' AND tgqual IS NOT NULL
+               AND tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc",
+        );
         let kept: Vec<i64> = kept.fetch_all(connection).await?;
         Ok(Self {
             installed: true,

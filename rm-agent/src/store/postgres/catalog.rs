@@ -82,7 +82,8 @@ pub(super) async fn read_table(
         .bind(oid)
         .fetch_all(&mut *connection)
         .await?;
-    let mut obstacle = table_obstacle(&row)?;
+    let own = own_obstacle(connection, oid, row.try_get(2)?).await?;
+    let mut obstacle = own.or(table_obstacle(&row)?);
     let leaves: Vec<i64> = row.try_get(11)?;
     let storage = leaves.into_iter().chain([oid]);
     let mut table = Table {
@@ -155,8 +156,28 @@ pub(super) async fn name_of(
     Ok(name.map(|(schema, name)| TableName::qualified(&schema, &name)))
 }
 
+/// The obstacle of one of Accede's own tables. The application may have a table of the same name.
+async fn own_obstacle(
+    connection: &mut PgConnection,
+    oid: i64,
+    name: &str,
+) -> Result<Option<Obstacle>, sqlx::Error> {
+    const IS_OWN: &str = concat!(
+        "SELECT EXISTS (SELECT FROM (",
+        include_str!("own_tables.sql"),
+        ") own WHERE id = $1::int8::oid)"
+    );
+    let Some((part, advice)) = own_tables::obstacle(name) else {
+        return Ok(None);
+    };
+    let is_own = sqlx::query_scalar(IS_OWN).bind(oid).fetch_one(connection);
+    let is_own: bool = is_own.await?;
+    let part = part.to_owned();
+    Ok(is_own.then_some(Obstacle { part, advice }))
+}
+
 fn table_obstacle(row: &PgRow) -> Result<Option<Obstacle>, sqlx::Error> {
-    let (schema, name): (String, String) = (row.try_get(1)?, row.try_get(2)?);
+    let schema: String = row.try_get(1)?;
     let (kind, persistence): (String, String) = (row.try_get(3)?, row.try_get(4)?);
     let partition_of: Option<String> = row.try_get(10)?;
     let partition: Option<String> = row.try_get(12)?;
@@ -172,9 +193,6 @@ fn table_obstacle(row: &PgRow) -> Result<Option<Obstacle>, sqlx::Error> {
         "v" | "m" => return found("it is a view", NAME_BASE),
         "f" => return found("it is a foreign table", "write to it in its own database"),
         _ => return found("it is not an ordinary table", NAME_BASE),
-    }
-    if let Some((part, advice)) = own_tables::obstacle(&name) {
-        return found(part, advice);
     }
     if schema == "pg_catalog" {
         return found("it is a system table", "do not modify system tables");

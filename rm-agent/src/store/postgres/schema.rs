@@ -1,14 +1,19 @@
 //! Implements `accede schema` for PostgreSQL.
 
+mod capture_status;
+mod damage;
+mod definitions;
+mod proxy;
 mod roles;
 
-use sqlx::{PgPool, postgres::PgConnectOptions};
+use sqlx::{AssertSqlSafe, PgPool, postgres::PgConnectOptions};
 
+pub(crate) use self::proxy::check as check_proxy;
 pub(crate) use super::capture::install::migration as print_capture;
 use super::{capture::install, plan::Planner, pooler::BEGIN_AFRESH, start_check};
 use crate::{
     error::Error,
-    schema::{Captured, OtherRole, TableSupport},
+    schema::{CaptureStatus, Captured, OtherRole, TableSupport},
     store::{
         planning::{allowed::Allowed, samples::Samples},
         pool::{tls, url},
@@ -30,6 +35,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/postgres/0006_accede_position.sql"),
     "\n",
     include_str!("../../../migrations/postgres/0007_accede_outbox_checks.sql"),
+    "\n",
+    include_str!("../../../migrations/postgres/0009_accede_plain_checks.sql"),
 );
 
 async fn connect(url: &str) -> Result<PgPool, Error> {
@@ -40,10 +47,15 @@ async fn connect(url: &str) -> Result<PgPool, Error> {
     url::connect(url, options).await
 }
 
-/// Creates this library's tables where they are missing. Safe to repeat.
+/// Creates this library's tables where they are missing, and repairs the others. Safe to repeat.
 pub(crate) async fn create(url: &str) -> Result<(), Error> {
     let pool = connect(url).await?;
-    let created = sqlx::raw_sql(SQL).execute(&pool).await;
+    let create = async {
+        // The migrations rely on the keys and defaults of the tables that exist.
+        let sql = damage::repairs(&pool).await? + SQL;
+        sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await
+    };
+    let created = create.await;
     pool.close().await;
     created
         .map(drop)
@@ -53,12 +65,21 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
 /// Checks that this library's tables are there and as they should be.
 pub(crate) async fn check(url: &str) -> Result<(), Error> {
     let pool = connect(url).await?;
-    let checked = match start_check::check(&pool).await {
-        Ok(()) => start_check::check_fences(&pool).await,
-        wrong => wrong,
+    let check = async {
+        start_check::check(&pool).await?;
+        start_check::check_fences(&pool).await?;
+        damage::check(&pool).await
     };
+    let checked = check.await;
     pool.close().await;
     checked
+}
+
+pub(crate) async fn capture_status(url: &str) -> Result<CaptureStatus, Error> {
+    let pool = connect(url).await?;
+    let status = capture_status::read(&pool).await;
+    pool.close().await;
+    status
 }
 
 /// Installs the capture on all tables that lack it.
@@ -115,7 +136,10 @@ pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
 }
 
 /// See [`Samples::read`].
-const COLUMNS: &str = "
+const COLUMNS: &str = concat!(
+    "WITH own AS (",
+    include_str!("own_tables.sql"),
+    ")
 SELECT n.nspname::text, c.relname::text, a.attname::text,
        (a.attidentity = 'a' OR EXISTS (
           SELECT FROM pg_catalog.pg_index i
@@ -124,12 +148,13 @@ FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamesp
 JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
 WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND a.attgenerated = ''
   AND n.nspname NOT IN ('information_schema', 'accede_capture') AND n.nspname !~ '^pg_'
-  AND has_schema_privilege(n.oid, 'USAGE')
+  AND has_schema_privilege(n.oid, 'USAGE') AND c.oid NOT IN (SELECT id FROM own)
   AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend d WHERE d.deptype = 'e'
                   AND d.classid = 'pg_catalog.pg_class'::regclass AND d.objid = c.oid)
-ORDER BY 1, 2, a.attnum";
+ORDER BY 1, 2, a.attnum"
+);
 
-/// The SQL that [`create`] runs.
+/// The migrations that [`create`] runs.
 pub(crate) fn print() -> &'static str {
     SQL
 }

@@ -23,7 +23,7 @@ use crate::{at::names::HOW_TO_PUBLISH, error::Error, limits::DATABASE_SILENCE, m
 
 /// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
 /// and `accede_answer`: what a branch notes there is taken back when it is undone.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "undo_log",
     "accede_meta",
     "accede_fence",
@@ -36,6 +36,7 @@ const NAMES: [&str; 12] = [
     "accede_dropped",
     "accede_lease",
     "accede_sequence",
+    "accede_undone",
 ];
 
 /// All of this library's tables, as the list of an `IN`.
@@ -44,7 +45,7 @@ pub(in crate::store) fn all_names() -> String {
     format!("'{}', 'accede_inbox', 'accede_answer'", NAMES.join("', '"))
 }
 
-/// Whether it is one of this library's tables.
+/// Whether one of this library's tables has this name.
 #[cfg(feature = "schema")]
 pub(in crate::store) fn is_own(table: &str) -> bool {
     obstacle(table).is_some() || matches!(table, "accede_inbox" | "accede_answer")
@@ -52,7 +53,7 @@ pub(in crate::store) fn is_own(table: &str) -> bool {
 
 /// What keeps a branch from writing a table of this name, and what to do, if it is one of this library's.
 pub(in crate::store) fn obstacle(table: &str) -> Option<(&'static str, &'static str)> {
-    let own = NAMES.iter().find(|own| own.eq_ignore_ascii_case(table))?;
+    let own = NAMES.iter().find(|own| **own == table)?;
     let advice = match *own {
         "accede_outbox" => HOW_TO_PUBLISH,
         _ => "do not write to it inside global transactions",

@@ -9,5 +9,6 @@ mod login;
 mod operation;
 mod plain;
 mod races;
+mod schema;
 mod tripwire;
 mod xa;

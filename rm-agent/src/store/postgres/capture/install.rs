@@ -28,7 +28,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 const ATTEMPTS: u32 = 30;
 
-const MISSING: &str = "FROM accede_capture.tables WHERE state = 'missing'";
+const TO_INSTALL: &str = "FROM accede_capture.tables WHERE needs = 'install'";
+
+const TO_MARK: &str = "FROM accede_capture.tables WHERE needs = 'mark'";
+
+/// The wrappers of `accede_capture.record` in the application's schemas.
+pub(in crate::store::postgres) const WRAPPERS: &str = "FROM pg_catalog.pg_proc
+    WHERE proname = 'accede_capture_record' AND prosrc LIKE '%accede_capture.record(%'";
 
 fn keep(tables: &[String]) -> String {
     let names: Vec<String> = tables.iter().map(|name| literal(name)).collect();
@@ -42,8 +48,9 @@ fn keep(tables: &[String]) -> String {
 pub(crate) fn migration(kept: &[String]) -> String {
     let keep = keep(kept);
     format!(
-        "{SQL}\n{keep};\n\n-- Repeat this in every migration that creates a table.\n\
-         SELECT accede_capture.install(name) {MISSING};\n"
+        "{SQL}\n{keep};\nSELECT accede_capture.mark(name) {TO_MARK};\n\n\
+         -- Repeat this in every migration that creates a table.\n\
+         SELECT accede_capture.install(name) {TO_INSTALL};\n"
     )
 }
 
@@ -52,7 +59,8 @@ pub(crate) async fn install(pool: &PgPool, kept: &[String]) -> Result<Captured, 
     if !run(pool, &format!("{SQL}; {}", keep(kept)), DOING).await? {
         return Err(busy("the tables to keep"));
     }
-    let added = on_each(pool, "install", MISSING, DOING).await?;
+    on_each(pool, "mark", TO_MARK, DOING).await?;
+    let added = on_each(pool, "install", TO_INSTALL, DOING).await?;
     let in_state = async |state: &str| {
         let from = format!("FROM accede_capture.tables WHERE state = '{state}'");
         names(pool, &from).await
@@ -68,15 +76,31 @@ pub(crate) async fn install(pool: &PgPool, kept: &[String]) -> Result<Captured, 
 /// Returns the tables that had it.
 pub(crate) async fn remove(pool: &PgPool) -> Result<Vec<String>, Error> {
     const DOING: &str = "removing the capture";
-    let installed =
-        "FROM (SELECT to_regnamespace('accede_capture')) n(name) WHERE name IS NOT NULL";
-    if names(pool, installed).await?.is_empty() {
+    let traces = "FROM (SELECT to_regnamespace('accede_capture')::oid UNION ALL SELECT tgrelid
+                        FROM pg_catalog.pg_trigger WHERE starts_with(tgname, 'accede_capture_')
+                          AND tgfoid = 'suppress_redundant_updates_trigger'::regproc) t(name)
+                  WHERE name IS NOT NULL";
+    if names(pool, traces).await?.is_empty() {
         return Ok(Vec::new());
     }
-    let captured = "FROM (SELECT DISTINCT tgrelid::regclass FROM pg_catalog.pg_trigger
-                          WHERE starts_with(tgname, 'accede_capture_') AND tgparentid = 0) t(name)";
-    let removed = on_each(pool, "uninstall", captured, DOING).await?;
-    if !run(pool, "DROP SCHEMA accede_capture CASCADE", DOING).await? {
+    // The functions that remove it may be those of an older version, or lost in a restore.
+    if !run(pool, SQL, DOING).await? {
+        return Err(busy("the schema accede_capture"));
+    }
+    let having = |condition: &str| {
+        format!(
+            "FROM (SELECT DISTINCT table_id::regclass FROM accede_capture.triggers
+                   WHERE NOT is_inherited AND {condition}) t(name)"
+        )
+    };
+    let captured = having("name <> 'accede_capture_kept'");
+    let removed = on_each(pool, "uninstall", &captured, DOING).await?;
+    on_each(pool, "uninstall", &having("true"), DOING).await?;
+    let wrappers = format!("FROM (SELECT oid::regprocedure {WRAPPERS}) f(name)");
+    let wrappers = names(pool, &wrappers).await?.into_iter();
+    let mut drops: Vec<String> = wrappers.map(|f| format!("DROP FUNCTION {f}")).collect();
+    drops.push("DROP SCHEMA accede_capture CASCADE".to_owned());
+    if !run(pool, &drops.join("; "), DOING).await? {
         return Err(busy("accede_capture.kept"));
     }
     Ok(removed)

@@ -70,7 +70,9 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
        c.reltype::int8, (SELECT y.typarray::int8 FROM pg_catalog.pg_type y WHERE y.oid = c.reltype),
        has_table_privilege(c.oid, 'SELECT') AND has_any_column_privilege(c.oid, 'UPDATE'),
        3 = (SELECT count(*) FROM pg_catalog.pg_trigger t WHERE t.tgrelid = c.oid
-            AND t.tgenabled = 'A' AND starts_with(t.tgname, 'accede_capture_'))
+            AND t.tgenabled = 'A' AND t.tgqual IS NOT NULL
+            AND t.tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc
+            AND t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete'))
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 WHERE c.oid = to_regclass($1)";
 

@@ -52,7 +52,12 @@ impl Allowed {
         match &trigger.writes {
             Writes::Irreversibly(used) if !self.allows(table, trigger) => {
                 let what = format!("uses {used}, and that cannot be undone");
-                Err(trigger.refusal(table, &what, "use XA mode"))
+                // PostgreSQL cannot prepare a transaction that has notified.
+                let advice = match used.as_str() {
+                    "NOTIFY" | "pg_notify" => "notify after the global transaction instead",
+                    _ => "use XA mode",
+                };
+                Err(trigger.refusal(table, &what, advice))
             }
             _ => Ok(()),
         }
