@@ -275,6 +275,10 @@ pub const MAX_REPORT_BYTES: usize = 16 * 1024;
 /// How long a dropped transaction's `ROLLBACK` may take before its connection is closed.
 pub const DROP_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a local transaction on MariaDB or MySQL waits for a canceled statement to end before it
+/// continues. It holds its row locks meanwhile, so after this time its connection is closed.
+pub const CANCELED_STATEMENT_WAIT: Duration = Duration::from_secs(3);
+
 const _: () = {
     assert!(LOCK_WAIT.as_millis() > LOCK_WAIT_MARGIN.as_millis());
     assert!(MAX_ROW_LOCKS >= MAX_ROWS_PER_BRANCH);

@@ -186,6 +186,18 @@ impl<DB: Dialect> AtConnection<DB> {
         self.held.get()
     }
 
+    /// The same for the application's calls, which may follow a canceled one.
+    fn held(&mut self) -> &mut PooledConnection<DB> {
+        self.held.note_interruption(&self.state);
+        &mut self.held
+    }
+
+    /// Recovers from a canceled call, or closes the connection.
+    pub(super) async fn resume(&mut self) -> Result<(), sqlx::Error> {
+        let resumed = self.held.resume().await;
+        resumed.map_err(|error| broken_by(&mut self.state, error))
+    }
+
     /// What it keeps if it is a branch, of which alone this is asked.
     pub(super) fn own_branch(&mut self) -> &mut Branch<DB> {
         self.branch.as_mut().expect("only called for a branch")
@@ -416,6 +428,10 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     pub(super) fn break_by(&mut self, error: sqlx::Error) -> sqlx::Error {
+        if matches!(error, sqlx::Error::Protocol(_)) {
+            // The driver may still wait for the response to a statement that it did not send.
+            self.held.interrupt();
+        }
         break_by::<DB>(&mut self.state, &mut self.retryable, error)
     }
 }
@@ -430,4 +446,12 @@ pub(super) fn break_by<DB: Dialect>(
     *state = State::Broken(error.to_string());
     *retryable = is_retryable(&error);
     error
+}
+
+/// The same for a connection that could not be resumed. Later calls repeat the reason.
+pub(super) fn broken_by(state: &mut State, error: Error) -> sqlx::Error {
+    if let Error::Broken { reason } = &error {
+        *state = State::Broken(reason.clone());
+    }
+    error.into()
 }

@@ -6,6 +6,7 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection};
 use super::{
     error_number,
     failure::connection_is_lost,
+    resync::resync,
     session::{COMMIT_READING, ROLLBACK, Session, XA_SETTINGS},
     xa::XaName,
 };
@@ -45,8 +46,11 @@ impl SessionState {
 impl Lendable for MySql {
     type Session = SessionState;
 
-    /// It loses its place in the answer, and panics.
     const CONTINUES: bool = false;
+
+    fn resync(connection: &mut MySqlConnection) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(resync(connection))
+    }
 
     fn is_lost(error: &sqlx::Error) -> bool {
         connection_is_lost(error)

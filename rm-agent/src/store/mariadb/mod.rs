@@ -20,6 +20,7 @@ pub(crate) mod phase_two;
 mod plan;
 mod pool;
 mod record;
+mod resync;
 mod run;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;

@@ -1,16 +1,17 @@
 //! A borrowed connection, which is never reused with a transaction still open.
 
-use std::sync::Arc;
+use std::{sync::Arc, task::Poll};
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
-use sqlx::{Pool, pool::PoolConnection};
+use sqlx::{Either, Pool, SqlStr, pool::PoolConnection};
+use sqlx_core::describe::Describe;
 
 use super::{admission::Place, cache::ConnectionCache};
-use crate::limits;
 use crate::store::{
     dialect::{Driver, Steps},
     transaction::{state::State, statement::Statement},
 };
+use crate::{error::Error, limits};
 
 /// What differs between databases when a connection is given back.
 pub(in crate::store) trait Lendable: Driver {
@@ -21,6 +22,11 @@ pub(in crate::store) trait Lendable: Driver {
     const CONTINUES: bool = true;
     /// The database may end a transaction by itself, and then refuses a rollback.
     const ENDS_BY_ITSELF: bool = false;
+
+    /// Makes a driver that does not [continue](Self::CONTINUES) usable again, or says why that failed.
+    fn resync(_: &mut Self::Connection) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Whether the connection is gone, so that another one may do better.
     fn is_lost(_: &sqlx::Error) -> bool {
@@ -162,10 +168,74 @@ impl<DB: Lendable> PooledConnection<DB> {
         }
         stream::poll_fn(move |context| {
             let step = steps.poll_next_unpin(context);
-            *interrupted = step.is_pending();
+            // The driver also keeps waiting for a response if it is not polled past a statement's
+            // result, or has rejected the number of parameters.
+            *interrupted = matches!(
+                step,
+                Poll::Pending
+                    | Poll::Ready(Some(Ok(Either::Left(_)) | Err(sqlx::Error::Protocol(_))))
+            );
             step
         })
         .boxed()
+    }
+
+    /// Prepares a statement of the application. Notices if the call is dropped.
+    pub(in crate::store) async fn prepare_with(
+        &mut self,
+        sql: SqlStr,
+        parameters: &[DB::TypeInfo],
+    ) -> Result<DB::Statement, sqlx::Error> {
+        let was_clean = self.begin_call().await?;
+        let prepared = DB::prepare_with(self.get(), sql, parameters).await;
+        self.end_call(was_clean);
+        prepared
+    }
+
+    /// Describes a statement of the application. Notices if the call is dropped.
+    pub(in crate::store) async fn describe(
+        &mut self,
+        sql: SqlStr,
+    ) -> Result<Describe<DB>, sqlx::Error> {
+        let was_clean = self.begin_call().await?;
+        let described = DB::describe(self.get(), sql).await;
+        self.end_call(was_clean);
+        described
+    }
+
+    /// Counts as interrupted until [`end_call`](Self::end_call), which takes the result.
+    pub(in crate::store) async fn begin_call(&mut self) -> Result<bool, Error> {
+        self.resume().await?;
+        self.interrupted = true;
+        Ok(std::mem::replace(&mut self.clean, false))
+    }
+
+    pub(in crate::store) fn end_call(&mut self, was_clean: bool) {
+        (self.interrupted, self.clean) = (false, was_clean);
+    }
+
+    /// Makes sure that the driver can send again after a canceled call. Costs nothing otherwise.
+    ///
+    /// # Errors
+    /// [`Error::Broken`] if it cannot. The connection is then closed, which rolls back.
+    pub(in crate::store) async fn resume(&mut self) -> Result<(), Error> {
+        let resumed = if self.is_closed() {
+            let reason = "its connection is closed".to_owned();
+            return Err(Error::Broken { reason });
+        } else if self.can_go_on() {
+            return Ok(());
+        } else if DB::is_spoilt(&self.session) {
+            Err("it left a setting changed".to_owned())
+        } else {
+            DB::resync(self.get()).await
+        };
+        if let Err(why) = resumed {
+            self.close().await;
+            let reason = format!("its connection was closed after a canceled statement: {why}");
+            return Err(Error::Broken { reason });
+        }
+        self.interrupted = false;
+        Ok(())
     }
 
     /// A call on it was dropped half-way.
@@ -183,7 +253,7 @@ impl<DB: Lendable> PooledConnection<DB> {
     }
 
     /// Whether the driver can send something else.
-    pub(in crate::store) fn can_go_on(&self) -> bool {
+    fn can_go_on(&self) -> bool {
         (DB::CONTINUES || !self.interrupted) && !DB::is_spoilt(&self.session)
     }
 
@@ -196,6 +266,7 @@ impl<DB: Lendable> PooledConnection<DB> {
     pub(in crate::store) fn clean(&mut self) {
         self.clean = true;
         self.touched = false;
+        self.interrupted = false;
         DB::rest(&mut self.session);
     }
 

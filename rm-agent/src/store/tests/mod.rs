@@ -30,6 +30,7 @@ pub(super) mod random;
 mod receiving;
 pub(crate) mod registrar;
 mod relay;
+mod resumed;
 mod rollback;
 mod saga;
 mod savepoints;
@@ -144,6 +145,12 @@ macro_rules! everywhere {
                 no_statement_of_a_reader_hits_a_reused_id,
             }
             relay { an_agent_sends_what_was_written }
+            resumed {
+                a_savepoint_takes_back_a_write_canceled_at_any_poll,
+                a_transaction_continues_after_a_read_canceled_at_any_poll,
+                a_transaction_continues_after_a_prepare_canceled_at_any_poll,
+                an_acquired_connection_continues_after_a_read_canceled_at_any_poll,
+            }
             rollback {
                 a_branch_is_undone_once,
                 commits_delete_the_records,
@@ -255,6 +262,10 @@ macro_rules! on_servers {
                 senders_and_writers_do_not_wait_for_each_other,
             }
             relay { a_late_commit_is_not_overtaken_on_a_later_page }
+            resumed {
+                a_savepoint_of_xa_takes_back_a_write_canceled_at_any_poll,
+                an_unknown_savepoint_does_not_let_xa_commit_a_canceled_write,
+            }
             narrow {
                 what_others_wrote_beside_a_branch_stays,
                 what_others_wrote_over_a_branch_is_stuck,

@@ -71,6 +71,7 @@ impl<DB: Dialect> AtConnection<DB> {
         self.branch = Branch::new(kind, &self.pool, Ending::Recorded);
         self.savepoints = Savepoints::new(DB::SAVEPOINTS_REPLACE);
         self.deferred.clear();
+        self.resume().await?;
         Ok(kind)
     }
 

@@ -48,14 +48,18 @@ impl<DB: OwnTables> AtConnection<DB> {
         self.begin_plainly().await?;
         let is_small = self.deferred.len() + row.message.body.len() <= DEFERRED_MESSAGE_BYTES;
         if is_small && self.savepoints.is_empty() && !self.only_reads() {
+            let was_clean = self.held.begin_call().await?;
             let statement = DB::defer_message(&self.pool, &mut self.held, row.message).await;
+            self.held.end_call(was_clean);
             if let Some(statement) = statement.map_err(outbox::explain::<DB>)? {
                 self.deferred += &statement;
                 return Ok(());
             }
         }
         self.write_deferred().await?;
+        let was_clean = self.held.begin_call().await?;
         let written = DB::write_message(&self.pool, self.held.get(), row).await;
+        self.held.end_call(was_clean);
         written.map(drop).map_err(outbox::explain::<DB>)
     }
 }

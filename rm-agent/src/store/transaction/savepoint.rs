@@ -60,7 +60,8 @@ impl<DB: Dialect> AtSavepoint<'_, DB> {
     /// Rolls back to the savepoint. The transaction continues.
     ///
     /// # Errors
-    /// Fails if the connection is lost.
+    /// Fails if the connection is lost. On MariaDB and MySQL, also if a canceled statement does not end
+    /// within [`CANCELED_STATEMENT_WAIT`](crate::limits::CANCELED_STATEMENT_WAIT).
     pub async fn rollback(mut self) -> Result<(), sqlx::Error> {
         if self.is_transaction {
             return self.transaction.roll_back().await;
@@ -76,10 +77,6 @@ impl<DB: Dialect> AtSavepoint<'_, DB> {
     /// Fails if the transaction can only roll back, or if the connection is lost.
     pub async fn begin(&mut self) -> Result<AtSavepoint<'_, DB>, sqlx::Error> {
         self.transaction.begin().await
-    }
-
-    pub(in crate::store) fn connection(&mut self) -> &mut DB::Connection {
-        self.transaction.connection()
     }
 
     pub(in crate::store) async fn start(
@@ -132,6 +129,7 @@ impl<DB: Dialect> AtConnection<DB> {
     ) -> Result<DB::QueryResult, sqlx::Error> {
         let returns = matches!(command, SavepointCommand::RollBackTo(_));
         let was_open = self.state == State::Open;
+        self.held.note_interruption(&self.state);
         match std::mem::replace(&mut self.state, State::Busy) {
             State::Open => {}
             State::Idle if self.branch.is_some() => self.begin_branch().await?,
@@ -140,8 +138,9 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.begin_plainly().await?;
                 self.state = State::Busy;
             }
-            State::Broken(_) if returns && !self.savepoints.is_empty() => {}
-            State::Busy if returns && !self.savepoints.is_empty() && self.held.can_go_on() => {}
+            State::Broken(_) | State::Busy if returns && !self.savepoints.is_empty() => {
+                self.resume().await?;
+            }
             State::Busy => return Err(self.stay_cancelled()),
             State::Broken(reason) => return Err(self.stay_broken(&reason)),
         }
@@ -172,8 +171,11 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
-    /// A savepoint that was dropped is rolled back before anything else happens.
+    /// Precedes every call: recovers from a canceled read, and rolls back a dropped savepoint.
     pub(in crate::store) async fn roll_back_dropped(&mut self) -> Result<(), sqlx::Error> {
+        if matches!(self.state, State::Idle | State::Open) {
+            self.resume().await?;
+        }
         let Some(name) = self.savepoints.dropped() else {
             return Ok(());
         };

@@ -14,7 +14,7 @@ use sqlx_core::describe::Describe;
 use super::{AtConnection, AtTransaction, savepoint::AtSavepoint};
 use crate::store::{
     dialect::{Concurrent, Dialect, Driver, Step, Steps},
-    pool::AtPool,
+    pool::{AtPool, connection::PooledConnection},
     tables::{fence::FencedTransaction, own_tables::OwnTables},
     xa::transaction::{XaConnection, XaTransaction},
 };
@@ -187,7 +187,7 @@ pub(in crate::store) async fn first_row<DB: Database>(
 /// Makes sqlx's `Executor` of types whose statements go through `start`. What neither writes nor locks
 /// goes to the connection itself.
 macro_rules! executor {
-    ($($database:ident, $type:ty: |$this:ident| $connection:expr;)*) => {
+    ($($database:ident, $type:ty: |$this:ident| $held:expr;)*) => {
         $(impl<'c, DB: $database> sqlx::Executor<'c> for $type {
             type Database = DB;
 
@@ -223,10 +223,7 @@ macro_rules! executor {
                 'c: 'e,
             {
                 let $this = self;
-                Box::pin(async move {
-                    let connection = &mut *$connection;
-                    DB::prepare_with(connection, sql, parameters).await
-                })
+                Box::pin(async move { $held.prepare_with(sql, parameters).await })
             }
 
             fn describe<'e>(self, sql: SqlStr) -> BoxFuture<'e, Result<Describe<DB>, sqlx::Error>>
@@ -234,18 +231,18 @@ macro_rules! executor {
                 'c: 'e,
             {
                 let $this = self;
-                Box::pin(async move { DB::describe(&mut *$connection, sql).await })
+                Box::pin(async move { $held.describe(sql).await })
             }
         })*
     };
 }
 
 executor! {
-    Dialect, &'c mut AtConnection<DB>: |connection| connection.connection();
-    Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.connection();
-    Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| savepoint.connection();
-    Dialect, &'c AtPool<DB>: |pool| crate::suspend(pool.sqlx_pool().acquire()).await?;
-    OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.connection();
-    Concurrent, &'c mut XaConnection<DB>: |connection| connection.connection();
-    Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.connection();
+    Dialect, &'c mut AtConnection<DB>: |connection| connection.held();
+    Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.held();
+    Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| AtConnection::held(savepoint);
+    Dialect, &'c AtPool<DB>: |pool| PooledConnection::new(crate::suspend(pool.sqlx_pool().acquire()).await?);
+    OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.held();
+    Concurrent, &'c mut XaConnection<DB>: |connection| connection.held();
+    Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.held();
 }

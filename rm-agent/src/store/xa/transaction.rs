@@ -20,7 +20,7 @@ use crate::{
         pool::{AtPool, connection::PooledConnection},
         transaction::{
             branch::Branch,
-            break_by,
+            break_by, broken_by,
             retry::Repeatable,
             state::{CANCELLED, State},
             statement::Statement,
@@ -140,8 +140,15 @@ impl<DB: Concurrent> XaConnection<DB> {
     }
 
     /// The connection, to prepare and describe statements.
-    pub(in crate::store) fn connection(&mut self) -> &mut DB::Connection {
-        self.held.get()
+    pub(in crate::store) fn held(&mut self) -> &mut PooledConnection<DB> {
+        self.held.note_interruption(&self.state);
+        &mut self.held
+    }
+
+    /// Recovers from a canceled call, or closes the connection.
+    async fn resume(&mut self) -> Result<(), sqlx::Error> {
+        let resumed = self.held.resume().await;
+        resumed.map_err(|error| broken_by(&mut self.state, error))
     }
 
     /// Whether it is outside of any global transaction, and its pool requires one for
@@ -172,6 +179,7 @@ impl<DB: Concurrent> XaConnection<DB> {
     }
 
     async fn end(&mut self) -> Result<(), sqlx::Error> {
+        self.resume().await?;
         if let Some(xid) = self.xid()
             && (self.has_written || DB::has_written(&mut self.held).await?)
             && let Some(branch) = self.branch.take()
@@ -207,24 +215,25 @@ impl<DB: Concurrent> XaConnection<DB> {
             DB::read_savepoint(sql),
             Some(SavepointCommand::RollBackTo(_))
         );
+        self.held.note_interruption(&self.state);
+        let recovers = matches!(self.state, State::Busy | State::Broken(_));
         match std::mem::replace(&mut self.state, State::Busy) {
-            State::Open => {}
-            State::Idle => self.begin().await.map_err(|error| self.break_by(error))?,
+            State::Open => self.resume().await?,
+            State::Idle => {
+                self.resume().await?;
+                self.begin().await.map_err(|error| self.break_by(error))?;
+            }
             // Drops whatever a failed or cancelled statement did; the database knows
             // whether there is such a savepoint.
-            State::Broken(_) if returns => {}
-            State::Busy if returns && self.held.can_go_on() => {}
-            State::Busy => {
-                self.held.interrupt();
-                return Err(self.stay_broken(CANCELLED));
-            }
+            State::Broken(_) | State::Busy if returns => self.resume().await?,
+            State::Busy => return Err(self.stay_broken(CANCELLED)),
             State::Broken(reason) => return Err(self.stay_broken(&reason)),
         }
         self.has_written |= seen.writes == Writes::Yes;
         let strict = self.only_reads().then(|| self.at.clone());
         let backend = self.branch.as_ref().and_then(|branch| branch.backend);
         let watch = Watch::new(&self.at, self.xid(), backend);
-        let steps = self.follow(watch, statement, seen);
+        let steps = self.follow(watch, statement, seen, recovers);
         Ok(match strict {
             Some(at) => steps
                 .map_err(move |error| at.name_refusal(error, false))
@@ -235,12 +244,13 @@ impl<DB: Concurrent> XaConnection<DB> {
 
     /// Hands on the steps of a text. The transaction is usable again once its last
     /// statement has yielded something: who drops a stream of rows after that has seen
-    /// what it wanted.
+    /// what it wanted. `recovers`: it stays unusable unless this text succeeds.
     fn follow<'c>(
         &'c mut self,
         watch: Watch<AtPool<DB>>,
         statement: Statement<DB>,
         seen: Text,
+        recovers: bool,
     ) -> Steps<'c, DB> {
         let Self {
             held,
@@ -271,7 +281,10 @@ impl<DB: Concurrent> XaConnection<DB> {
                 None if matches!(state, State::Busy) => *state = State::Open,
                 None => {}
             }
-            let step = step?.map_err(|error| after_error::<DB>(state, retryable, error));
+            let step = step?.map_err(|error| match recovers {
+                true => break_by::<DB>(state, retryable, error),
+                false => after_error::<DB>(state, retryable, error),
+            });
             Some((step, (steps, state, [retryable, has_written], ended)))
         };
         stream::unfold((steps, state, [retryable, has_written], 0), follow).boxed()

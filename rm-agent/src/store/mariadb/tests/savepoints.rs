@@ -1,7 +1,9 @@
 //! Tests savepoints, failing statements and multi-statement queries.
 
+use tokio::time::timeout;
+
 use super::{Fixture, registrar::Event, server, xid};
-use crate::Error;
+use crate::{Error, limits::CANCELED_STATEMENT_WAIT, store::tests::own};
 
 const STOCK: &str = "
 CREATE TABLE stock (product BIGINT PRIMARY KEY, count BIGINT NOT NULL CHECK (count >= 0), name VARCHAR(9) UNIQUE);
@@ -160,4 +162,53 @@ async fn a_branch_that_the_database_rolled_back_cannot_commit() {
         f.registrar.events().last(),
         Some(&Event::Withdrawn(xid(1), 1))
     );
+}
+
+/// The driver then waits for the response to a statement that it has not sent.
+#[tokio::test]
+async fn a_missing_parameter_hangs_no_rollback() {
+    let f = Fixture::new(STOCK).await;
+    for sql in [
+        "SELECT count FROM stock WHERE product = ?",
+        "UPDATE stock SET count = 0 WHERE product = ?",
+    ] {
+        let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
+        sqlx::query(sql).execute(&mut tx).await.expect_err(sql);
+        let rolled_back = timeout(10 * CANCELED_STATEMENT_WAIT, tx.rollback()).await;
+        rolled_back.expect("it ends").expect("rollback");
+    }
+}
+
+#[tokio::test]
+async fn a_canceled_statement_that_does_not_end_breaks_the_transaction() {
+    let f = Fixture::new(STOCK).await;
+    let mut other = f.pool.plain().begin().await.expect("begin");
+    let second = "UPDATE stock SET count = 0 WHERE product = 2";
+    sqlx::query(second)
+        .execute(&mut *other)
+        .await
+        .expect("lock");
+    let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
+    let first = sqlx::query("UPDATE stock SET count = 0 WHERE product = 1");
+    first.execute(&mut tx).await.expect("update");
+    let session = sqlx::query_scalar("SELECT CAST(CONNECTION_ID() AS SIGNED)");
+    let session: i64 = session.fetch_one(&mut tx).await.expect("select");
+    let mut part = tx.begin().await.expect("a savepoint");
+    let waiting = format!(
+        "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
+         WHERE ID = {session} AND COMMAND = 'Execute' AND INFO LIKE '%FOR UPDATE'"
+    );
+    tokio::select! {
+        ended = sqlx::query(second).execute(&mut part) => panic!("{ended:?}"),
+        () = async { while f.number(&waiting).await == 0 {} } => {}
+    }
+    let error = part.rollback().await.expect_err("it still waits");
+    assert!(error.to_string().contains("did not end within"), "{error}");
+    let error = sqlx::Executor::prepare(&mut tx, sqlx::SqlStr::from_static("SELECT 1")).await;
+    let error = error.expect_err("closed");
+    assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
+    let error = tx.commit().await.expect_err("closed");
+    assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
+    other.rollback().await.expect("rollback");
+    assert_eq!(counts(&f).await, [(1, 10), (2, 20), (3, 30)]);
 }

@@ -55,6 +55,10 @@ impl<DB: OwnTables> FencedTransaction<DB> {
         self.held.get()
     }
 
+    pub(in crate::store) fn held(&mut self) -> &mut PooledConnection<DB> {
+        &mut self.held
+    }
+
     #[expect(
         clippy::unused_async,
         reason = "other transactions look at a statement first"

@@ -1,0 +1,188 @@
+//! Tests that a local transaction continues, or fails promptly, wherever one of its calls is canceled.
+//!
+//! Each round uses a new statement text, so that the driver has to prepare it.
+
+use sqlx::{AssertSqlSafe, Executor as _, Row as _, SqlSafeStr as _};
+use tokio::time::timeout;
+
+use super::{
+    Fixture, STOCK, Tested, own, run,
+    xa::{BEFORE, SOON, Server, TAKE, TAKEN, XaFixture},
+    xid,
+};
+use crate::{Error, cancel_points::polled};
+
+const FIRST: &str = "UPDATE stock SET count = 11 WHERE product = 1";
+
+/// Plays rounds that cancel a call after more and more polls. A round returns whether the call was
+/// canceled, and how the work after it ended.
+async fn at_every_poll(mut round: impl AsyncFnMut(usize) -> (bool, Result<(), sqlx::Error>)) {
+    let (mut finished, mut broken) = (0, 0);
+    for times in 1.. {
+        let played = timeout(SOON, round(times)).await;
+        let (is_canceled, result) = played.unwrap_or_else(|_| panic!("hangs after {times} polls"));
+        if let Err(error) = result {
+            // MySQL's driver cannot skip the response to a prepare with certain statement ids.
+            assert!(is_canceled, "{error}");
+            assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
+            broken += 1;
+            assert!(broken <= 1, "after {times} polls: {error}");
+        }
+        finished += usize::from(!is_canceled);
+        if finished == 3 {
+            return;
+        }
+        assert!(times < 1_000, "it ends at some time");
+    }
+}
+
+fn new_write(times: usize) -> String {
+    format!("UPDATE stock SET count = 0 WHERE product = 2 AND count < 1000 + {times}")
+}
+
+/// With fewer and with more columns than a stray definition announces.
+fn new_read(times: usize, columns: usize) -> String {
+    let columns = vec!["count"; columns].join(", ");
+    format!("SELECT {columns} FROM stock WHERE count < 1000 + {times}")
+}
+
+/// Checks that the row of [`FIRST`] has changed if the transaction committed, and no other one.
+async fn check_and_reset<DB: Tested>(f: &Fixture<DB>, result: &Result<(), sqlx::Error>) {
+    let first = if result.is_ok() { "1,11,a" } else { "1,10,a" };
+    assert_eq!(f.stock().await, [first, "2,20,b", "3,30,"]);
+    f.execute("UPDATE stock SET count = 10 WHERE product = 1; DELETE FROM undo_log")
+        .await;
+    f.registrar.release();
+}
+
+pub(super) async fn a_savepoint_takes_back_a_write_canceled_at_any_poll<DB: Tested>() {
+    for (is_branch, tries_more) in [(true, false), (true, true), (false, false)] {
+        let f = Fixture::<DB>::new(STOCK).await;
+        at_every_poll(async |times| {
+            let tx = match is_branch {
+                true => f.pool.begin_in(xid(times as u64)).await,
+                false => f.pool.begin_plain().await,
+            };
+            let mut tx = tx.expect("begins");
+            run(&mut tx, FIRST).await.expect("updates");
+            let mut part = tx.begin().await.expect("a savepoint");
+            let written = polled(times, run(&mut part, &new_write(times))).await;
+            if tries_more {
+                let read = run(&mut part, "SELECT 1").await;
+                assert_eq!(read.is_ok(), written.is_some(), "{read:?}");
+            }
+            let rolled_back = part.rollback().await;
+            let result = tx.commit().await;
+            assert_eq!(rolled_back.is_ok(), result.is_ok(), "{rolled_back:?}");
+            check_and_reset(&f, &result).await;
+            (written.is_none(), result)
+        })
+        .await;
+    }
+}
+
+pub(super) async fn a_transaction_continues_after_a_read_canceled_at_any_poll<DB: Tested>() {
+    for (is_branch, columns) in [(true, 1), (true, 5), (false, 2), (false, 3), (false, 9)] {
+        let f = Fixture::<DB>::new(STOCK).await;
+        at_every_poll(async |times| {
+            let tx = match is_branch {
+                true => f.pool.begin_in(xid(times as u64)).await,
+                false => f.pool.begin_plain().await,
+            };
+            let mut tx = tx.expect("begins");
+            run(&mut tx, FIRST).await.expect("updates");
+            let sql = new_read(times, columns);
+            // A branch that is canceled while it plans can only roll back. This plans without preparing.
+            let planned = sqlx::raw_sql(AssertSqlSafe(sql.clone())).execute(&mut tx);
+            planned.await.expect("reads");
+            let read = polled(times, run(&mut tx, &sql)).await;
+            let rest = async {
+                if columns > 2 {
+                    let row = sqlx::query("SELECT 'next'").fetch_one(&mut tx).await?;
+                    assert_eq!(row.len(), 1);
+                    assert_eq!(DB::read_text(&row, 0)?.as_deref(), Some("next"));
+                }
+                tx.commit().await
+            };
+            let result = rest.await;
+            check_and_reset(&f, &result).await;
+            (read.is_none(), result)
+        })
+        .await;
+    }
+}
+
+pub(super) async fn a_transaction_continues_after_a_prepare_canceled_at_any_poll<DB: Tested>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    at_every_poll(async |times| {
+        let mut tx = f.pool.begin_in(xid(times as u64)).await.expect("begins");
+        let sql = AssertSqlSafe(new_read(times, 2)).into_sql_str();
+        let prepared = polled(times, (&mut tx).prepare(sql)).await;
+        let rest = async {
+            run(&mut tx, FIRST).await?;
+            tx.commit().await
+        };
+        let result = rest.await;
+        check_and_reset(&f, &result).await;
+        (prepared.is_none(), result)
+    })
+    .await;
+}
+
+pub(super) async fn an_acquired_connection_continues_after_a_read_canceled_at_any_poll<
+    DB: Tested,
+>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    at_every_poll(async |times| {
+        let mut connection = f.pool.acquire().await.expect("a connection");
+        let read = polled(times, run(&mut *connection, &new_read(times, 2))).await;
+        let result = run(&mut *connection, FIRST).await.map(drop);
+        drop(connection);
+        check_and_reset(&f, &result).await;
+        (read.is_none(), result)
+    })
+    .await;
+}
+
+pub(super) async fn a_savepoint_of_xa_takes_back_a_write_canceled_at_any_poll<DB: Server>()
+where
+    i64: for<'q> sqlx::Encode<'q, DB> + sqlx::Type<DB>,
+{
+    let g = XaFixture::<DB>::new().await;
+    at_every_poll(async |times| {
+        let number = times as u64;
+        let mut tx = g.xa.begin_in(xid(number)).await.expect("begins");
+        for sql in [TAKE, "SAVEPOINT a"] {
+            sqlx::raw_sql(sql).execute(&mut tx).await.expect(sql);
+        }
+        let sql = format!("{} AND product <> {}", new_write(times), DB::PARAMETER);
+        let write = sqlx::query(AssertSqlSafe(sql)).bind(7_i64).execute(&mut tx);
+        let written = polled(times, write).await;
+        let rest = async {
+            sqlx::raw_sql("ROLLBACK TO a").execute(&mut tx).await?;
+            tx.commit().await
+        };
+        let result = rest.await;
+        if result.is_ok() {
+            g.commit(number).await.expect("committed");
+        }
+        assert_eq!(g.stock().await, if result.is_ok() { TAKEN } else { BEFORE });
+        g.f.execute("UPDATE stock SET count = 10 WHERE product = 1")
+            .await;
+        (written.is_none(), result)
+    })
+    .await;
+}
+
+pub(super) async fn an_unknown_savepoint_does_not_let_xa_commit_a_canceled_write<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    let mut tx = g.xa.begin_in(xid(1)).await.expect("begins");
+    run(&mut tx, TAKE).await.expect("updates");
+    let slow = sqlx::raw_sql(AssertSqlSafe(format!("{TAKE} AND {}", DB::SLOW)));
+    assert!(polled(1, slow.execute(&mut tx)).await.is_none());
+    let back = sqlx::raw_sql("ROLLBACK TO nowhere").execute(&mut tx).await;
+    back.map(drop).expect_err("there is none");
+    let error = tx.commit().await.expect_err("half-way");
+    assert!(matches!(own(&error), Error::Broken { .. }), "{error}");
+    assert_eq!(g.stock().await, BEFORE);
+}
