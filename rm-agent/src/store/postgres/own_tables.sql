@@ -16,8 +16,7 @@ JOIN (VALUES
   ('accede_answer', '{message_id uuid, answer bytea}'),
   ('accede_lease', '{token bigint, owner uuid}'),
   ('accede_sequence', '{taken bigint}'),
-  ('accede_position', '{offsets text}'),
-  ('accede_undone', '{}')
+  ('accede_position', '{offsets text}')
 ) own (name, columns) ON c.relname = own.name::name
 WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
   AND own.columns <@ ARRAY(SELECT a.attname || ' ' || pg_catalog.format_type(a.atttypid, NULL)

@@ -376,7 +376,7 @@ fn check_capturable(info: &TableInfo) -> Result<(), Error> {
             "the branch needs the capture, which cannot record the type {} of its column {}",
             column.type_name, column.name
         ),
-        "write to it in a branch of its own that fires no triggers and calls no writing \
-         functions, or use XA mode",
+        "change the column's type, or use XA mode; without the proxy, you can also write to it in \
+         a branch of its own that fires no triggers and calls no writing functions",
     ))
 }

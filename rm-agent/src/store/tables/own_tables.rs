@@ -23,7 +23,7 @@ use crate::{at::names::HOW_TO_PUBLISH, error::Error, limits::DATABASE_SILENCE, m
 
 /// A branch that changed one of these tables would change its own record. Not so with `accede_inbox`
 /// and `accede_answer`: what a branch notes there is taken back when it is undone.
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 12] = [
     "undo_log",
     "accede_meta",
     "accede_fence",
@@ -36,7 +36,6 @@ const NAMES: [&str; 13] = [
     "accede_dropped",
     "accede_lease",
     "accede_sequence",
-    "accede_undone",
 ];
 
 /// All of this library's tables, as the list of an `IN`.

@@ -223,3 +223,14 @@ async fn a_database_that_an_older_version_prepared_is_noticed_and_mended() {
         crate::schema::check(&f.url).await.expect("fits");
     }
 }
+
+#[tokio::test]
+async fn a_table_that_differs_from_undo_log_in_case_is_the_applications() {
+    let f = Fixture::new("CREATE TABLE UNDO_LOG (id int PRIMARY KEY)").await;
+    let listed = crate::schema::tables(&f.url).await.expect("listed");
+    assert_eq!(listed.len(), 1, "{listed:?}");
+    let insert = ["INSERT INTO UNDO_LOG VALUES (1)"];
+    f.branch(xid(1), &insert).await.expect("accepted");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.number("SELECT count(*) FROM UNDO_LOG").await, 0);
+}

@@ -16,6 +16,7 @@ mod messages;
 mod narrow;
 mod order;
 mod outages;
+mod own_names;
 mod phase_one;
 mod proof;
 mod refusals;

@@ -142,3 +142,16 @@ async fn a_database_that_an_older_version_prepared_is_noticed_and_mended() {
         crate::schema::check(&f.url).await.expect("fits");
     }
 }
+
+#[tokio::test]
+async fn what_a_trigger_writes_to_a_table_named_like_accedes_is_undone() {
+    let f = Fixture::new(
+        "CREATE TABLE item (id INTEGER PRIMARY KEY); CREATE TABLE accede_test (id INTEGER PRIMARY KEY);
+         CREATE TRIGGER copy AFTER INSERT ON item BEGIN INSERT INTO accede_test VALUES (NEW.id); END",
+    )
+    .await;
+    let insert = ["INSERT INTO item VALUES (1)"];
+    f.branch(xid(1), &insert).await.expect("accepted");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.number("SELECT count(*) FROM accede_test").await, 0);
+}
