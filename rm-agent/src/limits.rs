@@ -245,6 +245,10 @@ pub const UNDO_STATEMENT_BYTES: usize = 1024 * 1024;
 /// adds a part to the query plan, and with more parts, planning takes longer than writing.
 pub const UNDO_STATEMENT_PARTS: usize = 512;
 
+/// How many rows an undo on PostgreSQL reads to show that a column which was added since the branch
+/// has not been backfilled. In a table of this size or more, restoring a deleted row is stuck instead.
+pub const BACKFILL_PROBE_ROWS: usize = 1_000_000;
+
 /// Maximum number of rows that one local transaction restores for several branches.
 pub const TOGETHER_ROWS: usize = 256;
 

@@ -29,7 +29,10 @@
 //!
 //! Version 4 is the byte 4, followed by a record of version 1 or 3. It must be undone with triggers
 //! disabled. Older agents cannot do that, and refuse it because of its version.
+//!
+//! In any version, a table of PostgreSQL may be followed by its [definition](self::definition).
 
+mod definition;
 mod input;
 
 use std::sync::Arc;
@@ -38,6 +41,7 @@ use bytes::Bytes;
 
 use self::input::Input;
 use super::{
+    definition::Definition,
     image::{RowImage, Value},
     row_history::{RowHistory, State},
 };
@@ -79,6 +83,8 @@ pub(crate) struct UndoTable {
     pub(crate) key: Vec<usize>,
     /// In key order, no key twice.
     pub(crate) rows: Vec<UndoRow>,
+    /// PostgreSQL: what the names stood for. Records of older agents do not have it.
+    pub(crate) definition: Option<Definition>,
 }
 
 /// One column, as it was when the branch ran.
@@ -127,9 +133,13 @@ impl UndoRecord {
                 last = end;
             }
         }
-        put(&mut out, self.tables.len());
+        let defined = self.tables.iter().filter(|t| t.definition.is_some());
+        put(&mut out, self.tables.len() + defined.count());
         for table in &self.tables {
             table.encode(&mut out, has_ways);
+            if let Some(carrier) = definition::carrier(table) {
+                carrier.encode(&mut out, has_ways);
+            }
         }
         out
     }
@@ -164,7 +174,7 @@ impl UndoRecord {
         })?;
         if input.at == input.bytes.len() {
             Ok(Self {
-                tables,
+                tables: definition::attach(tables)?,
                 ends,
                 without_triggers,
             })
@@ -271,6 +281,7 @@ impl UndoTable {
             columns,
             key,
             rows,
+            definition: None,
         })
     }
 }

@@ -4,6 +4,7 @@
 pub(crate) mod cascade;
 mod check;
 pub(crate) mod codec;
+pub(crate) mod definition;
 pub(crate) mod escrow;
 pub(crate) mod image;
 pub(crate) mod lock_key;

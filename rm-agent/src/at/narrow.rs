@@ -102,6 +102,7 @@ fn project(table: &Table, columns: &[usize], rows: Vec<UndoRow>) -> UndoTable {
         name: Arc::clone(&table.name),
         key: table.key.iter().map(place).collect(),
         columns: columns.iter().map(column).collect(),
+        definition: table.definition.as_ref().map(|all| all.project(columns)),
         rows: rows
             .into_iter()
             .map(|row| UndoRow {

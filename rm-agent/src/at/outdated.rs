@@ -97,6 +97,7 @@ mod tests {
             name: "t".into(),
             columns: ["note", "id", "count"].map(column).to_vec(),
             key: vec![1],
+            definition: None,
             rows: rows.iter().map(row).collect(),
         }
     }

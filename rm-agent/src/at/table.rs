@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{escrow::Bounds, statement::TableName};
+use super::{definition::Definition, escrow::Bounds, statement::TableName};
 
 /// When two values of a column's type are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,6 +148,12 @@ pub(crate) struct Table {
     pub(crate) outgoing: Vec<OutgoingKey>,
     /// Columns that undo records always hold, beside those of `key` and `unique`.
     pub(crate) recorded: Vec<usize>,
+    /// PostgreSQL: columns whose types might refuse their existing values.
+    pub(crate) unreadable: Vec<usize>,
+    /// PostgreSQL: columns that a NOT VALID constraint looks at.
+    pub(crate) constrained: Vec<usize>,
+    /// PostgreSQL: what lets an undo notice a migration.
+    pub(crate) definition: Option<Definition>,
 }
 
 impl Table {

@@ -352,6 +352,12 @@ impl Changes {
         locks
     }
 
+    /// The tables that were changed.
+    pub(crate) fn tables(&self) -> Vec<Arc<Table>> {
+        let tables = self.tables.iter();
+        tables.map(|changes| Arc::clone(&changes.table)).collect()
+    }
+
     /// The undo record. Takes the images out.
     pub(crate) fn take_record(&mut self) -> UndoRecord {
         let mut tables = std::mem::take(&mut self.tables);

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::at::definition::{ColumnDefinition, Storage};
 
 fn value(bytes: &'static [u8]) -> Value {
     Some(Bytes::from_static(bytes))
@@ -30,6 +31,7 @@ fn record() -> UndoRecord {
                 column("twice", 23, None, true),
             ],
             key: vec![0],
+            definition: None,
             rows: vec![
                 UndoRow {
                     order: 300,
@@ -132,6 +134,50 @@ fn version_four_stays_readable() {
     }
 }
 
+fn record_with_definition() -> UndoRecord {
+    let mut record = record();
+    let column = |number: u32, type_hash: u32, version: u32| ColumnDefinition {
+        number,
+        type_hash,
+        version,
+    };
+    record.tables[0].definition = Some(Definition {
+        oid: 16_500,
+        undo_log: 16_385,
+        storage: Storage {
+            newest: 16_500,
+            oids: 16_500,
+            files: u32::MAX,
+        },
+        last_column: 4,
+        generated: vec![4],
+        triggers: vec![63, 64],
+        columns: vec![column(1, 0, 731), column(3, 9_999, 731), column(4, 0, 802)],
+    });
+    record
+}
+
+/// Version 1 with a table's definition as it is stored in databases. Never change the file.
+#[test]
+fn a_definition_stays_readable_and_is_a_table_without_rows_to_older_agents() {
+    let bytes = include_bytes!("../../../tests/golden/undo_v1_definition.bin");
+    assert_eq!(UndoRecord::decode(bytes), Ok(record_with_definition()));
+    assert_eq!(record_with_definition().encode(), bytes);
+    let mut input = Input {
+        bytes: Bytes::from_static(bytes),
+        at: 0,
+    };
+    assert_eq!(input.byte(), Ok(VERSION));
+    let tables = input.list(2, |input| UndoTable::decode(input, false));
+    let [table, carrier] = &tables.expect("tables of version 1")[..] else {
+        panic!("two tables");
+    };
+    assert_eq!(*table, record().tables[0]);
+    assert!(carrier.rows.is_empty() && carrier.name == table.name);
+    let column = |table: &UndoTable| (table.columns[0].name.clone(), table.columns[0].type_oid);
+    assert_eq!(column(carrier), column(table));
+}
+
 #[test]
 fn refuses_other_versions_and_damage() {
     let bytes = record().encode();
@@ -219,6 +265,7 @@ fn any_table() -> impl Strategy<Value = UndoTable> {
                     })
                     .collect(),
                 key: vec![width - 1],
+                definition: None,
                 rows,
             }
         })
@@ -239,7 +286,7 @@ proptest! {
 
     #[test]
     fn damaged_records_never_panic(at in 0_usize..200, byte: u8) {
-        for record in [record(), record_with_ways()] {
+        for record in [record(), record_with_ways(), record_with_definition()] {
             let mut bytes = record.encode();
             let at = at % bytes.len();
             bytes[at] = byte;

@@ -150,6 +150,12 @@ impl Report {
         self.repair.clear();
     }
 
+    /// Ends the report where the database failed to show a row.
+    pub(in crate::store) fn give_up(&mut self, error: &PhaseTwoError) {
+        let _ = writeln!(self.difference, "not all rows can be shown: {error}");
+        self.drop_repair();
+    }
+
     /// `mismatches`: how many rows were changed by others.
     pub(in crate::store) fn stuck(mut self, mismatches: usize) -> PhaseTwoError {
         let end = self

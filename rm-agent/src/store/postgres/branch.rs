@@ -99,7 +99,9 @@ impl Branch {
         if self.xid.is_none() || self.changes.is_empty() {
             return Written::new(locks, None);
         }
+        let tables = self.changes.tables();
         let mut record = self.changes.take_record();
+        Box::pin(planner.check_restorable(&record, &tables)).await?;
         record.without_triggers = planner.needs_triggers_off(&record, self).await?;
         Written::new(locks, Some(&record))
     }

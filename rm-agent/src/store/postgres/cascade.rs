@@ -8,7 +8,7 @@ use sqlx::{Arguments as _, PgConnection, Postgres, Row as _, postgres::PgArgumen
 use super::{
     AtConnection, Statement, Step, images,
     plan::WritePlan,
-    values::{RawValue, TEXT_OID, padded, persists},
+    values::{RawValue, TEXT_OID, for_table, padded, persists},
 };
 use crate::{
     at::{
@@ -137,7 +137,7 @@ async fn read(
         keys.join(", "),
     );
     let mut found = Vec::new();
-    let read = Statement::own(sql, arguments).cached(persists(connection));
+    let read = Statement::own(for_table(sql, parent, ()), arguments).cached(persists(connection));
     let read = read.run(connection, false, |row| {
         found.push(images::image(row, &mut 1, table)?);
         Ok(())

@@ -4,6 +4,8 @@ mod functions;
 #[macro_use]
 mod queries;
 mod constraints;
+mod described;
+mod not_valid;
 
 use std::sync::Arc;
 
@@ -14,11 +16,13 @@ use crate::{
         statement::TableName,
         table::{Column, Equality, Table, quote, quote_qualified},
     },
+    error::Error,
     store::tables::own_tables,
 };
 
 use super::triggers::Trigger;
 use constraints::{ValueKind, read_incoming, read_indexes, read_outgoing};
+pub(super) use described::{Described, DescribedColumn, describe, stamp_of};
 pub(super) use functions::{HARMLESS_BUILT_INS, Writes, functions_behind, what_they_write};
 pub(super) use queries::key_join;
 use queries::{COLUMNS_SQL, TABLE_SQL};
@@ -96,6 +100,9 @@ pub(super) async fn read_table(
     let mut kinds = Vec::with_capacity(columns.len());
     for column in &columns {
         let kind = ValueKind::read(column, 7)?;
+        if column.try_get(13)? {
+            table.unreadable.push(table.columns.len());
+        }
         table.columns.push(read_column(column, &kind)?);
         kinds.push(kind);
         if obstacle.is_none() {
@@ -105,6 +112,12 @@ pub(super) async fn read_table(
     read_indexes(connection, &mut table, &kinds).await?;
     read_incoming(connection, &mut table, &kinds).await?;
     read_outgoing(connection, &mut table, &kinds).await?;
+    not_valid::read_constrained(connection, &mut table).await?;
+    let described = describe(connection, &table.schema, &table.name).await?;
+    let definition = described.and_then(|described| described.definition(&table));
+    table.definition = Some(definition.ok_or_else(|| Error::TableChanged {
+        table: table.display_name(),
+    })?);
     if table.key.is_empty() && obstacle.is_none() {
         obstacle = Some(Obstacle {
             part: "it has no primary key or unique index over NOT NULL columns, so its rows \

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sqlx::Executor as _;
 
-use super::{AtConnection, Statement, codes, images::image};
+use super::{AtConnection, Statement, codes, images::image, values::for_table};
 use crate::{
     at::{
         lock_key::{LockKeys, named_keys},
@@ -26,6 +26,13 @@ pub(super) fn unmet(error: &sqlx::Error) -> Option<Unmet> {
     }
 }
 
+/// The query for the rows that a statement names. It takes all of the statement's parameters, so two
+/// statements that name rows alike must not share it.
+fn naming(statement: &Statement, which: Which, table: &Table) -> Option<Arc<str>> {
+    let sql = statement.sql.as_str();
+    Some(for_table(named_images(sql, which, table)?, table, sql).into())
+}
+
 impl AtConnection {
     /// If a statement has missed something, waits until nobody may undo why. Says whether it is to
     /// run again: what it missed may have changed in between.
@@ -38,7 +45,7 @@ impl AtConnection {
         found: &NamedRows,
         wait: Wait,
     ) -> Result<bool, Error> {
-        let make = |which| named_images(statement.sql.as_str(), which, table).map(Arc::from);
+        let make = |which| naming(statement, which, table);
         let Some(query) = misses.query(found.rows, wait, make) else {
             return Ok(false);
         };
@@ -65,11 +72,11 @@ impl AtConnection {
         statement: &Statement,
         table: &Table,
     ) -> Result<bool, Error> {
-        let Some(query) = named_images(statement.sql.as_str(), Which::Free, table) else {
+        let Some(query) = naming(statement, Which::Free, table) else {
             return Ok(false);
         };
         // The branch itself may have made them.
-        let statement = statement.clone().with_images(&Arc::from(query));
+        let statement = statement.clone().with_images(&query);
         let free = self.connection().fetch_optional(statement).await;
         let free = free.map_err(Error::database(
             "looking up the rows that a statement names",
@@ -89,8 +96,8 @@ impl AtConnection {
     ) -> Result<(), Error> {
         let mut keys = LockKeys::default();
         for &reason in unmet.reasons() {
-            if let Some(query) = named_images(statement.sql.as_str(), reason, table) {
-                let named = self.named(statement, Arc::from(query), table).await?;
+            if let Some(query) = naming(statement, reason, table) {
+                let named = self.named(statement, query, table).await?;
                 keys.merge(unmet.locks(reason, named));
             }
         }

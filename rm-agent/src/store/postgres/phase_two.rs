@@ -7,6 +7,7 @@
 mod apply;
 mod constraints;
 mod lock;
+mod migration;
 mod report;
 mod row_history;
 mod rows;
@@ -16,14 +17,22 @@ mod together;
 mod xa;
 
 use futures_util::future::BoxFuture;
-use sqlx::{Postgres, Row as _, error::ErrorKind};
+use sqlx::{Postgres, Row as _, error::ErrorKind, postgres::PgRow};
 
 pub(crate) use together::roll_back_together;
 #[cfg(test)]
 pub(super) use together::{MARK, RECORDS};
 
-use self::apply::{Failure, UndoStrategy};
-use super::{AtPool, codes, connection::PooledConnection, pooler::TO_FINISH};
+use self::{
+    apply::{Failure, UndoStrategy},
+    migration::{ALTERED_MEANWHILE, Undoing},
+};
+use super::{
+    AtPool, codes,
+    connection::PooledConnection,
+    pooler::TO_FINISH,
+    values::{is_malformed_parameter, is_rejected_value},
+};
 pub(crate) use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
 use crate::{
     error::sql_state,
@@ -61,11 +70,16 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         .as_database_error()
         .is_some_and(|database| database.kind() != ErrorKind::Other);
     match state.as_str() {
-        code if is_outage(code) => PhaseTwoError::Unavailable { reason },
+        code if is_outage(code) && !is_malformed_parameter(error) => {
+            PhaseTwoError::Unavailable { reason }
+        }
+        _ if reason.contains(ALTERED_MEANWHILE) => PhaseTwoError::Failed {
+            reason: format!("{ALTERED_MEANWHILE}; the agent will retry"),
+        },
         codes::LOCK_NOT_AVAILABLE => PhaseTwoError::Failed {
             reason: "a local transaction holds locks on the rows; the agent will retry".to_owned(),
         },
-        code if constraint || code.starts_with("23") || code.starts_with("42") => {
+        code if constraint || is_rejected_value(error) || code.starts_with("42") => {
             PhaseTwoError::stuck(format!(
                 "the database rejected the undo: {reason}; fix the cause and repair with \
                  retry, or restore the rows manually and repair with accept"
@@ -195,6 +209,11 @@ async fn roll_back_once(
     }
 }
 
+/// Reads the `xmin` of an undo record.
+fn written_by(row: &PgRow, column: usize) -> Result<u32, sqlx::Error> {
+    Ok(u32::try_from(row.try_get::<i64, _>(column)?).unwrap_or_default())
+}
+
 /// Does all but the last message, which it returns.
 async fn roll_back_inside(
     held: &mut PooledConnection,
@@ -220,7 +239,7 @@ async fn roll_back_inside(
         None
     } else {
         let row = sqlx::query(
-            "SELECT rollback_info, log_status FROM undo_log
+            "SELECT rollback_info, log_status, xmin::text::int8 FROM undo_log
              WHERE xid = $1 AND branch_id = $2 FOR UPDATE",
         )
         .bind(key.xid_column())
@@ -231,15 +250,23 @@ async fn roll_back_inside(
             reason: "the undo record disappeared while it was being read".to_owned(),
         })?)
     };
-    let row = match &row {
-        Some(row) => Some((row.try_get(1)?, row.try_get(0)?)),
-        None => None,
+    let (row, written_by) = match &row {
+        Some(row) => (
+            Some((row.try_get(1)?, row.try_get(0)?)),
+            written_by(row, 2)?,
+        ),
+        None => (None, 0),
     };
     match judge(key, row, was_done, policy)? {
         Verdict::Nothing => return Ok("COMMIT".to_owned()),
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
-            rows::undo(held.get(), record, policy == UndoPolicy::Forced, manner).await?;
+            let undoing = Undoing {
+                forced: policy == UndoPolicy::Forced,
+                without_triggers: record.without_triggers,
+                written_by,
+            };
+            rows::undo(held.get(), (key, record), undoing, manner).await?;
         }
     }
     Ok(format!(

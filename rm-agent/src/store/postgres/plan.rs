@@ -4,6 +4,7 @@
 mod functions;
 mod names;
 mod reached;
+mod restorable;
 mod undo;
 mod write;
 
@@ -38,6 +39,7 @@ use crate::{
 
 pub(super) use names::Sets;
 use reached::Reached;
+pub(super) use restorable::rejected;
 pub(super) use write::WritePlan;
 
 /// The advice for everything that only the capture can record.

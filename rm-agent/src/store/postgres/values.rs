@@ -1,19 +1,29 @@
 //! Binds values as the bytes that the database sent.
 
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
 use bytes::Bytes;
 use sqlx::{
     Connection as _, Encode, PgConnection, Postgres, Type,
     encode::IsNull,
     error::BoxDynError,
-    postgres::{PgArgumentBuffer, PgTypeInfo, types::Oid},
+    postgres::{PgArgumentBuffer, PgDatabaseError, PgRow, PgSeverity, PgTypeInfo, types::Oid},
 };
 
-use crate::at::image::Value;
+use super::codes;
+use crate::{
+    at::{codec::UndoColumn, image::Value, table::Table},
+    error::sql_state,
+};
 
 /// `text`.
 pub(super) const TEXT_OID: u32 = 25;
 
-/// A value in its type's binary form (for `text`: its text).
+/// The most parameters of one statement in PostgreSQL's protocol.
+pub(super) const MAX_PARAMETERS: usize = 65_535;
+
+/// A value in its type's binary form (for `text`: its text). The text of its statement must determine
+/// its type: see [`Bound`] and [`for_table`].
 #[derive(Debug)]
 pub(super) struct RawValue {
     type_oid: u32,
@@ -53,6 +63,99 @@ impl Encode<'_, Postgres> for RawValue {
     fn produces(&self) -> Option<PgTypeInfo> {
         Some(PgTypeInfo::with_oid(Oid(self.type_oid)))
     }
+}
+
+/// Collects parameters while SQL is written around them.
+#[derive(Default)]
+pub(super) struct Bound {
+    values: Vec<RawValue>,
+}
+
+impl Bound {
+    /// Adds a value of this column, and returns the expression for it.
+    pub(super) fn add(&mut self, column: &UndoColumn, value: &Value) -> String {
+        let parameter = self.add_stored(column, value);
+        match &column.text_type {
+            Some(name) => format!("{parameter}::text::{name}"),
+            None => parameter,
+        }
+    }
+
+    /// The same, but a value that images hold as text stays a text.
+    pub(super) fn add_stored(&mut self, column: &UndoColumn, value: &Value) -> String {
+        let is_text = column.text_type.is_some();
+        let type_oid = if is_text { TEXT_OID } else { column.type_oid };
+        self.values.push(RawValue::new(type_oid, value));
+        format!("${}", self.values.len())
+    }
+
+    pub(super) fn add_text(&mut self, text: Option<&str>) -> String {
+        let text = text.map(|text| Bytes::copy_from_slice(text.as_bytes()));
+        self.values.push(RawValue::new(TEXT_OID, &text));
+        format!("${}::text", self.values.len())
+    }
+
+    pub(super) async fn fetch(
+        self,
+        connection: &mut PgConnection,
+        sql: String,
+    ) -> Result<Vec<PgRow>, sqlx::Error> {
+        let types: Vec<u32> = self.values.iter().map(|value| value.type_oid).collect();
+        let sql = sqlx::AssertSqlSafe(keyed(sql, &types));
+        let mut query = sqlx::query(sql).persistent(persists(connection));
+        for value in self.values {
+            query = query.bind(value);
+        }
+        query.fetch_all(connection).await
+    }
+}
+
+/// Makes a statement's text depend on `key`. sqlx caches a prepared statement by its text alone, and
+/// the database would read binary values as the types of the first call.
+fn keyed(mut sql: String, key: &impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    sql.push_str(&format!(" /* {:x} */", hasher.finish()));
+    sql
+}
+
+/// The text of a statement whose parameter types follow from the table's columns and from `more`.
+/// The database does not plan a statement again if it uses only the row type of an altered table.
+pub(super) fn for_table(sql: String, table: &Table, more: impl Hash) -> String {
+    let types: Vec<u32> = table.columns.iter().map(|column| column.type_oid).collect();
+    let columns = table.definition.iter().flat_map(|known| &known.columns);
+    let numbers: Vec<u32> = columns.map(|column| column.number).collect();
+    keyed(sql, &(table.oid, types, numbers, more))
+}
+
+/// Whether the server calls a parameter malformed. A pooler reports its own failures with the same
+/// code, but names no routine of the server.
+pub(super) fn is_malformed_parameter(error: &sqlx::Error) -> bool {
+    of_server(error).is_some_and(|error| {
+        error.code() == codes::PROTOCOL_VIOLATION
+            && error.severity() == PgSeverity::Error
+            && error.routine().is_some()
+    })
+}
+
+/// Whether the database has refused a value: it is malformed, invalid for its type, or violates a
+/// constraint. Some receive functions report that as an internal error.
+pub(super) fn is_rejected_value(error: &sqlx::Error) -> bool {
+    let state = sql_state(error).unwrap_or_default();
+    is_malformed_parameter(error)
+        || state.starts_with("22")
+        || state.starts_with("23")
+        || state == codes::INTERNAL_ERROR && names_parameter(error)
+}
+
+/// The context of an error in a receive function names the parameter as `$n`, in any language.
+fn names_parameter(error: &sqlx::Error) -> bool {
+    let context = of_server(error).and_then(PgDatabaseError::r#where);
+    context.is_some_and(|context| context.contains('$'))
+}
+
+fn of_server(error: &sqlx::Error) -> Option<&PgDatabaseError> {
+    error.as_database_error()?.try_downcast_ref()
 }
 
 /// Few different texts, so that they are prepared once: the last row comes again until there are

@@ -277,6 +277,7 @@ fn undo_table(table: &Arc<TableInfo>, rows: Vec<UndoRow>, allowed: &Allowed) -> 
         merges: !is_key(position) && allowed.merges(table, &column.name),
     };
     UndoTable {
+        definition: None,
         schema: SCHEMA.into(),
         name: Arc::clone(&table.name),
         columns: table.columns.iter().enumerate().map(column).collect(),

@@ -302,6 +302,7 @@ mod tests {
             merges: false,
         };
         UndoTable {
+            definition: None,
             schema: "s".into(),
             name: "t".into(),
             key: vec![0],

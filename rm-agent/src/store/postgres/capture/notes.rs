@@ -23,8 +23,8 @@ use crate::{
             Branch,
             catalog::TableInfo,
             images::{decode, image},
-            plan::Planner,
-            values::{RawValue, persists},
+            plan::{Planner, rejected},
+            values::{RawValue, for_table, is_rejected_value, persists},
         },
         transaction::cascade::is_passed_on,
     },
@@ -150,11 +150,15 @@ async fn read_images(
         image_of(table, "accede_noted", &format!("{}::oid", table.oid))
     );
     let records = RawValue::new(array_type, &Some(array(row_type, records)));
-    let rows = sqlx::query(AssertSqlSafe(sql)).bind(records);
+    let rows = sqlx::query(AssertSqlSafe(for_table(sql, table, array_type))).bind(records);
     let rows = rows
         .persistent(persists(connection))
         .fetch_all(connection)
-        .await?;
+        .await;
+    let rows = rows.map_err(|error| match is_rejected_value(&error) {
+        true => rejected(table, "one of its values", &error).into(),
+        false => error,
+    })?;
     rows.iter().map(|row| image(row, &mut 1, table)).collect()
 }
 

@@ -116,6 +116,13 @@ macro_rules! type_of_value {
          bool_and(y.typsend <> 0 AND y.typreceive <> 0
                   AND y.typreceive::text !~ '^(pg|brin)_.*_recv$'
                   OR y.typname IN ('pg_lsn', 'pg_snapshot')) AS has_binary_form,
+         -- Some types send values that they do not receive: an empty tsquery, a circle with a
+         -- negative radius, an unclosed ring in PostGIS. Unknown extensions may have more.
+         bool_or(y.typname IN ('tsquery', 'circle')
+                 OR y.typtype = 'b' AND y.oid >= 16384 AND y.typcategory <> 'A'
+                    AND y.typname NOT IN ('citext', 'hstore', 'ltree', 'vector')
+                 OR y.oid IN (SELECT contypid FROM pg_catalog.pg_constraint
+                              WHERE NOT convalidated) IS TRUE) AS may_be_refused,
          bool_and(y.typtype <> 'b' OR y.typcategory = 'A' AND y.typelem <> 0
                   -- Uncorrelated, to keep the estimated cost below the threshold for JIT. Support
                   -- function 2 is the extended hash, which PostGIS does not have.
@@ -177,7 +184,7 @@ SELECT a.attname::text, quote_ident(tn.nspname) || '.' || quote_ident(t.typname)
        v.has_xml AND v.base <> 142 AND t.oid <> 143,
        ",
     value_kind!("a.attcollation"),
-    "
+    ", v.may_be_refused AND a.attgenerated = ''
 FROM pg_catalog.pg_attribute a
 JOIN pg_catalog.pg_type t ON t.oid = a.atttypid
 JOIN pg_catalog.pg_namespace tn ON tn.oid = t.typnamespace

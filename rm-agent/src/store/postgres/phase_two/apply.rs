@@ -8,9 +8,10 @@
 use sqlx::{Executor as _, PgConnection};
 
 use super::{
+    super::values::MAX_PARAMETERS,
     PhaseTwoError, row_history,
     rows::Step,
-    sets::{Change, MAX_PARAMETERS, Part, Restored, Work, run},
+    sets::{Change, Part, Restored, Work, run},
     table::CurrentTable,
 };
 use crate::{
@@ -167,7 +168,7 @@ async fn apply(
         let table = &tables[first.table];
         let work = Work::of(&table.undo, &first.change());
         let columns = table.undo.key.len() + table.undo.columns.len();
-        let most = UNDO_STATEMENT_ROWS.min(MAX_PARAMETERS / (2 * columns + 1));
+        let most = UNDO_STATEMENT_ROWS.min((MAX_PARAMETERS - 1) / (2 * columns + 1));
         let mut bytes = 0;
         let is_alike = |step: &&Step| {
             bytes += step.target.as_ref().map_or(0, RowImage::size);
@@ -282,7 +283,9 @@ impl CurrentTable {
             }
             (Some(_), None, None) => false,
         };
-        if as_wanted || forced {
+        // An operator accepts what a trigger makes of a row, but not that it skips the write.
+        let is_written = done.is_some() || Work::of(&self.undo, &change).is_none();
+        if as_wanted || forced && is_written {
             return Ok(());
         }
         Err(PhaseTwoError::stuck(format!(

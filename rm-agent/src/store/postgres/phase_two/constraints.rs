@@ -12,15 +12,18 @@
 use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::PgRow};
 
 use super::{
-    super::{catalog::key_join, values::padded},
+    super::{
+        catalog::key_join,
+        values::{Bound, padded},
+    },
     PhaseTwoError,
     rows::Step,
-    table::{Bound, CurrentTable, changed},
+    table::{CurrentTable, changed},
 };
 use crate::at::{
     codec::{UndoRow, UndoTable},
     image::RowImage,
-    table::{quote, quote_qualified},
+    table::quote,
 };
 
 /// How many rows one query checks.
@@ -82,13 +85,15 @@ ORDER BY k.conname"
 /// Disables triggers for this transaction. Returns the constraints of each table.
 pub(super) async fn disable_triggers(
     connection: &mut PgConnection,
-    tables: &[UndoTable],
+    tables: &[CurrentTable],
 ) -> Result<Vec<Vec<Constraint>>, sqlx::Error> {
     let mut all = Vec::with_capacity(tables.len());
     let mut statements = "SET LOCAL session_replication_role = replica".to_owned();
-    for table in tables {
-        let name = quote_qualified(&table.schema, &table.name);
-        let constraints = sqlx::query(CONSTRAINTS_SQL).bind(&name);
+    for CurrentTable {
+        undo: table, name, ..
+    } in tables
+    {
+        let constraints = sqlx::query(CONSTRAINTS_SQL).bind(name);
         let constraints = constraints.try_map(|row| Constraint::read(&row));
         let constraints: Vec<Constraint> = constraints.fetch_all(&mut *connection).await?;
         let may_collide = |constraint: &Constraint| {

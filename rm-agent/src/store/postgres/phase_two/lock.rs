@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use sqlx::{PgConnection, Row as _};
 
 use super::{
+    super::values::Bound,
     PhaseTwoError,
-    table::{Bound, CurrentTable, changed},
+    table::{CurrentTable, changed},
 };
 use crate::{
     at::{
         codec::UndoRow,
         image::{RowImage, Value},
-        table::quote,
     },
     limits::UNDO_STATEMENT_ROWS,
 };
@@ -47,21 +47,13 @@ impl CurrentTable {
         let images: Option<Vec<&RowImage>> = rows.iter().map(UndoRow::any_image).collect();
         let images =
             images.ok_or_else(|| PhaseTwoError::stuck("the undo record has an empty row"))?;
-        // Only what came later can be lost, with a row that the branch inserted.
-        let may_lose = rows.iter().any(|row| row.before.is_none());
-        let mut found = self
-            .read(connection, &images, may_lose, Locked::Wait)
-            .await?;
-        let of_row = |(row, image): (&UndoRow, &&RowImage)| {
-            let mut found = found.remove(&self.undo.key_of(image)).unwrap_or_default();
-            found.has_new_values &= row.before.is_none();
-            found
-        };
-        let mut all: Vec<LockedRow> = rows.iter().zip(&images).map(of_row).collect();
+        let mut found = self.read(connection, &images, Locked::Wait).await?;
+        let of_row = |image: &&RowImage| found.remove(&self.undo.key_of(image)).unwrap_or_default();
+        let mut all: Vec<LockedRow> = images.iter().map(of_row).collect();
         if !found.is_empty() {
             let missing = all.iter_mut().zip(&images);
             for (place, image) in missing.filter(|(found, _)| found.current.is_none()) {
-                let found = self.read(connection, &[image], false, Locked::Wait).await?;
+                let found = self.read(connection, &[image], Locked::Wait).await?;
                 place.equal = found.into_values().find_map(|found| found.current);
             }
         }
@@ -74,26 +66,17 @@ impl CurrentTable {
         &self,
         connection: &mut PgConnection,
         images: &[&RowImage],
-        may_lose: bool,
         locked: Locked,
     ) -> Result<HashMap<Vec<Value>, LockedRow>, PhaseTwoError> {
-        let later = if may_lose { self.added.as_slice() } else { &[] };
         let mut found = HashMap::with_capacity(images.len());
         for images in images.chunks(UNDO_STATEMENT_ROWS) {
             let mut bound = Bound::default();
-            let own: Vec<String> = later
-                .iter()
-                .map(|(column, missing)| {
-                    let missing = bound.add_text(missing.as_deref());
-                    format!(" OR {}::text IS DISTINCT FROM {missing}", quote(column))
-                })
-                .collect();
             let sql = format!(
-                "SELECT {} AS accede_image, {} AS accede_rest, false{} AS accede_own FROM {} \
+                "SELECT {} AS accede_image, {} AS accede_rest, {} AS accede_own FROM {} \
                  WHERE {} ORDER BY {} FOR UPDATE{}",
                 self.image_output(),
                 self.rest_output(),
-                own.concat(),
+                self.has_later_values(&mut bound),
                 self.name,
                 self.keys_condition(&mut bound, images),
                 self.key_names().join(", "),

@@ -1,21 +1,22 @@
 //! Reports dirty writes to the operator: how the rows differ from their after images, and how to
 //! repair them.
 
-use sqlx::PgConnection;
+use sqlx::{PgConnection, Row as _};
 
 use super::{PhaseTwoError, rows::Step, table::CurrentTable};
 use crate::{
     at::{image::RowImage, table::quote},
     store::{
         phase_two::report::{LOST, Report, Row, Table, Told},
-        postgres::values::{RawValue, TEXT_OID, persists},
+        postgres::values::Bound,
     },
 };
 
 /// A row that is not as the branch left it.
 pub(super) struct Mismatch {
     pub(super) step: usize,
-    /// Columns that were added later hold values that a delete would lose.
+    /// Columns that were added later hold values, which a delete would lose, or which may derive
+    /// from the branch's.
     pub(super) has_new_values: bool,
 }
 
@@ -30,14 +31,31 @@ fn told(table: &CurrentTable) -> Table<'_> {
     }
 }
 
-/// Describes the mismatches; its statement repairs all rows of the branch.
+/// Describes the mismatches; its statement repairs all rows of the branch. They make the branch stuck
+/// even if they cannot be described.
 pub(super) async fn stuck(
     connection: &mut PgConnection,
     tables: &[CurrentTable],
     steps: &[Step],
     mismatches: &[Mismatch],
-) -> Result<PhaseTwoError, PhaseTwoError> {
+) -> PhaseTwoError {
     let mut report = Report::default();
+    match fill(&mut report, connection, tables, steps, mismatches).await {
+        Ok(()) => {}
+        // The next attempt describes them.
+        Err(outage @ PhaseTwoError::Unavailable { .. }) => return outage,
+        Err(error) => report.give_up(&error),
+    }
+    report.stuck(mismatches.len())
+}
+
+async fn fill(
+    report: &mut Report,
+    connection: &mut PgConnection,
+    tables: &[CurrentTable],
+    steps: &[Step],
+    mismatches: &[Mismatch],
+) -> Result<(), PhaseTwoError> {
     for mismatch in mismatches {
         let step = &steps[mismatch.step];
         let table = &tables[step.table];
@@ -50,7 +68,13 @@ pub(super) async fn stuck(
             notes.push(LOST);
         }
         if mismatch.has_new_values {
-            notes.push("columns added since the branch ran hold values that would be lost");
+            notes.push(match step.target {
+                None => "columns added since the branch ran hold values that would be lost",
+                Some(_) => {
+                    "columns added since the branch ran hold values that may derive from the \
+                     branch's; apply leaves them as they are"
+                }
+            });
         }
         if !report.describe(&told(table), rows, &notes) {
             break;
@@ -67,7 +91,7 @@ pub(super) async fn stuck(
             break;
         }
     }
-    Ok(report.stuck(mismatches.len()))
+    Ok(())
 }
 
 /// Has the database write a row's values as texts.
@@ -77,21 +101,14 @@ async fn read(
     image: Option<&RowImage>,
 ) -> Result<Option<Row>, PhaseTwoError> {
     let Some(image) = image else { return Ok(None) };
-    let columns = &table.undo.columns;
-    let list: Vec<String> = (1..=columns.len())
-        .map(|number| format!("${number}::text"))
+    let mut bound = Bound::default();
+    let values = table.undo.columns.iter().zip(&image.values);
+    let list: Vec<String> = values
+        .map(|(column, value)| format!("{}::text", bound.add_stored(column, value)))
         .collect();
     let sql = format!("SELECT ARRAY[{}]", list.join(", "));
-    let mut query = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).persistent(persists(connection));
-    for (column, value) in columns.iter().zip(&image.values) {
-        let oid = if column.text_type.is_some() {
-            TEXT_OID
-        } else {
-            column.type_oid
-        };
-        query = query.bind(RawValue::new(oid, value));
-    }
-    let texts: Vec<Option<String>> = query.fetch_one(connection).await?;
+    let rows = bound.fetch(connection, sql).await?;
+    let texts: Vec<Option<String>> = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
     let told = texts
         .into_iter()
         .zip(&table.type_names)

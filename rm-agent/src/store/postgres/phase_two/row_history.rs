@@ -12,9 +12,10 @@ use std::{
 use sqlx::PgConnection;
 
 use super::{
+    super::values::MAX_PARAMETERS,
     apply::Failure,
     rows::Step,
-    sets::{Change, MAX_PARAMETERS, Part, Work, run},
+    sets::{Change, Part, Work, run},
     table::CurrentTable,
 };
 use crate::{at::image::RowImage, limits::UNDO_STATEMENT_PARTS};
@@ -112,8 +113,9 @@ fn in_one_statement(legs: &[Leg], tables: &[CurrentTable], steps: &[Step], ends:
         }
         let undo = &table.undo;
         let (key, columns) = (undo.key.len(), undo.columns.len());
-        // At most; the texts of some have more, so that few different ones arise.
-        values += match (&step.current, &leg.wanted) {
+        // At most; the texts of some have more, so that few different ones arise. One more may
+        // be for its table's guard.
+        values += 1 + match (&step.current, &leg.wanted) {
             (_, None) => 2 * key,
             (None, Some(_)) => columns + 1,
             (Some(_), Some(_)) => 2 * (key + columns),

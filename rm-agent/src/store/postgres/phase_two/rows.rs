@@ -6,17 +6,23 @@
 use sqlx::PgConnection;
 
 use super::{
+    super::catalog::describe,
+    PhaseTwoError,
     apply::{Failure, UndoStrategy, apply_all},
     constraints,
     lock::LockedRow,
+    migration::Undoing,
     report::{self, Mismatch},
-    sets::Change,
-    table::{CurrentTable, describe},
+    sets::{Change, Work},
+    table::CurrentTable,
 };
-use crate::at::{
-    codec::{UndoRecord, UndoRow},
-    image::RowImage,
-    merge::Aim,
+use crate::{
+    at::{
+        codec::{UndoRecord, UndoRow},
+        image::RowImage,
+        merge::Aim,
+    },
+    store::phase_two::finish::BranchKey,
 };
 
 /// One row that must change.
@@ -72,30 +78,102 @@ fn respell(steps: &mut Vec<Step>) {
 /// [`Failure::InTheWay`] it may work in another manner, in a new transaction.
 pub(super) async fn undo(
     connection: &mut PgConnection,
-    mut record: UndoRecord,
-    forced: bool,
+    (key, mut record): (BranchKey, UndoRecord),
+    undoing: Undoing,
     manner: UndoStrategy,
 ) -> Result<(), Failure> {
     record
         .tables
         .sort_by(|a, b| (&a.schema, &a.name).cmp(&(&b.schema, &b.name)));
-    let mut constraints = Vec::new();
-    if record.without_triggers {
-        constraints = constraints::disable_triggers(connection, &record.tables).await?;
-    }
     let mut tables = Vec::with_capacity(record.tables.len());
-    let mut steps = Vec::new();
-    let mut mismatches = Vec::new();
-    for undo in std::mem::take(&mut record.tables) {
+    for undo in record.tables {
         let now = describe(connection, &undo.schema, &undo.name).await?;
-        let mut table = CurrentTable::new(undo, &now)?;
-        if record.without_triggers {
-            table.ignore_cascades();
+        tables.push(CurrentTable::new(undo, now.as_ref(), undoing)?);
+    }
+    let mut constraints = Vec::new();
+    if undoing.without_triggers {
+        tables.iter_mut().for_each(CurrentTable::ignore_cascades);
+        constraints = constraints::disable_triggers(connection, &tables).await?;
+    }
+    let (mut found, forced) = (Found::default(), undoing.forced);
+    for (number, table) in tables.iter_mut().enumerate() {
+        found
+            .add(connection, (number, table), forced, manner)
+            .await?;
+    }
+    let Found {
+        mut steps,
+        mismatches,
+        gone,
+    } = found;
+    if !mismatches.is_empty() {
+        // The cause may be a migration that has just ended, which the next attempt names.
+        for table in &tables {
+            table.check_guard(connection).await?;
         }
+        let stuck = report::stuck(connection, &tables, &steps, &mismatches).await;
+        return Err(stuck.into());
+    }
+    respell(&mut steps);
+    steps.sort_by_key(|step| std::cmp::Reverse(step.row.order));
+    for (number, table) in tables.iter().enumerate() {
+        let mut own = steps.iter().filter(|step| step.table == number);
+        if own.all(|step| Work::of(&table.undo, &step.change()).is_none()) {
+            table.check_guard(connection).await?;
+        }
+    }
+    let checks = constraints::checks(&constraints, &tables, &steps)?;
+    apply_all(connection, &mut tables, steps, &record.ends, forced, manner).await?;
+    for check in checks {
+        check.run(connection).await?;
+    }
+    for (table, rows) in gone {
+        tracing::warn!(
+            xid = %key.xid,
+            branch = key.branch,
+            table = tables[table].name,
+            rows,
+            "rows that the branch inserted were already gone when it was undone; whatever removed \
+             them, such as a job worker, may have acted on them"
+        );
+    }
+    Ok(())
+}
+
+/// What the locked rows need.
+#[derive(Default)]
+struct Found {
+    steps: Vec<Step>,
+    mismatches: Vec<Mismatch>,
+    /// Tables from which others have deleted rows that the branch inserted, and how many.
+    gone: Vec<(usize, usize)>,
+}
+
+impl Found {
+    /// Locks the rows of one table, and compares them with the record.
+    async fn add(
+        &mut self,
+        connection: &mut PgConnection,
+        (number, table): (usize, &mut CurrentTable),
+        forced: bool,
+        manner: UndoStrategy,
+    ) -> Result<(), PhaseTwoError> {
         let mut rows = std::mem::take(&mut table.undo.rows);
         // One that is as it was only matters to others, for which it made way.
         rows.retain(|row| row.before != row.after || manner == UndoStrategy::SameWay);
         let found = table.lock(connection, &rows).await?;
+        let absent = rows.iter().zip(&found);
+        let absent =
+            absent.filter(|(row, found)| found.current.is_none() && row.before != row.after);
+        let absent: Vec<&UndoRow> = absent.map(|(row, _)| row).collect();
+        if !forced && !absent.is_empty() {
+            table.check_partitions()?;
+        }
+        if !forced && absent.iter().any(|row| row.after.is_none()) {
+            table.check_backfill(connection).await?;
+        }
+        let gone = absent.iter().filter(|row| row.before.is_none()).count();
+        self.gone.extend((gone > 0).then_some((number, gone)));
         for (row, found) in rows.into_iter().zip(found) {
             let LockedRow {
                 current,
@@ -111,22 +189,26 @@ pub(super) async fn undo(
                 })
             } else {
                 let columns = &table.undo.columns;
-                Aim::of(columns, &row, current.as_ref(), has_new_values, forced)
+                let aim = Aim::of(columns, &row, current.as_ref(), has_new_values, forced);
+                aim.map(|aim| Aim {
+                    clean: aim.clean && !has_new_values,
+                    ..aim
+                })
             };
             let Some(Aim { target, clean }) = aim else {
                 continue;
             };
             if !forced && !clean {
-                mismatches.push(Mismatch {
-                    step: steps.len(),
+                self.mismatches.push(Mismatch {
+                    step: self.steps.len(),
                     has_new_values,
                 });
             }
             if target.is_none() || row.way.is_some() && manner == UndoStrategy::SameWay {
                 table.read_cascades(connection).await?;
             }
-            steps.push(Step {
-                table: tables.len(),
+            self.steps.push(Step {
+                table: number,
                 row,
                 current,
                 target,
@@ -135,18 +217,6 @@ pub(super) async fn undo(
                 left: None,
             });
         }
-        tables.push(table);
+        Ok(())
     }
-    if !mismatches.is_empty() {
-        let stuck = report::stuck(connection, &tables, &steps, &mismatches).await?;
-        return Err(stuck.into());
-    }
-    respell(&mut steps);
-    steps.sort_by_key(|step| std::cmp::Reverse(step.row.order));
-    let checks = constraints::checks(&constraints, &tables, &steps)?;
-    apply_all(connection, &mut tables, steps, &record.ends, forced, manner).await?;
-    for check in checks {
-        check.run(connection).await?;
-    }
-    Ok(())
 }

@@ -3,24 +3,21 @@
 //! A statement may have several parts, which run in order. The database checks unique constraints
 //! on each row change, and foreign keys at the end of the statement.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
 use super::{
-    super::values::padded,
+    super::values::{Bound, padded},
     PhaseTwoError,
     apply::Failure,
-    table::{Bound, CurrentTable},
+    table::CurrentTable,
 };
 use crate::at::{
     codec::UndoTable,
     image::{RowImage, Value},
     table::quote,
 };
-
-/// The most parameters of one statement in PostgreSQL's protocol.
-pub(super) const MAX_PARAMETERS: usize = 65_535;
 
 /// A row as it is and as it has to be.
 #[derive(Clone, Copy)]
@@ -206,7 +203,16 @@ pub(super) async fn run(
     parts: &[Part<'_>],
 ) -> Result<Done, Failure> {
     let mut bound = Bound::default();
-    let texts: Vec<String> = parts.iter().map(|part| part.sql(&mut bound)).collect();
+    let mut guarded = HashSet::new();
+    let text = |part: &Part<'_>| {
+        let write = part.sql(&mut bound);
+        if guarded.insert(part.table.name.clone()) {
+            format!("{write}, {} AS accede_guard", part.table.guard(&mut bound))
+        } else {
+            write
+        }
+    };
+    let texts: Vec<String> = parts.iter().map(text).collect();
     let sql = match &texts[..] {
         [] => return Ok(Vec::new()),
         [one] => one.clone(),

@@ -1,22 +1,22 @@
 //! The current definition of a table in an undo record.
 
-use bytes::Bytes;
 use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
 use super::{
-    super::values::{RawValue, TEXT_OID, persists},
+    super::{catalog::Described, values::Bound},
     PhaseTwoError,
     apply::Failure,
+    migration::{self, Migrated, Undoing},
     rows::Step,
 };
 use crate::at::{
     codec::{UndoColumn, UndoTable},
-    image::{RowImage, Value, split_record},
-    outdated::{self, Now},
+    image::{RowImage, split_record},
     table::{quote, quote_qualified, text_form},
 };
 
 /// A table of the undo record, as it is now.
+#[derive(Clone)]
 pub(super) struct CurrentTable {
     pub(super) undo: UndoTable,
     /// Qualified and quoted.
@@ -24,8 +24,9 @@ pub(super) struct CurrentTable {
     /// Each image column's type with its modifier, as a cast may name it.
     pub(super) type_names: Vec<String>,
     /// Columns that the images do not have, because they came later or because the branch did
-    /// not change them, and the value that rows got from `ADD COLUMN … DEFAULT`.
-    pub(super) added: Vec<(String, Option<String>)>,
+    /// not change them.
+    added: Vec<String>,
+    pub(super) migrated: Migrated,
     /// Those that matter when a row goes, once they were asked for.
     cascades: Option<Vec<Cascade>>,
     /// Columns whose values may have to be unique, once they were asked for.
@@ -33,6 +34,7 @@ pub(super) struct CurrentTable {
 }
 
 /// A foreign key that would change other rows when one of this table goes.
+#[derive(Clone)]
 pub(super) struct Cascade {
     pub(super) constraint: String,
     pub(super) child: String,
@@ -43,22 +45,6 @@ pub(super) struct Cascade {
 }
 
 impl UndoColumn {
-    fn bind_oid(&self) -> u32 {
-        if self.text_type.is_some() {
-            TEXT_OID
-        } else {
-            self.type_oid
-        }
-    }
-
-    /// How a parameter with this column's value is written.
-    fn parameter(&self, number: usize) -> String {
-        match &self.text_type {
-            Some(name) => format!("${number}::text::{name}"),
-            None => format!("${number}"),
-        }
-    }
-
     fn output(&self) -> String {
         let name = quote(&self.name);
         if self.text_type.is_some() {
@@ -69,105 +55,24 @@ impl UndoColumn {
     }
 }
 
-/// Collects parameters while SQL is written around them.
-#[derive(Default)]
-pub(super) struct Bound {
-    values: Vec<RawValue>,
-}
-
-impl Bound {
-    pub(super) fn add(&mut self, column: &UndoColumn, value: &Value) -> String {
-        self.values.push(RawValue::new(column.bind_oid(), value));
-        column.parameter(self.values.len())
-    }
-
-    pub(super) fn add_text(&mut self, text: Option<&str>) -> String {
-        let text = text.map(|text| Bytes::copy_from_slice(text.as_bytes()));
-        self.values.push(RawValue::new(TEXT_OID, &text));
-        format!("${}::text", self.values.len())
-    }
-
-    pub(super) async fn fetch(
-        self,
-        connection: &mut PgConnection,
-        sql: String,
-    ) -> Result<Vec<PgRow>, sqlx::Error> {
-        let mut query = sqlx::query(sqlx::AssertSqlSafe(sql)).persistent(persists(connection));
-        for value in self.values {
-            query = query.bind(value);
-        }
-        query.fetch_all(connection).await
-    }
-}
-
-/// A column of a table as it is now.
-pub(super) struct Described {
-    name: String,
-    type_oid: i64,
-    /// With its modifier.
-    type_name: String,
-    generated: bool,
-    /// What rows got from `ADD COLUMN … DEFAULT`.
-    missing: Option<String>,
-}
-
-/// Reads the columns of a table; none if there is no such table.
-pub(super) async fn describe(
-    connection: &mut PgConnection,
-    schema: &str,
-    name: &str,
-) -> Result<Vec<Described>, PhaseTwoError> {
-    let rows = sqlx::query(
-        "SELECT a.attname::text, a.atttypid::int8, format_type(a.atttypid, a.atttypmod),
-                a.attgenerated <> '', (a.attmissingval::text::text[])[1]
-         FROM pg_catalog.pg_attribute a
-         WHERE a.attrelid = to_regclass($1) AND a.attnum > 0 AND NOT a.attisdropped
-         ORDER BY a.attnum",
-    )
-    .bind(quote_qualified(schema, name))
-    .fetch_all(connection)
-    .await?;
-    let described = rows.iter().map(|row| {
-        Ok(Described {
-            name: row.try_get(0)?,
-            type_oid: row.try_get(1)?,
-            type_name: row.try_get(2)?,
-            generated: row.try_get(3)?,
-            missing: row.try_get(4)?,
-        })
-    });
-    described.collect()
-}
-
 impl CurrentTable {
-    /// Compares what the record says with the columns as they are now. What it can do without is left
-    /// out of it.
-    pub(super) fn new(mut undo: UndoTable, now: &[Described]) -> Result<Self, PhaseTwoError> {
+    /// Compares the record with the table as it is `now`. What it can do without is left out of it.
+    pub(super) fn new(
+        mut undo: UndoTable,
+        now: Option<&Described>,
+        undoing: Undoing,
+    ) -> Result<Self, PhaseTwoError> {
         let name = quote_qualified(&undo.schema, &undo.name);
-        if now.is_empty() {
-            return Err(changed(&name, "the table no longer exists"));
-        }
-        let is_new = |column: &Described| {
-            let mut known = undo.columns.iter();
-            !column.generated && known.all(|known| *known.name != column.name)
-        };
-        let has_new = now.iter().any(is_new);
-        outdated::leave_out(&mut undo, has_new, |known| {
-            match now.iter().find(|column| *known.name == column.name) {
-                None => Now::Gone,
-                Some(column) if i64::from(known.type_oid) == column.type_oid => Now::AsBefore,
-                Some(_) => Now::OtherType,
-            }
-        })
-        .map_err(|what| changed(&name, &what))?;
+        let now = now.ok_or_else(|| changed(&name, "the table no longer exists"))?;
+        let migrated = migration::adapt(&mut undo, now, undoing)?;
         let mut type_names = vec![String::new(); undo.columns.len()];
         let mut added = Vec::new();
-        for column in now {
+        for column in &now.columns {
             let mut known = undo.columns.iter();
             match known.position(|known| *known.name == column.name) {
                 Some(position) => type_names[position].clone_from(&column.type_name),
                 None if column.generated => {}
-                None => added.push((column.name.clone(), column.missing.clone())),
+                None => added.push(column.name.clone()),
             }
         }
         Ok(Self {
@@ -175,6 +80,7 @@ impl CurrentTable {
             name,
             type_names,
             added,
+            migrated,
             cascades: None,
             unique: Vec::new(),
         })
@@ -263,7 +169,7 @@ impl CurrentTable {
 
     /// Their names.
     pub(super) fn unrecorded(&self) -> impl Iterator<Item = &str> {
-        self.added.iter().map(|(name, _)| name.as_str())
+        self.added.iter().map(String::as_str)
     }
 
     /// The columns of the key, quoted.
@@ -354,6 +260,7 @@ async fn read_cascades(
 pub(super) fn changed(table: &str, what: &str) -> PhaseTwoError {
     PhaseTwoError::stuck(format!(
         "{table} changed since the branch ran ({what}), so its rows cannot be undone \
-         automatically; restore them manually, then repair with accept"
+         automatically; revert that change and repair with retry, or restore them manually and \
+         repair with accept"
     ))
 }

@@ -15,8 +15,10 @@ use sqlx::{PgConnection, Row as _};
 use super::{
     BranchKey, PhaseTwoError, begin, columns_of, give_back,
     lock::Locked,
+    migration::Undoing,
     sets::{Change, Work},
-    table::{CurrentTable, Described, describe},
+    table::CurrentTable,
+    written_by,
 };
 use crate::{
     at::{
@@ -26,7 +28,11 @@ use crate::{
     limits,
     store::{
         phase_two::finish::{UNDOABLE, UNDONE},
-        postgres::{AtPool, connection::PooledConnection},
+        postgres::{
+            AtPool,
+            catalog::{Described, describe},
+            connection::PooledConnection,
+        },
     },
 };
 
@@ -67,7 +73,7 @@ async fn roll_back_inside(
     let mut places = Vec::new();
     for recorded in read_records(held.get(), branches).await? {
         together.describe(held.get(), &recorded.record).await?;
-        together.take(recorded.branch, recorded.record);
+        together.take(recorded.branch, recorded.record, recorded.written_by);
         places.push((recorded.branch, recorded.place));
     }
     for alike in &mut together.alike {
@@ -96,6 +102,7 @@ struct Recorded {
     branch: BranchKey,
     place: String,
     record: UndoRecord,
+    written_by: u32,
 }
 
 /// Looked up as [`is_of_branches`](super::is_of_branches) does it; here a row lock keeps it from
@@ -103,7 +110,8 @@ struct Recorded {
 pub(in crate::store::postgres) const RECORDS: &str = "
 SELECT u.* FROM unnest($1::bigint[], $2::integer[]) AS k(xid, branch_id)
 CROSS JOIN LATERAL (
-    SELECT u.xid, u.branch_id, u.ctid::text, u.rollback_info FROM undo_log u
+    SELECT u.xid, u.branch_id, u.ctid::text, u.rollback_info, u.xmin::text::int8 AS written_by
+    FROM undo_log u
     WHERE u.xid = k.xid AND u.branch_id = k.branch_id
       AND u.log_status = $3 AND octet_length(u.rollback_info) <= $4
     FOR UPDATE SKIP LOCKED
@@ -135,6 +143,7 @@ async fn read_records(
                 branch: *branch,
                 place: row.try_get(2)?,
                 record,
+                written_by: written_by(row, 4)?,
             });
         }
     }
@@ -170,7 +179,7 @@ struct Together {
     rows: usize,
     /// Two branches that changed one row have their order.
     keys: HashSet<(Name, Vec<Value>)>,
-    described: HashMap<Name, Vec<Described>>,
+    described: HashMap<Name, Option<Described>>,
 }
 
 /// Rows of a table that one statement undoes: the same columns of them were recorded, and the same
@@ -218,7 +227,7 @@ impl Together {
     }
 
     /// Takes a branch if its record is simple enough.
-    fn take(&mut self, branch: BranchKey, record: UndoRecord) {
+    fn take(&mut self, branch: BranchKey, record: UndoRecord, written_by: u32) {
         let more: usize = record.tables.iter().map(|table| table.rows.len()).sum();
         // Rows of several tables may reference each other, and then go in a certain order.
         let may_delete = record.tables.len() == 1;
@@ -236,7 +245,7 @@ impl Together {
         self.undone.insert(branch);
         for table in record.tables {
             // A table that has changed is reported when the record is undone alone.
-            if self.add(branch, table).is_err() {
+            if self.add(branch, table, written_by).is_none() {
                 self.undone.remove(&branch);
             }
         }
@@ -250,9 +259,20 @@ impl Together {
             && self.keys.insert((name_of(table), table.key_of(after)))
     }
 
-    fn add(&mut self, branch: BranchKey, mut table: UndoTable) -> Result<(), PhaseTwoError> {
-        for row in std::mem::take(&mut table.rows) {
-            let (Some(work), Some(after)) = (work_of(&table, &row), row.after) else {
+    /// `None` if a migration has changed the table.
+    fn add(&mut self, branch: BranchKey, table: UndoTable, written_by: u32) -> Option<()> {
+        let undoing = Undoing {
+            forced: false,
+            without_triggers: false,
+            written_by,
+        };
+        let (now, width) = (self.described.get(&name_of(&table))?, table.columns.len());
+        let mut table = CurrentTable::new(table, now.as_ref(), undoing).ok()?;
+        if table.undo.columns.len() != width || !table.migrated.later.is_empty() {
+            return None;
+        }
+        for row in std::mem::take(&mut table.undo.rows) {
+            let (Some(work), Some(after)) = (work_of(&table.undo, &row), row.after) else {
                 continue;
             };
             let row = Row {
@@ -262,25 +282,16 @@ impl Together {
                 rest: None,
             };
             let mut alike = self.alike.iter_mut();
-            let same = alike.find(|alike| alike.work == work && alike.table.undo == table);
-            if let Some(alike) = same {
-                alike.rows.push(row);
-            } else {
-                let now = self.described.get(&name_of(&table));
-                let now = now.map(Vec::as_slice).unwrap_or_default();
-                let current = CurrentTable::new(table.clone(), now)?;
-                if current.undo.columns != table.columns {
-                    let reason = "a table's definition has changed".to_owned();
-                    return Err(PhaseTwoError::Failed { reason });
-                }
-                self.alike.push(Alike {
-                    table: current,
+            match alike.find(|alike| alike.work == work && alike.table.undo == table.undo) {
+                Some(alike) => alike.rows.push(row),
+                None => self.alike.push(Alike {
+                    table: table.clone(),
                     work,
                     rows: vec![row],
-                });
+                }),
             }
         }
-        Ok(())
+        Some(())
     }
 }
 
@@ -302,7 +313,7 @@ impl Alike {
         let mut found = HashMap::new();
         for rows in self.rows.chunks(limits::TOGETHER_STATEMENT_ROWS) {
             let images: Vec<&RowImage> = rows.iter().map(|row| &row.after).collect();
-            found.extend(table.read(connection, &images, false, Locked::Skip).await?);
+            found.extend(table.read(connection, &images, Locked::Skip).await?);
         }
         let mut others = Vec::new();
         for (number, row) in self.rows.iter_mut().enumerate() {

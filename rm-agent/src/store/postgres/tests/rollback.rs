@@ -1,6 +1,6 @@
 //! Tests phase two: undo, dirty write checks, markers, leftovers and the cluster claim.
 
-use super::{Fixture, xid};
+use super::{Fixture, UndoPolicy, xid};
 use crate::store::tests::stuck;
 
 const STOCK: &str = "
@@ -79,7 +79,10 @@ async fn schema_changes_meanwhile_lose_nothing() {
         "{reason}"
     );
     f.execute("ALTER TABLE stock ALTER count TYPE bigint").await;
-    f.roll_back(xid(2), 1).await.expect("as it was");
+    let (reason, ..) = stuck(f.roll_back(xid(2), 1).await);
+    assert!(reason.contains("may have been converted"), "{reason}");
+    let applied = f.roll_back_by(xid(2), 1, UndoPolicy::Forced);
+    applied.await.expect("as it was");
     assert_eq!(f.dump("stock").await[0], "(1,10,a,,old)");
     f.registrar.release();
     f.branch(xid(3), &["DELETE FROM stock WHERE product = 3"])

@@ -408,10 +408,10 @@ async fn a_failure_undoes_nothing() {
         f.execute(right).await;
     }
     // Of a table that is not as it was, only its own branches are left.
-    f.execute("ALTER TABLE noted ALTER v TYPE bigint").await;
+    f.execute("ALTER TABLE noted RENAME v TO w").await;
     assert_eq!(f.together(1..=3).await, [1, 2]);
     assert!(f.together([3]).await.is_empty());
-    f.execute("ALTER TABLE noted ALTER v TYPE int; ALTER TABLE noted RENAME TO other")
+    f.execute("ALTER TABLE noted RENAME w TO v; ALTER TABLE noted RENAME TO other")
         .await;
     assert!(f.together([3]).await.is_empty());
     f.execute("ALTER TABLE other RENAME TO noted").await;

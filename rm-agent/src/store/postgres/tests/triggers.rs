@@ -149,13 +149,12 @@ async fn one_line_allows_a_function_on_all_tables() {
             builder.allow_trigger_function(name).allow_function("x")
         })
         .await;
+        admin.execute("ALTER TABLE one ADD other int").await;
         f.branch(xid(1), &["UPDATE one SET v = 'b'"])
             .await
             .expect("allowed");
         // Whoever writes to other columns meanwhile stamps the row, too.
-        admin
-            .execute("ALTER TABLE one ADD other int; UPDATE one SET other = 5")
-            .await;
+        admin.execute("UPDATE one SET other = 5").await;
         f.roll_back(xid(1), 1).await.expect("undone");
         let rows = "(SELECT id, v, other, version, updated_at > '2021-01-01' FROM one)";
         assert_eq!(f.dump(rows).await, ["(1,a,5,4,t)"]);

@@ -1,0 +1,126 @@
+//! Stores a table's [`Definition`] in a way that agents which do not know it pass over.
+//!
+//! It follows its table as another table of the same name without rows, for which they have nothing
+//! to undo. Its only column is the first of the key, and its `AS_TEXT` type name is a list of
+//! numbers:
+//!
+//! ```text
+//! format=1, oid, oid of undo_log, newest partition, sum of oids, sum of files, last column,
+//! count and numbers of generated columns, count and hashes of triggers,
+//! per column: number, type hash, version
+//! number: six bits per ASCII character, the lowest first; 0x40 is set in all but the last
+//! ```
+
+use std::sync::Arc;
+
+use super::{DecodeError, UndoColumn, UndoTable};
+use crate::at::definition::{ColumnDefinition, Definition, Storage};
+
+const FORMAT: u32 = 1;
+const MORE: u8 = 0x40;
+const INVALID: DecodeError = DecodeError("invalid table definition");
+
+/// The table that carries the definition of `table`, if it has one.
+pub(super) fn carrier(table: &UndoTable) -> Option<UndoTable> {
+    let column = UndoColumn {
+        text_type: Some(encode(table.definition.as_ref()?).into()),
+        ..table.columns[table.key[0]].clone()
+    };
+    Some(UndoTable {
+        schema: Arc::clone(&table.schema),
+        name: Arc::clone(&table.name),
+        columns: vec![column],
+        key: vec![0],
+        rows: Vec::new(),
+        definition: None,
+    })
+}
+
+/// Replaces each carrier with a definition in the table before it.
+pub(super) fn attach(stored: Vec<UndoTable>) -> Result<Vec<UndoTable>, DecodeError> {
+    let mut tables: Vec<UndoTable> = Vec::with_capacity(stored.len());
+    for table in stored {
+        let text = table.columns[0].text_type.as_deref();
+        match (text.filter(|_| table.rows.is_empty()), tables.last_mut()) {
+            (Some(text), Some(last)) => last.definition = Some(decode(text, last.columns.len())?),
+            _ => tables.push(table),
+        }
+    }
+    Ok(tables)
+}
+
+fn encode(definition: &Definition) -> String {
+    let Storage {
+        newest,
+        oids,
+        files,
+    } = definition.storage;
+    let mut numbers = vec![FORMAT, definition.oid, definition.undo_log];
+    numbers.extend([newest, oids, files, definition.last_column]);
+    for list in [&definition.generated, &definition.triggers] {
+        numbers.push(list.len() as u32);
+        numbers.extend(list);
+    }
+    for column in &definition.columns {
+        numbers.extend([column.number, column.type_hash, column.version]);
+    }
+    let mut text = String::new();
+    for mut number in numbers {
+        while number >= u32::from(MORE) {
+            text.push(char::from((number as u8 % MORE) | MORE));
+            number >>= 6;
+        }
+        text.push(char::from(number as u8));
+    }
+    text
+}
+
+fn decode(text: &str, width: usize) -> Result<Definition, DecodeError> {
+    let mut numbers = Numbers(text.bytes());
+    if numbers.one()? != FORMAT {
+        return Err(INVALID);
+    }
+    Ok(Definition {
+        oid: numbers.one()?,
+        undo_log: numbers.one()?,
+        storage: Storage {
+            newest: numbers.one()?,
+            oids: numbers.one()?,
+            files: numbers.one()?,
+        },
+        last_column: numbers.one()?,
+        generated: numbers.list()?,
+        triggers: numbers.list()?,
+        columns: (0..width)
+            .map(|_| numbers.column())
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+struct Numbers<'a>(std::str::Bytes<'a>);
+
+impl Numbers<'_> {
+    fn one(&mut self) -> Result<u32, DecodeError> {
+        let mut number = 0_u32;
+        for shift in (0..u32::BITS).step_by(6) {
+            let byte = self.0.next().ok_or(INVALID)?;
+            number |= u32::from(byte % MORE) << shift;
+            if byte < MORE {
+                return Ok(number);
+            }
+        }
+        Err(INVALID)
+    }
+
+    fn list(&mut self) -> Result<Vec<u32>, DecodeError> {
+        (0..self.one()?).map(|_| self.one()).collect()
+    }
+
+    fn column(&mut self) -> Result<ColumnDefinition, DecodeError> {
+        Ok(ColumnDefinition {
+            number: self.one()?,
+            type_hash: self.one()?,
+            version: self.one()?,
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! What an undo record says about a PostgreSQL table besides its name and its columns' names.
+//!
+//! A migration can give those names to other tables and columns, and add triggers that the branch
+//! never saw. The undo compares this with the catalog to find out.
+
+/// A table as a branch saw it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Definition {
+    pub(crate) oid: u32,
+    /// The oid of `undo_log`. If that has changed too, the database was restored from a dump, and
+    /// none of the oids and column numbers here mean anything.
+    pub(crate) undo_log: u32,
+    pub(crate) storage: Storage,
+    /// The highest column number. Columns that are added later have higher ones.
+    pub(crate) last_column: u32,
+    /// The numbers of the generated columns.
+    pub(crate) generated: Vec<u32>,
+    /// A hash of each enabled trigger and its function.
+    pub(crate) triggers: Vec<u32>,
+    /// One for each column of the table or of the record, in their order.
+    pub(crate) columns: Vec<ColumnDefinition>,
+}
+
+/// A digest of a table's partitions, or of the table itself if it has none. Its size does not grow
+/// with their number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Storage {
+    /// The highest oid. Partitions that are created later have higher ones.
+    pub(crate) newest: u32,
+    /// The sum of the oids.
+    pub(crate) oids: u32,
+    /// The sum of the file numbers, which change when the rows are rewritten.
+    pub(crate) files: u32,
+}
+
+/// A column as a branch saw it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ColumnDefinition {
+    /// `pg_attribute.attnum`, which a rename keeps.
+    pub(crate) number: u32,
+    /// A hash of its type's name and modifier; 0 for a built-in type without a modifier.
+    pub(crate) type_hash: u32,
+    /// The low bits of the transaction that last altered it.
+    pub(crate) version: u32,
+}
+
+impl Definition {
+    /// The same with only the columns at these positions.
+    pub(super) fn project(&self, columns: &[usize]) -> Self {
+        Self {
+            columns: columns.iter().map(|&at| self.columns[at]).collect(),
+            generated: self.generated.clone(),
+            triggers: self.triggers.clone(),
+            ..*self
+        }
+    }
+}

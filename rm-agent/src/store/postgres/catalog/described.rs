@@ -1,0 +1,141 @@
+//! Reads what a migration can change about a table. A branch records a digest of it, and its undo
+//! reads it again.
+
+use std::sync::LazyLock;
+
+use serde::Deserialize;
+use sqlx::PgConnection;
+
+use super::json;
+use crate::{
+    at::{
+        definition::{ColumnDefinition, Definition, Storage},
+        table::{Table, quote_qualified},
+    },
+    store::planning::fired::Events,
+};
+
+/// How many bits of a transaction id tell the versions of a column apart.
+const VERSION_BITS: u32 = 18;
+
+static SQL: LazyLock<String> =
+    LazyLock::new(|| include_str!("described.sql").replace("{stamp}", &stamp_of("c.oid")));
+
+/// A table as it is now.
+#[derive(Debug, Deserialize)]
+pub(in crate::store::postgres) struct Described {
+    pub(in crate::store::postgres) oid: u32,
+    /// The value of [`stamp_of`].
+    pub(in crate::store::postgres) stamp: i64,
+    /// The oids of the tables named `undo_log`. The search path of a branch may hide its own.
+    pub(in crate::store::postgres) undo_logs: Vec<u32>,
+    /// The oid and the file number of each partition, or of the table itself.
+    leaves: Vec<(u32, u32)>,
+    pub(in crate::store::postgres) is_partition: bool,
+    /// A rule that rewrites writes to it.
+    pub(in crate::store::postgres) rule: Option<String>,
+    pub(in crate::store::postgres) columns: Vec<DescribedColumn>,
+    /// The application's enabled triggers.
+    pub(in crate::store::postgres) triggers: Vec<DescribedTrigger>,
+    /// Foreign keys in both directions, and deferrable exclusion constraints.
+    pub(in crate::store::postgres) constraints: Vec<DescribedConstraint>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(in crate::store::postgres) struct DescribedColumn {
+    pub(in crate::store::postgres) name: String,
+    number: u32,
+    pub(in crate::store::postgres) type_oid: u32,
+    /// With its modifier.
+    pub(in crate::store::postgres) type_name: String,
+    type_hash: u32,
+    /// The transaction that last altered it.
+    pub(in crate::store::postgres) altered_by: u32,
+    pub(in crate::store::postgres) generated: bool,
+    /// What existing rows got from `ADD COLUMN … DEFAULT`, as the type's output function writes it.
+    pub(in crate::store::postgres) missing: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(in crate::store::postgres) struct DescribedTrigger {
+    pub(in crate::store::postgres) name: String,
+    pub(in crate::store::postgres) events: Events,
+    pub(in crate::store::postgres) hash: u32,
+}
+
+#[derive(Debug, Deserialize)]
+pub(in crate::store::postgres) struct DescribedConstraint {
+    pub(in crate::store::postgres) name: String,
+    pub(in crate::store::postgres) is_exclusion: bool,
+    /// It names one of the table's partitions instead of the table.
+    pub(in crate::store::postgres) is_of_partition: bool,
+    pub(in crate::store::postgres) references_partition: bool,
+    /// The numbers of the table's columns that it references with an ON UPDATE action.
+    pub(in crate::store::postgres) passes_on: Vec<u32>,
+}
+
+/// `None` if there is no such table.
+pub(in crate::store::postgres) async fn describe(
+    connection: &mut PgConnection,
+    schema: &str,
+    name: &str,
+) -> Result<Option<Described>, sqlx::Error> {
+    let query = sqlx::query(SQL.as_str()).bind(quote_qualified(schema, name));
+    let row = query.fetch_optional(connection).await?;
+    row.map(|row| json(&row, 0)).transpose()
+}
+
+/// An expression whose value changes with the table `oid`, its columns, triggers, foreign keys and
+/// partitions.
+pub(in crate::store::postgres) fn stamp_of(oid: &str) -> String {
+    format!(
+        "(SELECT sum(written_by::text::int8)::int8 FROM (
+            SELECT xmin FROM pg_catalog.pg_class WHERE oid = {oid}
+            UNION ALL SELECT xmin FROM pg_catalog.pg_attribute WHERE attrelid = {oid}
+            UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE tgrelid = {oid}
+            UNION ALL SELECT xmin FROM pg_catalog.pg_inherits WHERE inhparent = {oid}
+          ) catalog(written_by))"
+    )
+}
+
+impl Described {
+    pub(in crate::store::postgres) fn column(&self, name: &str) -> Option<&DescribedColumn> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    /// The digest of the partitions whose oids are at most `newest`.
+    pub(in crate::store::postgres) fn storage(&self, newest: u32) -> Storage {
+        let leaves = self.leaves.iter().filter(|(oid, _)| *oid <= newest);
+        leaves.fold(Storage::default(), |sum, &(oid, file)| Storage {
+            newest: sum.newest.max(oid),
+            oids: sum.oids.wrapping_add(oid),
+            files: sum.files.wrapping_add(file),
+        })
+    }
+
+    /// What undo records say of `table`. `None` if a migration came between reading the two.
+    pub(super) fn definition(&self, table: &Table) -> Option<Definition> {
+        let columns = table.columns.iter();
+        let columns = columns.map(|column| Some(self.column(&column.name)?.definition()));
+        let generated = self.columns.iter().filter(|column| column.generated);
+        Some(Definition {
+            oid: table.oid,
+            undo_log: self.undo_logs.first().copied().unwrap_or_default(),
+            storage: self.storage(u32::MAX),
+            last_column: self.columns.last().map_or(0, |column| column.number),
+            generated: generated.map(|column| column.number).collect(),
+            triggers: self.triggers.iter().map(|trigger| trigger.hash).collect(),
+            columns: columns.collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl DescribedColumn {
+    pub(in crate::store::postgres) fn definition(&self) -> ColumnDefinition {
+        ColumnDefinition {
+            number: self.number,
+            type_hash: self.type_hash,
+            version: self.altered_by % (1 << VERSION_BITS),
+        }
+    }
+}
