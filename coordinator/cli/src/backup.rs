@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::Write as _,
+    io::{self, Write as _},
     os::unix::fs::{MetadataExt as _, lchown},
     path::{Path, PathBuf},
 };
@@ -22,7 +22,7 @@ use crate::{
     clock,
     failure::Failure,
     file::{self, Readers, cannot},
-    output::Output,
+    output::{Output, write_line},
     text,
 };
 
@@ -57,17 +57,17 @@ pub(crate) async fn take(path: &Path, target: &Target, output: Output) -> Result
     output.write(&json!({ "index": index, "bytes": bytes.len() }), &text)
 }
 
-pub(crate) fn restore(given: &Restore, output: Output) -> Result<(), Failure> {
+pub(crate) async fn restore(given: &Restore, output: Output) -> Result<(), Failure> {
     let data_dir = data_dir(&given.place)?;
     let read = fs::read(&given.file).and_then(Backup::read);
     let read = read.map_err(cannot("read the backup", &given.file))?;
     keeping_owner(&data_dir, || {
         backup::restore(&ServerConfig::new(&data_dir), &read).map_err(Failure::failed)
     })?;
-    tell(&data_dir, read.index(), output)
+    finish(&data_dir, read.index(), output).await
 }
 
-pub(crate) fn recover(given: &Recover, output: Output) -> Result<(), Failure> {
+pub(crate) async fn recover(given: &Recover, output: Output) -> Result<(), Failure> {
     let data_dir = data_dir(&given.place)?;
     let index = keeping_owner(&data_dir, || {
         let index = backup::recover(&ServerConfig::new(&data_dir)).map_err(Failure::failed)?;
@@ -78,7 +78,7 @@ pub(crate) fn recover(given: &Recover, output: Output) -> Result<(), Failure> {
         let noted = notes.and_then(|mut notes| writeln!(notes, "{note}"));
         noted.map(|()| index).map_err(cannot("write", &path))
     })?;
-    tell(&data_dir, index, output)
+    finish(&data_dir, index, output).await
 }
 
 /// Never the default: that depends on the working directory, and a service's is another one.
@@ -130,7 +130,14 @@ fn keeping_owner<T>(
         .map_err(cannot("change the owner of", data_dir))
 }
 
-fn tell(data_dir: &Path, index: u64, output: Output) -> Result<(), Failure> {
+/// The pause comes last, so that an interrupted command leaves a complete data directory.
+async fn finish(data_dir: &Path, index: u64, output: Output) -> Result<(), Failure> {
+    let notice = format!(
+        "Waiting {} s for the lost leases to expire. Do not start the coordinator yet …",
+        backup::PAUSE.as_secs()
+    );
+    write_line(&mut io::stderr(), &notice)?;
+    tokio::time::sleep(backup::PAUSE).await;
     let text = format!(
         "{} continues from log entry {index}.\n{AFTERWARDS}",
         data_dir.display()

@@ -25,7 +25,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(200);
 pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Result<(), Failure> {
     let update = "Update the members setting on all members.";
     match what {
-        Cluster::Recover(given) => backup::recover(&given, output),
+        Cluster::Recover(given) => backup::recover(&given, output).await,
         Cluster::Status => {
             let mut at = Coordinator::connect(target).await?;
             let answer = at.cluster.list_members(Empty {}).await;

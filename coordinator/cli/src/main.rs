@@ -121,7 +121,7 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Schema(what) => schema::run(&what, &cli.coordinator, output).await,
             Verb::Cluster(what) => cluster::run(what, &cli.coordinator, output).await,
             Verb::Backup { file } => backup::take(&file, &cli.coordinator, output).await,
-            Verb::Restore(given) => backup::restore(&given, output),
+            Verb::Restore(given) => backup::restore(&given, output).await,
             Verb::Tls(Tls::Create(given)) => access::create_certificates(&given, output),
             Verb::Token(Token::Create(given)) => access::create_token(&given, output),
             Verb::Completions { shell } => manual::completions(shell, output),

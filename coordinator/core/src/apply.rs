@@ -39,7 +39,7 @@ impl State {
             wall: entry.wall,
             observer,
         };
-        match entry.command {
+        let reply = match entry.command {
             Command::TakeOffice(c) => cx.take_office(&c, entry.index),
             Command::RaiseLevel(level) => cx.raise_level(level),
             Command::LeaseWorker(c) => cx.lease_worker(&c),
@@ -83,7 +83,11 @@ impl State {
             Command::ExpectRelay(database) => cx.expect_relay(database),
             Command::LimitBranches(most) => cx.limit_branches(most),
             Command::StopKeyed(c) => cx.stop_keyed(c),
+        };
+        if self.ranges_follow_the_clock() {
+            self.last_wall = Some(entry.wall);
         }
+        reply
     }
 }
 

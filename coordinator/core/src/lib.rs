@@ -31,6 +31,7 @@ mod id;
 mod keyed;
 pub mod limits;
 mod lock_mode;
+mod loss;
 mod mode;
 mod named_lock;
 mod once;

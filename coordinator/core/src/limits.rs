@@ -146,6 +146,16 @@ pub const PRE_COMMIT_WAIT_MS: u64 = 3_000;
 pub const LEASE_TTL_MS: u32 = 15_000;
 /// How far ahead of the clock a lease allows the time part of an XID to be, in milliseconds.
 pub const LEASE_RANGE_MS: u64 = 60_000;
+/// Shortest range of a lease, in milliseconds: enough for one lease period without a renewal.
+pub const MIN_LEASE_RANGE_MS: u64 = LEASE_TTL_MS as u64;
+/// How long a restore or a recovery waits, in milliseconds. Meanwhile, the lost leases expire in
+/// their holders, and the clock makes room for new ranges above theirs.
+pub const PAUSE_AFTER_LOSS_MS: u64 = MIN_LEASE_RANGE_MS;
+/// How many worker ids a restore retires beyond the known ones, if the backup is of level 7 or
+/// before. The lost entries may have leased them to additional processes.
+pub const RETIRED_UNKNOWN_WORKERS: u16 = 1_024;
+/// Maximum number of retired worker ids. It leaves half of all ids for new leases.
+pub const MAX_RETIRED_WORKERS: u16 = 4_096;
 /// Grace period after a leader change during which nothing expires, in milliseconds. It gives
 /// clients time to reconnect.
 pub const GRACE_MS: u64 = 5_000;

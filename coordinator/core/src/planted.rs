@@ -112,11 +112,13 @@ pub enum Bug {
     SequenceStartsAnew,
     /// Requests keep their local locks while they wait for the shared row locks of a rollback.
     UndoIgnoresSharedLocks,
+    /// A new lease gets the lowest free worker id, even if its last range is not over.
+    WorkerReusedAtOnce,
 }
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 50] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -166,6 +168,7 @@ impl Bug {
         Self::KeyFreedBeforeUndo,
         Self::SequenceStartsAnew,
         Self::UndoIgnoresSharedLocks,
+        Self::WorkerReusedAtOnce,
     ];
 
     /// Returns the bug's display name.
@@ -221,6 +224,7 @@ impl Bug {
             Self::KeyFreedBeforeUndo => "key-freed-before-undo",
             Self::SequenceStartsAnew => "sequence-starts-anew",
             Self::UndoIgnoresSharedLocks => "undo-ignores-shared-locks",
+            Self::WorkerReusedAtOnce => "worker-reused-at-once",
         }
     }
 }

@@ -135,7 +135,7 @@ pub enum Rejection {
     Malformed(&'static str),
     /// The worker's lease is unknown, has ended or belongs to another process. Acquire a new one.
     LeaseEnded,
-    /// All worker ids are leased. Retry after a lease ends.
+    /// All worker ids are leased, or were until a few seconds ago. Retry later.
     NoWorkerLeft,
     /// The XID is outside its worker's leased range, or not above its earlier ones.
     OutsideLease,

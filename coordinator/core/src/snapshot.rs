@@ -24,7 +24,7 @@ use crate::planted::{self, Bug};
 use crate::{
     codec::{DecodeError, Reader, Writer, get_worker, get_xid, put_xid},
     deadline::Timer,
-    id::{Epoch, Resource, Timestamp},
+    id::{Epoch, Resource, Timestamp, WallTime},
     mode::Mode,
     retention::{Retention, get_retention, put_retention},
     state::State,
@@ -37,8 +37,9 @@ use crate::{
 /// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
 /// 7 timelines and traces, 8 the keys of transactions, 9 named locks, claimed keys and sequences,
 /// 10 the level and the applications of branches, 11 the settings and outages of subscriptions,
-/// the databases that need a relay, and the limit of branches.
-const SNAPSHOT_VERSION: u8 = 11;
+/// the databases that need a relay, and the limit of branches, 12 the wall time and what a restore
+/// has skipped.
+const SNAPSHOT_VERSION: u8 = 12;
 /// The first that had it.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -56,6 +57,7 @@ const WITH_APPLICATIONS: u8 = 10;
 const WITH_DELIVERY_SETTINGS: u8 = 11;
 const WITH_RELAYS: u8 = 11;
 const WITH_BRANCH_LIMIT: u8 = 11;
+const WITH_SKIPPED_XIDS: u8 = 12;
 /// Still read.
 const FIRST_VERSION: u8 = 1;
 
@@ -83,6 +85,9 @@ impl State {
         put_retention(&mut w, self.retention);
         w.varint(self.level.into());
         w.option(self.max_branches, |w, most| w.varint(most.into()));
+        w.option(self.last_wall, |w, wall| w.varint(wall.0));
+        w.varint(self.floor_ms);
+        w.varint(self.retired_workers.into());
         w.list(&self.workers, |w, (id, worker)| {
             w.varint(id.0.into());
             put_worker_record(w, worker);
@@ -146,6 +151,11 @@ impl State {
             },
             ..Self::default()
         };
+        if version >= WITH_SKIPPED_XIDS {
+            state.last_wall = r.option(|r| r.varint().map(WallTime))?;
+            state.floor_ms = r.varint()?;
+            state.retired_workers = get_worker(&mut r)?.0;
+        }
         state.workers = r
             .list(|r| Ok((get_worker(r)?, get_worker_record(r)?)))?
             .into_iter()

@@ -11,7 +11,7 @@ use core::ops::Bound;
 use crate::{
     command::Command,
     deadline::Deadlines,
-    id::{DatabaseId, Epoch, LockKey, ProcessId, Resource, Timestamp, WorkerId, Xid},
+    id::{DatabaseId, Epoch, LockKey, ProcessId, Resource, Timestamp, WallTime, WorkerId, Xid},
     lock_mode::LockMode,
     mode::Mode,
     reply::Whereabouts,
@@ -29,6 +29,8 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub(crate) now: Timestamp,
+    /// The wall time of the last entry or restore. Entries of level 7 and before do not set it.
+    pub(crate) last_wall: Option<WallTime>,
     pub(crate) epoch: Epoch,
     /// Whose rules apply; 0 in logs of level 5 and before.
     pub(crate) level: u32,
@@ -40,8 +42,12 @@ pub struct State {
     pub(crate) workers: BTreeMap<WorkerId, Worker>,
     /// The worker ids under lease, by their holders.
     pub(crate) leased: BTreeMap<ProcessId, WorkerId>,
-    /// Known worker ids that are not under lease. Ids are made without gaps.
+    /// Known worker ids that are not under lease.
     pub(crate) free_workers: BTreeSet<WorkerId>,
+    /// No new range starts below this time part, because lost entries may have leased it.
+    pub(crate) floor_ms: u64,
+    /// The worker ids below this number are not leased again, for the same reason.
+    pub(crate) retired_workers: u16,
     pub(crate) databases: BTreeMap<Resource, DatabaseId>,
     /// Those of the databases that send messages.
     pub(crate) relayed: BTreeSet<Resource>,
@@ -54,7 +60,7 @@ pub struct State {
     pub(crate) nested: BTreeMap<Xid, BTreeSet<Xid>>,
     /// Named locks, and the transactions under them that have not ended.
     pub(crate) under_locks: BTreeMap<Xid, BTreeSet<Xid>>,
-    /// Of the named lock that was granted last.
+    /// No fencing token so far is higher.
     pub(crate) last_token: u64,
     /// The transactions that have claimed keys.
     pub(crate) once_keys: BTreeMap<Arc<str>, Xid>,

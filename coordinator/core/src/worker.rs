@@ -2,10 +2,7 @@
 
 use alloc::{collections::BTreeSet, sync::Arc};
 
-use crate::{
-    id::{ProcessId, Timestamp, WallTime, WorkerId, Xid},
-    limits::LEASE_RANGE_MS,
-};
+use crate::id::{ProcessId, Timestamp, WallTime, WorkerId, Xid};
 
 /// The latest time part for which a clock is believed: a clock that shows the year 2060 is wrong,
 /// and whoever follows it uses up the XIDs.
@@ -26,15 +23,14 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Begins a range for a new holder: never below what an earlier one could have used, whatever
-    /// the clocks say.
-    pub(crate) fn begin_range(&mut self, wall: WallTime) {
-        self.floor_ms = self.ceiling_ms.max(wall.since_xid_epoch()).max(1);
-        self.ceiling_ms = self.floor_ms + LEASE_RANGE_MS;
+    /// The first time part that no holder could have used. The floor is above the ceiling only
+    /// after a restore.
+    pub(crate) fn unused_from_ms(&self) -> u64 {
+        self.ceiling_ms.max(self.floor_ms)
     }
 
     /// Makes the next XID of a worker id that no client holds: above all that it ever had. It
-    /// follows the clock, so that a state out of an older backup does not repeat one either.
+    /// follows the clock, so that a restore can skip the lost ones.
     /// `None`: there is no higher one.
     pub(crate) fn make_xid(&mut self, id: WorkerId, wall: WallTime) -> Option<Xid> {
         let clock = wall.since_xid_epoch().min(LATEST_BELIEVED_MS);
@@ -53,14 +49,6 @@ impl crate::State {
     #[must_use]
     pub fn has_lease(&self, process: ProcessId) -> bool {
         self.leased.contains_key(&process)
-    }
-
-    /// After log entries were lost, makes new leases start above any that could have been renewed
-    /// up to `wall`.
-    pub fn skip_lost_xids(&mut self, wall: WallTime) {
-        for worker in self.workers.values_mut() {
-            worker.ceiling_ms = worker.ceiling_ms.max(wall.since_xid_epoch()) + LEASE_RANGE_MS;
-        }
     }
 }
 

@@ -1,13 +1,18 @@
 //! Restores or recovers a data directory after a loss. No daemon may be using the directory, and
 //! all functions block.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use accede_core::limits::PAUSE_AFTER_LOSS_MS;
 pub use accede_log::backup::Backup;
 
 use crate::{Error, ServerConfig, clock, pipeline::machine::Machine};
 
-/// Restores a backup into an empty data directory.
+/// How long to wait between [`restore`] or [`recover`] and the start of the daemon. An earlier start
+/// may lease ranges of XIDs that overlap with those after a further restore.
+pub const PAUSE: Duration = Duration::from_millis(PAUSE_AFTER_LOSS_MS);
+
+/// Restores a backup into an empty data directory. Wait for [`PAUSE`] afterward.
 ///
 /// # Errors
 /// The directory is not empty, or cannot be written.
@@ -21,7 +26,7 @@ pub fn restore(config: &ServerConfig, backup: &Backup) -> Result<(), Error> {
 }
 
 /// Converts a member's data directory so that it can run without the other members. Returns the
-/// index of its last log entry.
+/// index of its last log entry. Wait for [`PAUSE`] afterward.
 ///
 /// # Errors
 /// The directory is in use, contains no log, or cannot be written.

@@ -44,7 +44,8 @@ Example:
 #[command(after_help = "\
 Decisions that had not reached this member are lost. Make sure that the others cannot come back with
 their data: they would act as a second coordinator for the same databases. On a single node, this
-command accepts the loss of a damaged last write.
+command accepts the loss of a damaged last write. It ends with a pause of 15 s, in which lost leases
+expire.
 
 Example:
   accede cluster recover --config /etc/accede.toml --by on-call --reason 'two disks are lost'")]
@@ -63,7 +64,7 @@ pub(crate) struct Recover {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The data directory must be empty or absent. In a cluster, restore one member only, and start the
-others with empty directories.
+others with empty directories. The command ends with a pause of 15 s, in which lost leases expire.
 
 Examples:
   accede restore /backups/accede.snap --config /etc/accede.toml

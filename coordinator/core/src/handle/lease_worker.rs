@@ -2,15 +2,13 @@
 
 use alloc::sync::Arc;
 
-use super::size;
-#[cfg(feature = "planted-bugs")]
-use crate::planted::{self, Bug};
+use super::{free_worker::Purpose, size};
 use crate::{
     command::LeaseWorker,
     deadline::Timer,
     handle::Context,
     id::{ProcessId, WorkerId},
-    limits::{LEASE_RANGE_MS, LEASE_TTL_MS},
+    limits::{LEASE_TTL_MS, MIN_LEASE_RANGE_MS},
     reply::{Lease, Rejection, Reply},
     worker::{Holder, Worker},
 };
@@ -35,32 +33,24 @@ impl Context<'_> {
             // It believes in a lease that has ended: its ids must not be taken up again.
             (_, Some(_)) => Err(Rejection::LeaseEnded),
             (None, None) => {
-                let id = self.take_free_worker()?;
+                let id = self.take_free_worker(Purpose::Xids)?;
                 Ok(self.grant_lease(id, command.process, &command.name))
             }
         }
     }
 
-    /// The range of a worker id that was held of late begins in the future. Ids that sort by their time
-    /// get another one, as long as there is one.
     pub(crate) fn lease_for_ids(&mut self, process: ProcessId) -> Reply {
         if let Some(&worker) = self.state.leased.get(&process) {
             return Reply::Leased(self.renew(worker));
         }
-        let (state, wall) = (&*self.state, self.wall.since_xid_epoch());
-        let mut free = state.free_workers.iter().copied();
-        let rested = free.find(|id| state.workers[id].ceiling_ms <= wall);
-        let Some(id) = rested
-            .or_else(|| self.unused_worker())
-            .or_else(|| state.free_workers.first().copied())
-        else {
-            return Reply::Refused(Rejection::NoWorkerLeft);
-        };
-        self.state.free_workers.remove(&id);
-        Reply::Leased(self.grant_lease(id, process, "ids"))
+        match self.take_free_worker(Purpose::Ids) {
+            Ok(id) => Reply::Leased(self.grant_lease(id, process, "ids")),
+            Err(rejection) => Reply::Refused(rejection),
+        }
     }
 
     fn renew(&mut self, id: WorkerId) -> Lease {
+        let reach_ms = self.reach_ms();
         let until = self.state.now.plus(u64::from(LEASE_TTL_MS));
         let worker = self
             .state
@@ -71,20 +61,17 @@ impl Context<'_> {
         self.state.deadlines.disarm(holder.until, Timer::Lease(id));
         let until_before = core::mem::replace(&mut holder.until, until);
         self.state.deadlines.arm(until, Timer::Lease(id));
-        let reach = self.wall.since_xid_epoch() + LEASE_RANGE_MS;
         // Where the wall clock was set back, the range still grows as fast as time passes.
-        worker.ceiling_ms = reach.max(worker.ceiling_ms + until.since(until_before));
+        let grown_ms = worker.ceiling_ms + until.since(until_before);
+        // After a restore, the range is empty.
+        let least_ms = worker.floor_ms + MIN_LEASE_RANGE_MS;
+        worker.ceiling_ms = reach_ms.max(grown_ms).max(least_ms);
         lease(id, worker)
     }
 
     fn grant_lease(&mut self, id: WorkerId, process: ProcessId, name: &str) -> Lease {
         let until = self.state.now.plus(u64::from(LEASE_TTL_MS));
         let worker = self.state.workers.entry(id).or_default();
-        #[cfg(feature = "planted-bugs")]
-        if planted::is(Bug::LeaseFollowsTheClock) {
-            worker.ceiling_ms = 0;
-        }
-        worker.begin_range(self.wall);
         worker.lease = Some(Holder {
             process,
             name: Arc::from(name),
@@ -94,18 +81,6 @@ impl Context<'_> {
         self.state.deadlines.arm(until, Timer::Lease(id));
         self.state.leased.insert(process, id);
         lease
-    }
-
-    /// A worker id that nobody holds.
-    pub(super) fn take_free_worker(&mut self) -> Result<WorkerId, Rejection> {
-        let free = self.state.free_workers.pop_first();
-        free.or_else(|| self.unused_worker())
-            .ok_or(Rejection::NoWorkerLeft)
-    }
-
-    fn unused_worker(&self) -> Option<WorkerId> {
-        let next = u16::try_from(self.state.workers.len()).map(WorkerId).ok();
-        next.filter(|id| *id <= WorkerId::MAX)
     }
 }
 

@@ -41,6 +41,7 @@ mod withdraw_branch;
 // What several verbs share.
 mod decide;
 mod deliver;
+mod free_worker;
 mod known;
 mod make_way;
 mod note;

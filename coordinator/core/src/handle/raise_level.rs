@@ -24,6 +24,11 @@ impl State {
         self.level >= 7
     }
 
+    /// Whether new leases stay within a range of the clock, and the state records the wall time.
+    pub(crate) fn ranges_follow_the_clock(&self) -> bool {
+        self.level >= 8
+    }
+
     /// Whether called branches of TCC and XA are finished one at a time.
     pub(crate) fn calls_in_turn(&self) -> bool {
         self.level >= 6

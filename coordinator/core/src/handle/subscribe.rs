@@ -2,7 +2,7 @@
 
 use alloc::sync::Arc;
 
-use super::size;
+use super::{free_worker::Purpose, size};
 use crate::{
     command::{NameAction, Subscribe, SubscribeUrl},
     handle::Context,
@@ -93,9 +93,7 @@ impl Context<'_> {
         if self.state.subscriptions.worker.is_some() {
             return Ok(());
         }
-        let id = self.take_free_worker()?;
-        let wall = self.wall;
-        self.state.workers.entry(id).or_default().begin_range(wall);
+        let id = self.take_free_worker(Purpose::Xids)?;
         self.state.subscriptions.worker = Some(id);
         Ok(())
     }

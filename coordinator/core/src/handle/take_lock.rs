@@ -121,7 +121,7 @@ impl Context<'_> {
 
     /// The branch of a lock has got the name.
     pub(super) fn lock_is_granted(&mut self, xid: Xid, id: BranchId) {
-        // By the clock, so that a state out of an older backup does not repeat a token.
+        // By the clock, so that a restore can skip the lost tokens.
         let by_clock = self.wall.since_xid_epoch().min(LATEST_BELIEVED_MS) * TOKENS_PER_MILLISECOND;
         let token = by_clock.max(self.state.last_token.saturating_add(1));
         #[cfg(feature = "planted-bugs")]

@@ -384,6 +384,7 @@ fn where_clients_have_all_worker_ids_a_subscription_waits_for_one_to_end() {
     }));
     w.roll_back(last);
     w.apply(Command::EndLease(EndLease { process, worker }));
+    w.pass(limits::MIN_LEASE_RANGE_MS);
     assert_eq!(w.subscribe(SHOP, "ship"), Reply::Ok);
     let first = w.send(None);
     assert_eq!(first.worker(), worker);

@@ -9,6 +9,7 @@ mod half_messages;
 mod ids;
 pub(crate) mod keyed;
 mod locks;
+mod loss;
 mod many_branches;
 mod messages;
 mod modes;

@@ -291,17 +291,29 @@ fn a_snapshot_of_version_10_is_read() {
 
 #[test]
 fn a_snapshot_of_version_11_is_read() {
-    let mut w = super::messages::shop();
+    let mut w = World::at_level_5();
+    w.apply(Command::RaiseLevel(7));
+    assert_eq!(w.subscribe(messages::SHOP, "stock.reserve"), Reply::Ok);
     w.configure(4, 1_000, 3);
     w.apply(Command::ExpectRelay("a".into()));
     let failing = w.send(None);
     w.fail(failing);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v11.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v11.bin");
+    assert_eq!(old[0], 11);
+    assert_eq!(State::from_snapshot(old), Ok(w.state));
+}
+
+#[test]
+fn a_snapshot_of_version_12_is_read() {
+    let mut w = as_in_version_6();
+    let wall = WallTime(WallTime::XID_EPOCH.0 + 100_000);
+    w.state.skip_lost_xids(wall);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v12.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 11);
+    assert_eq!(old[0], 12);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

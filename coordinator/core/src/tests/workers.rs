@@ -17,6 +17,70 @@ fn granted(reply: Reply) -> Lease {
     }
 }
 
+fn end(w: &mut World, process: u64, worker: WorkerId) {
+    let process = ProcessId(process);
+    let reply = w.apply(Command::EndLease(EndLease { process, worker }));
+    assert_eq!(reply, Reply::Ok);
+}
+
+fn take_all_unused(w: &mut World) {
+    for worker in w.state.workers.len() as u64..=u64::from(WorkerId::MAX.0) {
+        granted(w.apply_unchecked(Command::LeaseForIds(ProcessId(1_000 + worker))));
+    }
+}
+
+#[test]
+fn entries_of_level_7_reuse_the_lowest_id_at_once() {
+    let mut w = World::at_level_5();
+    w.apply(Command::RaiseLevel(7));
+    let first = granted(lease(&mut w, 10, None));
+    end(&mut w, 10, first.worker);
+    let next = granted(lease(&mut w, 11, None));
+    assert_eq!(
+        (next.worker, next.floor_ms, next.ceiling_ms),
+        (
+            first.worker,
+            first.ceiling_ms,
+            first.ceiling_ms + limits::LEASE_RANGE_MS
+        )
+    );
+}
+
+#[test]
+fn the_last_free_id_is_leased_once_a_range_fits_within_reach() {
+    let mut w = World::new();
+    let first = granted(lease(&mut w, 10, None));
+    end(&mut w, 10, first.worker);
+    take_all_unused(&mut w);
+    let refused = lease(&mut w, 11, None);
+    assert_eq!(refused, Reply::Refused(Rejection::NoWorkerLeft));
+    w.pass(limits::MIN_LEASE_RANGE_MS);
+    let next = granted(lease(&mut w, 11, None));
+    assert_eq!(
+        (next.worker, next.floor_ms, next.ceiling_ms),
+        (
+            first.worker,
+            first.ceiling_ms,
+            w.at + limits::LEASE_RANGE_MS
+        )
+    );
+}
+
+#[test]
+fn a_spoilt_id_is_taken_from_its_holder_and_never_leased_again() {
+    let mut w = World::new();
+    w.pass(1 << 41);
+    let spoilt = granted(lease(&mut w, 10, None));
+    w.clock_set_back = 1 << 41;
+    let commands = w.state.set_spoilt_workers_aside();
+    let (process, worker) = (ProcessId(10), spoilt.worker);
+    assert_eq!(commands, [Command::EndLease(EndLease { process, worker })]);
+    end(&mut w, 10, worker);
+    take_all_unused(&mut w);
+    let refused = lease(&mut w, 11, None);
+    assert_eq!(refused, Reply::Refused(Rejection::NoWorkerLeft));
+}
+
 #[test]
 fn ids_and_ranges_are_disjoint() {
     let mut w = World::new();
@@ -34,7 +98,10 @@ fn ids_and_ranges_are_disjoint() {
     });
     assert_eq!(w.apply(end.clone()), Reply::Ok);
     assert_eq!(w.apply(end), Reply::Refused(Rejection::LeaseEnded));
-    let next = granted(lease(&mut w, 12, None));
+    let other = granted(lease(&mut w, 12, None));
+    assert_ne!(other.worker, first.worker, "its range is not over");
+    w.pass(limits::LEASE_RANGE_MS);
+    let next = granted(lease(&mut w, 13, None));
     assert_eq!(next.worker, first.worker);
     assert!(
         next.floor_ms >= first.ceiling_ms,
@@ -69,11 +136,8 @@ fn a_clock_that_is_set_back_neither_repeats_ids_nor_runs_out_of_them() {
     w.pass(10_000);
     let renewed = granted(lease(&mut w, 10, Some(first.worker)));
     assert_eq!(renewed.ceiling_ms, first.ceiling_ms + 10_000);
-    let end = Command::EndLease(EndLease {
-        process: ProcessId(10),
-        worker: first.worker,
-    });
-    w.apply(end);
+    end(&mut w, 10, first.worker);
+    take_all_unused(&mut w);
     let next = granted(lease(&mut w, 11, None));
     assert_eq!(next.worker, first.worker);
     assert_eq!(next.floor_ms, renewed.ceiling_ms);

@@ -146,8 +146,8 @@ impl OwnWorker {
         Ok(())
     }
 
-    /// Renews the lease whenever this daemon leads: its end would roll back what is open. The same
-    /// goes for the leases that keep spoilt worker ids from clients.
+    /// Renews the lease whenever this daemon leads: its end would roll back what is open. Also
+    /// ends the leases on spoilt worker ids.
     async fn keep_alive(self: Arc<Self>) {
         let mut office = self.hub.office_changes();
         loop {

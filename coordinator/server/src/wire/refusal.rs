@@ -120,7 +120,9 @@ pub(crate) fn of_rejection(
         ),
         Rejection::NoWorkerLeft => (
             Code::LimitReached,
-            "all worker ids are leased; retry after a client process has stopped".to_owned(),
+            "all worker ids are leased or were just released; retry after a client process has \
+             stopped, or start fewer processes per second"
+                .to_owned(),
         ),
         Rejection::OutsideLease => (
             Code::Invalid,

@@ -28,6 +28,7 @@ mod once_only;
 mod one_decision;
 mod one_holder;
 mod promises_kept;
+mod ranges_follow_the_clock;
 mod reads_committed;
 mod reads_repeat;
 mod replicas_agree;
@@ -83,6 +84,7 @@ pub(crate) fn all(databases: &[Database]) -> Vec<Box<dyn Invariant>> {
         Box::new(saga_order::SagaOrder::default()),
         Box::new(same_answer::SameAnswer::default()),
         Box::new(unique_xids::UniqueXids::default()),
+        Box::new(ranges_follow_the_clock::RangesFollowTheClock::default()),
         Box::new(deadlines_hold::DeadlinesHold),
         Box::new(messages_accounted::MessagesAccounted),
         Box::new(messages_in_order::MessagesInOrder),

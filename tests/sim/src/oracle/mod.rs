@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use accede_core::{
     BranchId, Command, Decision, Effect, Effects, Entry, Reply, Resource, State, Transaction,
-    Waiter, Xid,
+    Waiter, WallTime, Xid,
     alone::{Knows, Phase},
     codec,
 };
@@ -42,6 +42,7 @@ pub(crate) struct Step<'a> {
     pub(crate) command: &'a Command,
     pub(crate) reply: &'a Reply,
     pub(crate) effects: &'a [Effect],
+    pub(crate) wall: WallTime,
     /// The transaction that it names, as it was before.
     pub(crate) before: Option<&'a Transaction>,
 }
@@ -255,6 +256,7 @@ impl Oracle {
                 command: &command,
                 reply: &reply,
                 effects: &effects,
+                wall,
                 before: before.as_ref(),
             };
             self.applied(now, &step);

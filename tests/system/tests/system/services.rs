@@ -6,6 +6,7 @@ mod json;
 mod lock_run;
 mod locks;
 mod registry;
+mod restore;
 
 use std::time::Duration;
 

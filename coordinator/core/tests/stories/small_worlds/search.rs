@@ -124,6 +124,7 @@ fn look(world: &mut World, stage: &Stage, bytes: &[u8]) -> Told<()> {
 fn nothing_comes_of_repeats(world: &World, bytes: &[u8]) -> Told<()> {
     let mut state = world.state.clone();
     let mut effects = Effects::new();
+    let (last, _) = world.log.last().expect("a world begins with entries");
     for (entry, answer) in &world.log {
         if entry.command.xid().is_none() {
             continue;
@@ -133,7 +134,7 @@ fn nothing_comes_of_repeats(world: &World, bytes: &[u8]) -> Told<()> {
             continue;
         }
         let mut repeat = Entry::clone(entry);
-        (repeat.index, repeat.at) = (state.epoch().0, state.now());
+        (repeat.index, repeat.at, repeat.wall) = (state.epoch().0, state.now(), last.wall);
         let reply = state.apply(repeat, &mut effects);
         let withdrawn = reply == Reply::Refused(Rejection::Withdrawn);
         // Whoever asks again for a saga's end hears how far it is now.

@@ -48,7 +48,7 @@ impl Driver {
         commands.push(accede_core::Command::LimitBranches(
             self.hub.config.max_branches,
         ));
-        // In the same entry, so that no client gets such an id first.
+        // In the same entry, so that no client renews such a lease first.
         commands.extend(self.hub.state.read().set_spoilt_workers_aside());
         self.propose(&commands, Vec::new(), Vec::new(), Kind::TakeOffice)
             .await;

@@ -176,11 +176,11 @@ async fn worker_ids_that_are_spoilt_are_not_handed_out() -> Result<()> {
                 .workers,
         )
     };
-    // Two that are set aside, and the daemon's own.
+    // Only the daemon's own remains.
     eventually("other leases end", SOON, async || {
-        workers().await.filter(|count| *count <= 3)
+        workers().await.filter(|count| *count <= 1)
     })
     .await?;
-    ensure!(workers().await == Some(3));
+    ensure!(workers().await == Some(1));
     use_ids(&daemon).await.map(drop)
 }

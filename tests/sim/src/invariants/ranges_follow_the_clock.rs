@@ -1,0 +1,39 @@
+//! A new holder's range ends at most one range ahead of the clock, so that a restore can skip it.
+//! No run has so many processes that it runs out of unused worker ids.
+
+use std::collections::BTreeMap;
+
+use accede_core::{Reply, WorkerId, limits::LEASE_RANGE_MS};
+
+use super::Invariant;
+use crate::oracle::{Facts, News};
+
+#[derive(Default)]
+pub(super) struct RangesFollowTheClock {
+    /// A renewal keeps its floor.
+    floors: BTreeMap<WorkerId, u64>,
+}
+
+impl Invariant for RangesFollowTheClock {
+    fn name(&self) -> &'static str {
+        "ranges_follow_the_clock"
+    }
+
+    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
+        let News::Applied(step) = news else {
+            return Ok(());
+        };
+        let Reply::Leased(lease) = step.reply else {
+            return Ok(());
+        };
+        let is_new = self.floors.insert(lease.worker, lease.floor_ms) != Some(lease.floor_ms);
+        let clock_ms = step.wall.since_xid_epoch();
+        if is_new && lease.ceiling_ms > clock_ms + LEASE_RANGE_MS {
+            return Err(format!(
+                "worker {}: its new range reaches {}, but the clock shows {clock_ms}",
+                lease.worker.0, lease.ceiling_ms
+            ));
+        }
+        Ok(())
+    }
+}
