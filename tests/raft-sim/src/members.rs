@@ -1,10 +1,14 @@
 //! Tests bootstrapping a cluster, adding, replacing and upgrading members, and recovering from a
 //! loss.
 
+use std::time::Duration;
+
 use accede_log::{
     ClusterId, Log,
     backup::{self, Backup},
+    cluster::Role,
 };
+use tokio::time::{sleep, timeout};
 
 use crate::{
     list::List,
@@ -43,6 +47,29 @@ async fn nothing_is_founded_until_all_answer_with_the_same_list() {
     world.listed = THREE.to_vec();
     world.start("c");
     world.until_whole().await;
+}
+
+/// While the voters change, the founder alone is the old quorum, and nothing works without it.
+#[tokio::test(start_paused = true)]
+async fn a_new_cluster_survives_its_founder_as_soon_as_it_shows_three_voters() {
+    for seen_by in THREE {
+        let mut world = World::new(THREE);
+        world.start_all();
+        let voters = || {
+            let all = world.member(seen_by).status().into_iter();
+            all.filter(|one| matches!(one.role, Role::Leader | Role::Follower))
+                .count()
+        };
+        let grown = async {
+            while voters() < 3 {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(Duration::from_secs(20), grown).await.unwrap();
+        world.crash("a").await;
+        let has_leader = |world: &World| world.leader().is_some();
+        world.until("a survivor leads", 20, has_leader).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ pub enum Role {
     Leader,
     /// Replicates the log and votes.
     Follower,
-    /// Replicates the log but does not vote yet.
+    /// Replicates the log but does not vote yet, or is gaining or losing its vote.
     Learner,
     /// Listed in the settings but not part of the cluster.
     Outside,
@@ -130,8 +130,7 @@ impl Member {
     #[must_use]
     pub fn lacks_vote(&self) -> Option<&'static str> {
         let (view, own) = (self.view(), self.hello());
-        let mut sets = view.voters.iter().chain(&view.decided_voters);
-        if view.decided_voters.is_empty() || !sets.all(|set| set.contains(&view.node)) {
+        if !view.has_committed_vote(view.node) {
             Some("it is not a voter yet")
         } else if own.disk_hangs {
             Some(HANGS)
@@ -211,7 +210,7 @@ fn role(view: &View, node: Option<u64>, leader: Option<u64>) -> Role {
     match node {
         None => Role::Outside,
         Some(_) if node == leader => Role::Leader,
-        Some(id) if view.votes(id) => Role::Follower,
+        Some(id) if view.has_committed_vote(id) => Role::Follower,
         Some(_) => Role::Learner,
     }
 }

@@ -79,6 +79,13 @@ impl View {
         self.voters.iter().any(|set| set.contains(&node))
     }
 
+    /// Whether a node votes in every set of voters that may still be in effect. Until a change is
+    /// committed, an election also needs a quorum of the old set, so a new voter adds no safety.
+    pub(crate) fn has_committed_vote(&self, node: u64) -> bool {
+        let mut sets = self.voters.iter().chain(&self.decided_voters);
+        !self.decided_voters.is_empty() && sets.all(|set| set.contains(&node))
+    }
+
     /// Whether this node is the only voter.
     pub(crate) fn is_alone(&self) -> bool {
         self.votes(self.node) && self.voters.iter().flatten().all(|id| *id == self.node)

@@ -2,7 +2,7 @@
 
 use std::{fs, net::SocketAddr, process::Command, time::Duration};
 
-use accede_tests::daemon::binary;
+use accede_tests::{daemon::binary, eventually};
 use anyhow::{Result, ensure};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -12,7 +12,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::world::World;
+use crate::world::{SOON, World};
 
 /// Starts a cluster whose disks obey [`set_fsync`]. Returns the leader.
 async fn on_slow_disks(world: &mut World) -> Result<u8> {
@@ -71,21 +71,44 @@ async fn fsyncs_of_800_ms_still_elect_a_leader() -> Result<()> {
     serves(&world, survivor).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn failed_elections_are_logged_and_get_more_time() -> Result<()> {
+/// Kills the leader while the survivors' disks hang, after it has logged so many `writes` that only
+/// the second survivor could store.
+async fn fail_elections(writes: u32) -> Result<()> {
     let mut world = World::new()?;
     world.more_settings = "election_timeout = '1s'\n".to_owned();
     let leader = on_slow_disks(&mut world).await?;
     let survivors = [(leader + 1) % 3, (leader + 2) % 3];
-    for member in survivors {
-        set_fsync(&world, member, u32::MAX)?;
+    set_fsync(&world, survivors[0], u32::MAX)?;
+    let begin = format!("tx begin --json --coordinator {}", world.url(leader));
+    for _ in 0..writes {
+        world.until_says(&begin, "\"xid\"").await?;
     }
+    set_fsync(&world, survivors[1], u32::MAX)?;
     world.kill(leader);
-    world.until_logged(survivors[0], "failed=2 wait=8s").await?;
+    // A survivor with the shorter log does not stand, and sees no new term while the other's disk
+    // hangs. Even without writes, the leader's last entry may have reached only one of them.
+    let has_logged = |member: &u8| world.log(*member).contains("failed=2 wait=8s");
+    eventually("a second election fails", SOON, async || {
+        survivors.iter().any(has_logged).then_some(())
+    })
+    .await?;
     for member in survivors {
         set_fsync(&world, member, 0)?;
     }
-    world.until_ready(survivors[0]).await
+    for member in survivors {
+        world.until_ready(member).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_elections_are_logged_and_get_more_time() -> Result<()> {
+    fail_elections(0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_elections_are_logged_while_one_survivor_lags() -> Result<()> {
+    fail_elections(12).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
