@@ -88,6 +88,8 @@ pub(super) struct Trigger {
     pub(super) name: String,
     /// The table or view, in small letters.
     pub(super) table: String,
+    /// A hash of its definition.
+    pub(super) fingerprint: u64,
     /// It runs before the row changes.
     pub(super) before: bool,
     /// Its statements may remove rows that are in the way of others.

@@ -8,7 +8,7 @@ use sqlx::{Row as _, SqliteConnection};
 use super::{
     capture::{DELETED, INSERTED, LOG, MET, UPDATED},
     catalog::{Catalog, SCHEMA, TableInfo},
-    rows,
+    identity, rows,
 };
 use crate::{
     at::{
@@ -272,7 +272,7 @@ fn undo_table(table: &Arc<TableInfo>, rows: Vec<UndoRow>, allowed: &Allowed) -> 
     let column = |(position, column): (usize, &super::catalog::Column)| UndoColumn {
         name: Arc::clone(&column.name),
         type_oid: value::TYPE,
-        text_type: None,
+        text_type: (position == 0).then(|| identity::of(table)),
         generated: column.generated,
         merges: !is_key(position) && allowed.merges(table, &column.name),
     };

@@ -13,6 +13,7 @@ mod catalog;
 mod changes;
 mod connection;
 mod dialect;
+mod identity;
 mod missed;
 mod own_tables;
 pub(crate) mod phase_two;

@@ -20,7 +20,7 @@ use crate::{
         token::LexError,
     },
     limits,
-    store::tables::own_tables,
+    store::{sqlite::identity, tables::own_tables},
 };
 
 /// Names of the row number. A column of the same name hides it.
@@ -237,6 +237,7 @@ fn read_triggers(entries: &[Entry]) -> Vec<Trigger> {
         triggers.push(Trigger {
             name: entry.name.clone(),
             table: entry.table.to_ascii_lowercase(),
+            fingerprint: identity::fingerprint(entry.sql.as_deref().unwrap_or_default()),
             before: !after,
             replaces: unknown_or(&tokens, replaces),
             words: known.iter().filter_map(Token::name).collect(),
@@ -387,7 +388,12 @@ impl Described {
                 let collation = Collation::named(&row.collation);
                 match (column, collation) {
                     (Some(column), Some(collation)) => sources.push((column, collation)),
-                    (None, Some(_)) => {}
+                    // An expression.
+                    (None, Some(_)) if row.column.is_none() => {}
+                    (None, Some(_)) => {
+                        let part = format!("{name} has a column that the table lacks");
+                        obstacle = Some((part, "drop the index and create it again"));
+                    }
                     (_, None) => {
                         let part = format!("{name} uses the collation {}", row.collation);
                         let advice = "use BINARY, NOCASE or RTRIM for unique columns";

@@ -39,15 +39,24 @@ pub(super) async fn add(
 ) -> Result<(), sqlx::Error> {
     let keys = read(connection).await?;
     for key in keys.chunk_by(|a, b| a.child == b.child && a.id == b.id) {
-        let parent = tables
-            .iter_mut()
-            .find(|table| table.name.eq_ignore_ascii_case(&key[0].parent));
-        let Some(referenced) = parent.and_then(|parent| add_incoming(parent, key)) else {
+        let find = |name: &str| {
+            tables
+                .iter()
+                .position(|t| t.name.eq_ignore_ascii_case(name))
+        };
+        // Without the referenced table there is no row to protect, and no action to follow.
+        let (Some(parent), Some(child)) = (find(&key[0].parent), find(&key[0].child)) else {
             continue;
         };
-        let child = tables.iter_mut().find(|table| *table.name == *key[0].child);
-        if let Some(child) = child {
-            add_outgoing(child, key, referenced);
+        let referenced = add_incoming(&mut tables[parent], key);
+        let added = referenced.and_then(|found| add_outgoing(&mut tables[child], key, found));
+        if added.is_none() {
+            let (from, to) = (&key[0].child, &key[0].parent);
+            let part = format!("a foreign key of {from} does not match the columns of {to}");
+            for table in [parent, child] {
+                let obstacle = (part.clone(), "correct the foreign key");
+                tables[table].obstacle.get_or_insert(obstacle);
+            }
         }
     }
     Ok(())
@@ -75,12 +84,14 @@ async fn read(connection: &mut SqliteConnection) -> Result<Vec<KeyRow>, sqlx::Er
     .await
 }
 
-/// `None` if the referenced columns are not there: SQLite finds out when rows are written.
+/// `None` if the referenced columns are not there, which SQLite does not check when it creates a table.
 fn add_incoming(parent: &mut TableInfo, key: &[KeyRow]) -> Option<Referenced> {
     let position = |row: &KeyRow| position_of(parent, row.to.as_ref()?);
     // Without names it references the primary key.
-    let columns: Option<Vec<usize>> = key.iter().map(position).collect();
-    let columns = columns.unwrap_or_else(|| parent.primary.clone());
+    let columns: Vec<usize> = match key[0].to {
+        Some(_) => key.iter().map(position).collect::<Option<_>>()?,
+        None => parent.primary.clone(),
+    };
     if columns.len() != key.len() {
         return None;
     }
@@ -126,11 +137,10 @@ fn add_incoming(parent: &mut TableInfo, key: &[KeyRow]) -> Option<Referenced> {
     Some(referenced)
 }
 
-fn add_outgoing(child: &mut TableInfo, key: &[KeyRow], referenced: Referenced) {
+/// `None` if the referencing columns are not there.
+fn add_outgoing(child: &mut TableInfo, key: &[KeyRow], referenced: Referenced) -> Option<()> {
     let position = |row: &KeyRow| position_of(child, &row.from);
-    let Some(columns) = key.iter().map(position).collect::<Option<Vec<usize>>>() else {
-        return;
-    };
+    let columns: Vec<usize> = key.iter().map(position).collect::<Option<_>>()?;
     let values = referenced.locked.iter();
     let values = values.map(|&(part, collation)| child.lock_value(columns[part], collation));
     let values = values.collect();
@@ -145,6 +155,7 @@ fn add_outgoing(child: &mut TableInfo, key: &[KeyRow], referenced: Referenced) {
         parent_columns: referenced.columns,
         columns,
     });
+    Some(())
 }
 
 fn position_of(table: &TableInfo, name: &str) -> Option<usize> {

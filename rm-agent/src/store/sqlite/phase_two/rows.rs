@@ -9,6 +9,7 @@ use super::{
     super::{
         AtPool,
         catalog::{SCHEMA, TableInfo},
+        identity,
         rows::read_row,
     },
     PhaseTwoError,
@@ -64,6 +65,9 @@ pub(super) async fn undo(
     let mut steps = Vec::new();
     let mut mismatches = Vec::new();
     for undo in record.tables {
+        if !forced && let Some(what) = identity::change(&catalog, &undo) {
+            return Err(changed(&quote_qualified(SCHEMA, &undo.name), &what));
+        }
         let now = catalog.by_name(&undo.name).map(|now| &**now);
         let mut table = CurrentTable::new(now, undo)?;
         for row in std::mem::take(&mut table.undo.rows) {

@@ -4,6 +4,7 @@ mod captures;
 mod crashes;
 mod expressions;
 mod fence;
+mod migrations;
 mod missed;
 mod phase_one;
 mod proof;
