@@ -12,7 +12,7 @@ pub(crate) use affected::Affected;
 
 use super::{
     statement::TableName,
-    table::{IncomingKey, ReferentialAction, Table},
+    table::{IncomingKey, ReferentialAction, Table, is_same_column},
 };
 use crate::error::Error;
 
@@ -45,7 +45,13 @@ impl Effect {
             return key.on_delete;
         };
         let mut referenced = key.columns.iter().map(|&column| &table.columns[column]);
-        if referenced.any(|column| column.generated || assigned.contains(&column.name)) {
+        // MariaDB's foreign keys may spell a column in another case. Elsewhere, following a key in vain
+        // does no harm.
+        let is_assigned = |name: &str| {
+            let mut names = assigned.iter();
+            names.any(|assigned| is_same_column(assigned, name))
+        };
+        if referenced.any(|column| column.generated || is_assigned(&column.name)) {
             key.on_update
         } else {
             ReferentialAction::Refuse

@@ -220,6 +220,13 @@ pub(crate) fn text_form(column: &str, type_oid: u32) -> String {
     format!("{column}{elements}::text")
 }
 
+/// Whether two names mean the same column in a database that ignores their case.
+pub(crate) fn is_same_column(one: &str, other: &str) -> bool {
+    let lower = char::to_lowercase;
+    let (one, other) = (one.chars(), other.chars());
+    one.flat_map(lower).eq(other.flat_map(lower))
+}
+
 /// A name in double quotes.
 pub(crate) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))

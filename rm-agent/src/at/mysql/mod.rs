@@ -10,6 +10,10 @@ pub(crate) mod statement;
 pub(crate) mod types;
 pub(crate) mod view;
 
+/// The agent's own queries on the application's connections need a LIMIT. Without one, the session's
+/// `sql_select_limit` silently drops rows.
+pub(crate) const NO_LIMIT: &str = "LIMIT 18446744073709551615";
+
 /// A name in backticks.
 pub(crate) fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))

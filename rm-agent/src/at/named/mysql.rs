@@ -14,7 +14,7 @@ use sqlparser::{
 use super::{Column, Given, Named, Source, Which, named, parse_counted};
 use crate::at::{
     mysql::{
-        quote, quote_qualified,
+        NO_LIMIT, quote, quote_qualified,
         types::{Class, member_number},
     },
     nesting,
@@ -128,9 +128,11 @@ impl Query {
         self.lock = " LOCK IN SHARE MODE";
     }
 
+    /// MariaDB silently stops recursing at the session's `max_recursive_iterations`.
     fn sql(&self) -> String {
         format!(
-            "WITH RECURSIVE {} SELECT {} FROM {} WHERE {}{}",
+            "/*M!SET STATEMENT max_recursive_iterations = 1000 FOR*/ \
+             WITH RECURSIVE {} SELECT {} FROM {} WHERE {} {NO_LIMIT}{}",
             self.with,
             self.outputs.join(", "),
             self.from,

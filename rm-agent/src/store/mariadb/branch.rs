@@ -160,10 +160,12 @@ fn commit_error(xid: Xid, error: sqlx::Error, certain: bool) -> Error {
     }
 }
 
-/// Sends the message that commits or prepares, after `before` other statements. On an error:
-/// whether the local transaction certainly did not commit. It did not if one of those was refused,
-/// for then the database reads no further. `backend`: the session that a COMMIT ends, if a conflict
-/// at the COMMIT itself is to be certain as well.
+/// Sends the message that commits or prepares, after `before` other statements, to the session
+/// `backend`. On an error: whether the local transaction certainly did not commit.
+///
+/// An error of the committing statement proves nothing, because KILL QUERY, a timeout or the binary log
+/// can fail it after it has taken effect. The exception is a deadlock, by which a Galera node reports
+/// that it has rolled back. After an error of an earlier statement, the server reads no further.
 pub(super) async fn send_commit(
     connection: &mut MySqlConnection,
     message: String,
@@ -172,35 +174,32 @@ pub(super) async fn send_commit(
 ) -> Result<(), (sqlx::Error, bool)> {
     let mut steps = connection.fetch_many(sqlx::raw_sql(sqlx::AssertSqlSafe(message)));
     let mut ended = 0;
-    loop {
+    let error = loop {
         match steps.try_next().await {
             Ok(Some(_)) => ended += 1,
-            Ok(None) => return Ok(()),
             // The statement that counts has ended well.
-            Err(_) if ended > before => return Ok(()),
-            Err(error) => {
-                drop(steps);
-                let certain = match error_number(&error) {
-                    None => false,
-                    Some(_) if ended < before => true,
-                    Some(number) => {
-                        number == codes::LOCK_DEADLOCK && is_session(connection, backend).await
-                    }
-                };
-                return Err((error, certain));
+            Ok(None) | Err(_) if ended > before => return Ok(()),
+            Ok(None) => {
+                let what = "the response ended before the result of the commit";
+                break sqlx::Error::Protocol(what.to_owned());
             }
+            Err(error) => break error,
         }
-    }
+    };
+    drop(steps);
+    let refused =
+        error_number(&error).is_some_and(|number| ended < before || number == codes::LOCK_DEADLOCK);
+    let certain = refused && is_session(connection, backend).await;
+    Err((error, certain))
 }
 
-/// Whether a conflict at a COMMIT was told by the session whose transaction it ended.
+/// Whether the session that ran the transaction still responds, and so has sent the error itself.
 ///
-/// A node of a Galera cluster finds out at the COMMIT that another one was first, and rolls back.
-/// But a proxy may lose a server in the middle of a COMMIT, and run all of it again on the next one:
-/// a conflict there is one with what did commit.
+/// A proxy that loses its server during a commit reports an error of its own. Or it repeats the message
+/// on the next server, where it conflicts with what did commit.
 async fn is_session(connection: &mut MySqlConnection, backend: Option<i64>) -> bool {
-    let ask = sqlx::raw_sql("SELECT CAST(CONNECTION_ID() AS SIGNED)").fetch_one(connection);
-    match (backend, ask.await) {
+    let ask = sqlx::raw_sql("SELECT CAST(CONNECTION_ID() AS SIGNED) LIMIT 1");
+    match (backend, ask.fetch_one(connection).await) {
         (Some(backend), Ok(row)) => row.try_get::<i64, _>(0).is_ok_and(|id| id == backend),
         _ => false,
     }

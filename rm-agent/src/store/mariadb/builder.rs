@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use sqlx::{MySql, MySqlConnection, Row as _, mysql::MySqlConnectOptions};
 
-use super::{plan::Planner, pool, session};
+use super::{
+    plan::Planner,
+    pool,
+    session::{self, NEUTRAL},
+};
 use crate::{
     error::Error,
     limits,
@@ -19,7 +23,8 @@ use crate::{
 /// of reads alone: what else may hang there are locks of whole tables.
 fn phase_two_settings() -> String {
     format!(
-        "SET SESSION sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
+        "SET SESSION {NEUTRAL}, \
+         sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
          time_zone = '+00:00', foreign_key_checks = 1, unique_checks = 1, \
          /*M!tx_isolation = 'READ-COMMITTED', max_statement_time = {statement_s}*/\
          /*!80000 transaction_isolation = 'READ-COMMITTED', \
@@ -69,11 +74,15 @@ pub(super) fn connect(
         .finishing()
         .after_connect(|connection, _| Box::pin(set_up_phase_two(connection)))
         .connect_lazy_with(options.clone());
-    let planner = Planner::new(std::mem::take(&mut settings.allowed));
+    let planner = Planner::new(
+        std::mem::take(&mut settings.allowed),
+        Some(phase_two.clone()),
+    );
+    let own = pool::MariaDbPoolState::new(database, planner, phase_two.clone());
     Ok(Connections {
         application: settings.application(options.clone()),
         steps: settings.steps(options),
         phase_two,
-        own: pool::MariaDbPoolState::new(database, planner),
+        own,
     })
 }

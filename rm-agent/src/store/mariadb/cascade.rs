@@ -13,7 +13,7 @@ use crate::{
     at::{
         cascade::{Affected, Cascade},
         image::RowImage,
-        mysql::{quote, quote_qualified},
+        mysql::{NO_LIMIT, quote, quote_qualified},
         table::Table,
     },
     store::{
@@ -79,7 +79,7 @@ async fn referencing(
     let joined = |outputs: &str, table: &str, join: &str| {
         let sql = format!(
             "SELECT {outputs} FROM {} AS accede_parent STRAIGHT_JOIN {table} ON {join} \
-             WHERE {} FOR UPDATE",
+             WHERE {} {NO_LIMIT} FOR UPDATE",
             name(parent),
             keys.condition(Some("accede_parent")),
         );

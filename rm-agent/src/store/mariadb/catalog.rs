@@ -9,18 +9,22 @@ use std::{
     sync::Arc,
 };
 
-use sqlx::{MySqlConnection, Row as _, mysql::MySqlRow};
+use sqlx::{
+    MySql, MySqlConnection, Row as _,
+    mysql::{MySqlArguments, MySqlRow},
+    query::Query,
+};
 
-use self::{columns::Generated, references::Reference};
+use self::{columns::Generated, references::References};
 use super::{server::Server, triggers::Trigger};
 use crate::{
     at::{
         mysql::{
-            quote,
+            NO_LIMIT, quote,
             types::{Class, weight},
         },
         statement::TableName,
-        table::{OutgoingKey, Table, UniqueIndex, referenced_index},
+        table::{OutgoingKey, Table, UniqueIndex, is_same_column, referenced_index},
     },
     store::tables::own_tables,
 };
@@ -49,8 +53,6 @@ pub(super) struct TableInfo {
     pub(super) set_on_update: Vec<usize>,
     /// All unique indexes, the primary key among them.
     pub(super) unique_keys: Vec<UniqueKey>,
-    /// Foreign keys that reference it.
-    pub(super) references: Arc<[Reference]>,
 }
 
 /// A unique index as its definition names it.
@@ -60,23 +62,46 @@ pub(super) struct UniqueKey {
     pub(super) parts: Vec<(usize, Option<u64>)>,
 }
 
+/// A query of the catalog that returns all its rows, whatever the session's `sql_select_limit`.
+pub(super) fn query(sql: &str) -> Query<'static, MySql, MySqlArguments> {
+    sqlx::query(sqlx::AssertSqlSafe(format!("{sql} {NO_LIMIT}")))
+}
+
 /// A string of the catalog, which shows some of them as blobs.
 fn text(row: &MySqlRow, index: usize) -> Result<Option<String>, sqlx::Error> {
     let bytes: Option<Vec<u8>> = row.try_get_unchecked(index)?;
     Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn required(row: &MySqlRow, index: usize) -> Result<String, sqlx::Error> {
+pub(super) fn required(row: &MySqlRow, index: usize) -> Result<String, sqlx::Error> {
     Ok(text(row, index)?.unwrap_or_default())
 }
 
-/// Reads a table; `None` if there is none of that name.
-pub(super) async fn read_table(
+/// The position of a column that another part of the catalog names, possibly in another case.
+fn position(table: &Table, name: &str) -> Option<usize> {
+    let mut columns = table.columns.iter();
+    columns.position(|column| is_same_column(&column.name, name))
+}
+
+/// The obstacle of a table whose index or foreign key names a column that its images lack.
+fn unknown_column(owner: &str, column: &str) -> Obstacle {
+    let part = format!("its {owner} has the column {column}, which is missing or virtual");
+    (part, "use a stored column, or use XA mode")
+}
+
+/// A table or view that exists.
+pub(super) struct Found {
+    pub(super) schema: String,
+    name: String,
+    obstacle: Option<Obstacle>,
+}
+
+/// Looks a table up; `None` if there is none of that name.
+pub(super) async fn find_table(
     connection: &mut MySqlConnection,
     name: &TableName,
-    server: Server,
-) -> Result<Option<TableInfo>, sqlx::Error> {
-    let found = sqlx::query(
+) -> Result<Option<Found>, sqlx::Error> {
+    let found = query(
         "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE, ENGINE,
                 CAST(@@lower_case_table_names AS SIGNED), DATABASE()
          FROM information_schema.TABLES
@@ -92,17 +117,31 @@ pub(super) async fn read_table(
     if exact == 0 && table_name != name.name {
         return Ok(None);
     }
+    Ok(Some(Found {
+        schema,
+        name: table_name,
+        obstacle: table_obstacle(name, &found)?,
+    }))
+}
+
+/// Reads a table. `references`: those of its schema.
+pub(super) async fn read_table(
+    connection: &mut MySqlConnection,
+    found: Found,
+    references: &References,
+    server: Server,
+) -> Result<TableInfo, sqlx::Error> {
+    let (schema, table_name) = (found.schema, found.name);
     let mut info = TableInfo {
         table: Arc::default(),
         server,
-        obstacle: table_obstacle(name, &found)?,
+        obstacle: found.obstacle,
         triggers: Vec::new(),
         visible: Vec::new(),
         auto_increment: None,
         computed_defaults: Vec::new(),
         set_on_update: Vec::new(),
         unique_keys: Vec::new(),
-        references: Arc::default(),
     };
     let mut table = Table {
         schema: schema.as_str().into(),
@@ -112,17 +151,15 @@ pub(super) async fn read_table(
     let columns = read_columns(connection, &mut table, &mut info).await?;
     let obstacle = &mut info.obstacle;
     info.unique_keys = read_indexes(connection, &mut table, &columns, obstacle).await?;
-    info.references = references::read(connection, &schema, &table_name)
-        .await?
-        .into();
-    table.incoming = info
-        .references
-        .iter()
-        .map(|reference| reference.to(&table.columns))
-        .collect();
-    lock_references(connection, &mut table, &columns).await?;
+    match references.to(&table_name, &table.columns) {
+        Ok(keys) => table.incoming = keys,
+        Err(part) => {
+            obstacle.get_or_insert((part, "correct the foreign key, or use XA mode"));
+        }
+    }
+    lock_references(connection, &mut table, &columns, obstacle).await?;
     table.recorded = always_recorded(&table, &info);
-    let triggers = sqlx::query(
+    let triggers = query(
         "SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
          WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?",
     )
@@ -143,7 +180,7 @@ pub(super) async fn read_table(
         .filter(|&position| columns.get(position).is_some_and(|c| c.computed_default))
         .collect();
     info.table = Arc::new(table);
-    Ok(Some(info))
+    Ok(info)
 }
 
 /// Columns that an undo must know although the branch did not change them: those behind the
@@ -201,7 +238,7 @@ async fn read_columns(
     let described = columns::read(connection, &table.schema, &table.name).await?;
     let mut known = Vec::with_capacity(described.len());
     for described in described {
-        let is_in_index = in_unique_indexes.contains(&*described.name);
+        let is_in_index = in_unique_indexes.contains(&described.name.to_lowercase());
         if !described.hidden {
             info.visible.push(described.name.to_string());
         }
@@ -239,7 +276,7 @@ async fn columns_in_unique_indexes(
     connection: &mut MySqlConnection,
     table: &Table,
 ) -> Result<BTreeSet<String>, sqlx::Error> {
-    let rows = sqlx::query(
+    let rows = query(
         "SELECT COLUMN_NAME FROM information_schema.STATISTICS
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND NON_UNIQUE = 0",
     )
@@ -247,7 +284,9 @@ async fn columns_in_unique_indexes(
     .bind(&*table.name)
     .fetch_all(connection)
     .await?;
-    rows.iter().map(|row| required(row, 0)).collect()
+    rows.iter()
+        .map(|row| Ok(required(row, 0)?.to_lowercase()))
+        .collect()
 }
 
 async fn read_indexes(
@@ -257,7 +296,7 @@ async fn read_indexes(
     obstacle: &mut Option<Obstacle>,
 ) -> Result<Vec<UniqueKey>, sqlx::Error> {
     let mut keys: Vec<(String, UniqueKey)> = Vec::new();
-    let rows = sqlx::query(
+    let rows = query(
         "SELECT INDEX_NAME, COLUMN_NAME, CAST(SUB_PART AS SIGNED)
          FROM information_schema.STATISTICS
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND NON_UNIQUE = 0
@@ -280,7 +319,8 @@ async fn read_indexes(
             continue;
         };
         let prefix: Option<i64> = row.try_get(2)?;
-        let Some(position) = table.column(&name) else {
+        let Some(position) = position(table, &name) else {
+            obstacle.get_or_insert(unknown_column(&format!("unique index {index}"), &name));
             continue;
         };
         if index == PRIMARY {
@@ -331,7 +371,7 @@ fn promoted_index(
     for part in parts {
         let prefix: Option<i64> = part.try_get(2)?;
         let whole = text(part, 1)?.filter(|_| prefix.is_none());
-        let position = whole.and_then(|name| table.column(&name));
+        let position = whole.and_then(|name| position(table, &name));
         indexes
             .entry(required(part, 0)?)
             .or_default()
@@ -352,6 +392,7 @@ async fn lock_references(
     connection: &mut MySqlConnection,
     table: &mut Table,
     columns: &[IndexedColumn],
+    obstacle: &mut Option<Obstacle>,
 ) -> Result<(), sqlx::Error> {
     let lock_value = |table: &mut Table, position: usize| match columns.get(position) {
         Some(known) if known.class == Class::Text => {
@@ -371,21 +412,30 @@ async fn lock_references(
         .collect();
     table.lock_referenced(|position| locked.get(&position).copied().unwrap_or(position));
     for key in references::read_own(connection, &table.schema, &table.name).await? {
-        let positions: Option<Vec<usize>> = key
-            .columns
+        // The lock must have the name that the referenced table gives it, so its spelling counts.
+        let parent = columns::read(connection, &key.schema, &key.table).await?;
+        let mut parts: Vec<(&str, usize)> = Vec::new();
+        for (own, referenced) in &key.columns {
+            let Some(position) = position(table, own) else {
+                obstacle.get_or_insert(unknown_column("foreign key", own));
+                return Ok(());
+            };
+            // The referenced table may be missing, or hidden from this user.
+            let mut names = parent.iter().map(|column| &*column.name);
+            let name = names.find(|name| is_same_column(name, referenced));
+            parts.push((name.unwrap_or(referenced), position));
+        }
+        parts.sort_unstable();
+        let names: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
+        let index = referenced_index(&names);
+        let values = parts
             .iter()
-            .map(|(own, _)| table.column(own))
-            .collect();
-        let Some(positions) = positions else { continue };
-        let names: Vec<&str> = key.columns.iter().map(|(_, name)| name.as_str()).collect();
-        let positions = positions.into_iter();
-        let values = positions
-            .map(|position| lock_value(table, position))
-            .collect();
+            .map(|&(_, position)| lock_value(table, position));
+        let values = values.collect();
         table.outgoing.push(OutgoingKey {
             schema: key.schema.into(),
             table: key.table.into(),
-            index: referenced_index(&names),
+            index,
             columns: values,
         });
     }

@@ -24,7 +24,7 @@ use crate::{
         cascade::Cascade,
         image::{RowImage, Value},
         mysql::{
-            quote_qualified,
+            NO_LIMIT, quote_qualified,
             statement::{Clause, Write},
             types::Class,
         },
@@ -194,7 +194,7 @@ impl ChangePlan {
         let mut arguments = statement.arguments();
         keys.bind(&mut arguments)?;
         let sql = format!(
-            "SELECT {} FROM {} WHERE {} FOR UPDATE",
+            "SELECT {} FROM {} WHERE {} {NO_LIMIT} FOR UPDATE",
             outputs.join(", "),
             quote_qualified(&table.schema, &table.name),
             keys.condition(None),
@@ -330,10 +330,10 @@ impl Text<'_> {
             }
             sql += &format!(" ORDER BY {}", self.of(order));
         }
-        if let Some(limit) = &write.limit {
-            sql += &format!(" LIMIT {}", self.of(limit));
-        }
-        sql += " FOR UPDATE";
+        sql += &match &write.limit {
+            Some(limit) => format!(" LIMIT {} FOR UPDATE", self.of(limit)),
+            None => format!(" {NO_LIMIT} FOR UPDATE"),
+        };
         Ok((sql, new_keys))
     }
 

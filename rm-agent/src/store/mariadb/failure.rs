@@ -19,6 +19,27 @@ pub(super) fn fails_alone(error: &sqlx::Error) -> bool {
     }
 }
 
+/// Whether a limit or KILL QUERY stopped a statement, which says nothing about its values.
+pub(super) fn was_cut_short(error: &sqlx::Error) -> bool {
+    matches!(
+        error_number(error),
+        Some(
+            codes::CTE_MAX_RECURSION_DEPTH
+                | codes::DISK_FULL
+                | codes::MAX_PREPARED_STMT_COUNT_REACHED
+                | codes::OUTOFMEMORY
+                | codes::OUT_OF_RESOURCES
+                | codes::OUT_OF_SORTMEMORY
+                | codes::QUERY_INTERRUPTED
+                | codes::QUERY_TIMEOUT
+                | codes::RECORD_FILE_FULL
+                | codes::STATEMENT_TIMEOUT
+                | codes::TOO_BIG_SELECT
+                | codes::USER_LIMIT_REACHED
+        )
+    )
+}
+
 pub(super) fn connection_is_lost(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Io(_) | sqlx::Error::WorkerCrashed => true,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     AtConnection, Statement, Step,
     codes::{self, error_number},
-    failure::fails_alone,
+    failure::{fails_alone, was_cut_short},
     images,
     locking::{LockingPlan, lock_columns},
     plan::{Plan, WritePlan},
@@ -207,7 +207,7 @@ impl AtConnection {
         match watch.over(run).await {
             Ok(_) => Ok(named),
             // The values do not fit the columns.
-            Err(error) if fails_alone(&error) => {
+            Err(error) if fails_alone(&error) && !was_cut_short(&error) => {
                 tracing::debug!(%error, query = query.sql, "cannot determine the rows that a statement names");
                 Ok(Vec::new())
             }

@@ -33,7 +33,7 @@ use crate::{
 pub(super) fn enter(insert: &str, table: &str, key: BranchKey, columns: &str) -> String {
     format!(
         "{insert} ON DUPLICATE KEY UPDATE xid = VALUES(xid); \
-         SELECT {columns} FROM {table} WHERE xid = {} AND branch_id = {} FOR UPDATE",
+         SELECT {columns} FROM {table} WHERE xid = {} AND branch_id = {} LIMIT 1 FOR UPDATE",
         key.xid_column(),
         key.branch_column(),
     )
@@ -43,7 +43,8 @@ impl OwnTables for MySql {
     type Begun = Session;
 
     const NOW: &'static str = "SYSDATE(6)";
-    const AS_LOCKED: &'static str = " FOR UPDATE";
+    const AS_LOCKED: &'static str = " LIMIT 1 FOR UPDATE";
+    const STILL_OPEN: &'static str = session::STILL_OPEN;
 
     fn find_table(name: &'static str) -> String {
         format!(
@@ -175,7 +176,7 @@ impl OwnTables for MySql {
             let lent = pool.lend_to_finish().await;
             let mut held = lent.map_err(|error| failure(&error))?;
             held.soil();
-            let row = phase_two::open(&mut held, format!("START TRANSACTION; {text}")).await?;
+            let row = phase_two::open(&mut held, session::begin_finishing(&text)).await?;
             Ok((held, row.into_iter().collect()))
         })
     }
@@ -218,9 +219,13 @@ impl OwnTables for MySql {
         })
     }
 
-    /// A try is done on a connection of the application's, which must not go on without autocommit.
+    /// The connection must not go on without autocommit, and to switch that on commits.
     fn commit_fenced(is_try: bool) -> &'static str {
-        if is_try { session::COMMIT } else { "COMMIT" }
+        if is_try {
+            session::COMMIT
+        } else {
+            "SET SESSION autocommit = 1"
+        }
     }
 
     /// The settings of connections that finish branches are this library's own: they are closed.

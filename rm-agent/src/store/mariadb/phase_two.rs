@@ -6,6 +6,7 @@
 
 mod apply;
 mod references;
+mod renamed;
 mod report;
 mod rows;
 mod table;

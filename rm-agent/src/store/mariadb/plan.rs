@@ -3,6 +3,7 @@
 
 mod checks;
 mod reads;
+mod tables;
 
 use std::{
     collections::HashMap,
@@ -11,13 +12,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sqlx::MySqlConnection;
+use sqlx::{MySqlConnection, MySqlPool};
 
 use super::{
-    catalog::{
-        self, TableInfo,
-        references::{self, Reference},
-    },
+    catalog::{TableInfo, references::References},
     change::ChangePlan,
     images,
     insert::InsertPlan,
@@ -30,7 +28,7 @@ use crate::{
         cascade::{Cascade, Effect, Walk},
         codec::UndoRecord,
         mysql::{
-            analysis, quote_qualified,
+            NO_LIMIT, analysis, quote_qualified,
             statement::{Analysis, Write},
         },
         statement::TableName,
@@ -42,6 +40,7 @@ use crate::{
     store::planning::{
         allowed::{Allowed, through_cascade},
         remembered::Remembered,
+        renewal::Renewal,
     },
 };
 
@@ -75,14 +74,39 @@ pub(super) struct Planner {
     tables: Remembered<TableName, Arc<TableInfo>>,
     /// Tables, and views that call nothing that may write.
     harmless: Remembered<TableName, ()>,
-    /// Who references a table, by its schema and name.
-    references: Remembered<(String, String), Arc<[Reference]>>,
+    /// By the referenced schema.
+    references: Remembered<String, Arc<References>>,
+    /// The connections on which those three are renewed.
+    background: Option<MySqlPool>,
+    renewal: Renewal,
     /// Tables with triggers that are not allowed. What an undo does is known only when the branch
     /// commits.
     guarded: Mutex<HashMap<FullName, Arc<TableInfo>>>,
     /// Numbers of tables by their name; images of one branch meet by them.
     numbers: Mutex<HashMap<FullName, u32>>,
     server: OnceLock<Server>,
+}
+
+/// How recent the metadata behind a plan is.
+struct Age {
+    /// When the planning began.
+    began: Instant,
+    /// When the oldest answer that it relies on was read.
+    oldest: Instant,
+}
+
+impl Age {
+    fn now() -> Self {
+        let began = clock::now();
+        Self {
+            began,
+            oldest: began,
+        }
+    }
+
+    fn rely_on(&mut self, read: Instant) {
+        self.oldest = self.oldest.min(read);
+    }
 }
 
 /// A table's schema and name.
@@ -96,9 +120,12 @@ pub(super) fn refuse(part: impl Into<String>, advice: impl Into<String>) -> Erro
 }
 
 impl Planner {
-    pub(super) fn new(allowed: Allowed) -> Self {
-        Self {
+    /// `background`: the connections on which metadata is renewed before it expires.
+    pub(super) fn new(allowed: Allowed, background: Option<MySqlPool>) -> Arc<Self> {
+        Arc::new(Self {
             allowed,
+            background,
+            renewal: Renewal::default(),
             plans: Remembered::new(limits::MAX_REMEMBERED_STATEMENTS),
             tables: Remembered::new(limits::MAX_REMEMBERED_TABLES),
             harmless: Remembered::new(limits::MAX_REMEMBERED_TABLES),
@@ -106,7 +133,7 @@ impl Planner {
             guarded: Mutex::default(),
             numbers: Mutex::default(),
             server: OnceLock::new(),
-        }
+        })
     }
 
     /// Which server it is; asked once.
@@ -131,7 +158,7 @@ impl Planner {
 
     /// Plans a statement. Reads the catalog over `connection` for what is not remembered.
     pub(super) async fn plan(
-        &self,
+        self: &Arc<Self>,
         sql: &str,
         connection: &mut MySqlConnection,
     ) -> Result<Arc<Plan>, Error> {
@@ -139,33 +166,35 @@ impl Planner {
             return Ok(plan);
         }
         let analysis = analysis::analyse(sql).map_err(|found| refuse(found.part, found.advice))?;
-        let mut since = clock::now();
+        self.renewal.start(self);
+        let mut age = Age::now();
         let uses = match &analysis {
             Analysis::Read(uses) => uses,
             Analysis::Locking(read) => &read.uses,
             Analysis::Write(write) => &write.uses,
         };
-        self.check_uses(uses, connection, &mut since).await?;
+        self.check_uses(uses, connection, &mut age).await?;
         let plan = match &analysis {
             Analysis::Read(_) => Plan::Read,
             Analysis::Locking(read) => {
                 let mut tables = Vec::new();
                 for locked in &read.tables {
-                    let info = self.table(&locked.table, connection, &mut since).await?;
+                    let info = self.table(&locked.table, connection, &mut age).await?;
                     check_obstacle(&info)?;
                     tables.push(Arc::clone(&info.table));
                 }
                 Plan::Locking(LockingPlan::new(sql, read, tables))
             }
             Analysis::Write(write) => {
-                let info = self.table(&write.table, connection, &mut since).await?;
-                self.plan_write(sql, write, &info, connection, &mut since)
+                let info = self.table(&write.table, connection, &mut age).await?;
+                self.plan_write(sql, write, &info, connection, &mut age)
                     .await?
             }
         };
         let plan = Arc::new(plan);
         if sql.len() <= limits::MAX_REMEMBERED_SQL_BYTES {
-            self.plans.insert(Arc::from(sql), Arc::clone(&plan), since);
+            self.plans
+                .insert(Arc::from(sql), Arc::clone(&plan), age.oldest);
         }
         Ok(plan)
     }
@@ -176,12 +205,12 @@ impl Planner {
         write: &Write,
         info: &TableInfo,
         connection: &mut MySqlConnection,
-        since: &mut Instant,
+        age: &mut Age,
     ) -> Result<Plan, Error> {
         check_write(&self.allowed, write, info)?;
         let table = &info.table;
         let deleted = if deletes(write) {
-            self.cascade(table, &Effect::Delete, connection, since)
+            self.cascade(table, &Effect::Delete, connection, age)
                 .await?
         } else {
             None
@@ -200,7 +229,7 @@ impl Planner {
         let Some(effect) = update_of(write, table) else {
             return Ok(Plan::Write(plan));
         };
-        let updated = self.cascade(table, &effect, connection, since);
+        let updated = self.cascade(table, &effect, connection, age);
         Ok(match updated.await {
             Ok(None) => Plan::Write(plan),
             Ok(Some(cascade)) => Plan::WriteReferenced(plan, cascade),
@@ -217,82 +246,16 @@ impl Planner {
         table: &Arc<Table>,
         effect: &Effect,
         connection: &mut MySqlConnection,
-        since: &mut Instant,
+        age: &mut Age,
     ) -> Result<Option<Cascade>, Error> {
         let mut walk = Walk::new(table, effect);
         while let Some(reached) = walk.next() {
-            let child = self.table(&reached.table, connection, since).await?;
+            let child = self.table(&reached.table, connection, age).await?;
             check_reached(&self.allowed, &child, &reached.effect)
                 .map_err(|why| through_cascade(table, why))?;
             walk.visit(reached, &child.table);
         }
         walk.finish()
-    }
-
-    /// Forgets everything about tables, after one of them proved to have changed.
-    pub(super) fn forget(&self) {
-        self.plans.forget();
-        self.tables.forget();
-        self.harmless.forget();
-        self.references.forget();
-    }
-
-    /// Foreign keys that reference a table, as they were at most
-    /// [`METADATA_RECHECK`](limits::METADATA_RECHECK) ago: to find them opens every table of the
-    /// server.
-    pub(super) async fn references(
-        &self,
-        connection: &mut MySqlConnection,
-        schema: &str,
-        table: &str,
-    ) -> Result<Arc<[Reference]>, sqlx::Error> {
-        let key = (schema.to_owned(), table.to_owned());
-        if let Some((known, _)) = self.references.get(&key) {
-            return Ok(known);
-        }
-        let read = clock::now();
-        let found: Arc<[Reference]> = references::read(connection, schema, table).await?.into();
-        self.references.insert(key, Arc::clone(&found), read);
-        Ok(found)
-    }
-
-    async fn table(
-        &self,
-        name: &TableName,
-        connection: &mut MySqlConnection,
-        since: &mut Instant,
-    ) -> Result<Arc<TableInfo>, Error> {
-        if let Some((info, read)) = self.tables.get(name) {
-            *since = (*since).min(read);
-            return Ok(info);
-        }
-        let read = clock::now();
-        let server = self.server(connection).await?;
-        let mut info = catalog::read_table(connection, name, server)
-            .await
-            .map_err(Error::database("reading the catalog"))?
-            .ok_or_else(|| {
-                refuse(
-                    format!("the table {} does not exist", name.name),
-                    "check its name and the connection's database",
-                )
-            })?;
-        if let Some(table) = Arc::get_mut(&mut info.table) {
-            let mut numbers = self.numbers.lock();
-            let next = u32::try_from(numbers.len() + 1).unwrap_or(u32::MAX);
-            let name = (Arc::clone(&table.schema), Arc::clone(&table.name));
-            table.oid = *numbers.entry(name).or_insert(next);
-            drop(numbers);
-            self.allowed.mark_columns(table);
-        }
-        let referenced = (info.table.schema.to_string(), info.table.name.to_string());
-        self.references
-            .insert(referenced, Arc::clone(&info.references), read);
-        let info = Arc::new(info);
-        self.guard(&info);
-        self.tables.insert(name.clone(), Arc::clone(&info), read);
-        *since = (*since).min(read);
-        Ok(info)
     }
 
     fn guard(&self, info: &Arc<TableInfo>) {
@@ -323,7 +286,7 @@ impl Planner {
 /// snapshot shows.
 pub(super) fn read_sql(table: &Table, condition: &str) -> String {
     format!(
-        "SELECT {} FROM {} WHERE {condition} FOR UPDATE",
+        "SELECT {} FROM {} WHERE {condition} {NO_LIMIT} FOR UPDATE",
         images::outputs(table).join(", "),
         quote_qualified(&table.schema, &table.name),
     )

@@ -1,11 +1,13 @@
 //! The MariaDB-specific state of a connection pool.
 
-use sqlx::{Either, MySql};
+use std::sync::Arc;
+
+use sqlx::{Either, MySql, MySqlPool};
 
 use super::{
     AtPool, Statement,
     plan::{Plan, Planner},
-    xa::Parked,
+    xa::{NonTransactional, Parked},
 };
 use crate::{
     at::mysql::analysis,
@@ -16,16 +18,18 @@ use crate::{
 /// What a pool keeps for MariaDB.
 pub(in crate::store) struct MariaDbPoolState {
     database: String,
-    planner: Planner,
+    planner: Arc<Planner>,
+    non_transactional: Arc<NonTransactional>,
     xa: XaState<MySql>,
     parked: Parked,
 }
 
 impl MariaDbPoolState {
-    pub(super) fn new(database: String, planner: Planner) -> Self {
+    pub(super) fn new(database: String, planner: Arc<Planner>, phase_two: MySqlPool) -> Self {
         Self {
             database,
             planner,
+            non_transactional: NonTransactional::new(phase_two),
             xa: XaState::default(),
             parked: Parked::default(),
         }
@@ -47,7 +51,11 @@ impl AtPool {
         &self.own().parked
     }
 
-    pub(super) fn planner(&self) -> &Planner {
+    pub(super) fn non_transactional(&self) -> &Arc<NonTransactional> {
+        &self.own().non_transactional
+    }
+
+    pub(super) fn planner(&self) -> &Arc<Planner> {
         &self.own().planner
     }
 

@@ -61,7 +61,7 @@ pub(super) async fn check_fits(
     if record.len() < LARGE / 4 {
         return Ok(());
     }
-    let most = sqlx::raw_sql("SELECT CAST(@@max_allowed_packet AS SIGNED)")
+    let most = sqlx::raw_sql("SELECT CAST(@@max_allowed_packet AS SIGNED) LIMIT 1")
         .fetch_one(connection)
         .await
         .and_then(|row| row.try_get::<i64, _>(0))

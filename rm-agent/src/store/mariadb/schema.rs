@@ -4,7 +4,7 @@ mod roles;
 
 use sqlx::{MySqlPool, mysql::MySqlConnectOptions};
 
-use super::{plan::Planner, start_check};
+use super::{plan::Planner, session::NEUTRAL, start_check};
 use crate::{
     error::Error,
     schema::{OtherRole, TableSupport},
@@ -34,7 +34,12 @@ const SQL: &str = concat!(
 async fn connect(url: &str) -> Result<MySqlPool, Error> {
     let options: MySqlConnectOptions = url::read(url).map_err(Error::Configuration)?;
     tls::prepare_mariadb(&options);
-    url::connect(url, options).await
+    let pool = url::connect(url, options).await?;
+    // The pool has a single connection.
+    let set = sqlx::raw_sql(sqlx::AssertSqlSafe(format!("SET SESSION {NEUTRAL}")));
+    let set = set.execute(&pool).await;
+    set.map_err(Error::database("connecting to the database"))?;
+    Ok(pool)
 }
 
 /// Creates this library's tables where they are missing. Safe to repeat.
@@ -74,7 +79,7 @@ pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
         .acquire()
         .await
         .map_err(Error::database("connecting"))?;
-    let planner = Planner::new(Allowed::default());
+    let planner = Planner::new(Allowed::default(), None);
     let mut all = Vec::with_capacity(tables.len());
     for samples in tables {
         let mut planned = Vec::new();

@@ -17,7 +17,7 @@ impl Server {
     /// Asks which one it is.
     pub(super) async fn of(connection: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
         // Answered by the server itself, whatever a proxy says in front of it.
-        let row = sqlx::raw_sql("SELECT VERSION()")
+        let row = sqlx::raw_sql("SELECT VERSION() LIMIT 1")
             .fetch_one(connection)
             .await?;
         let version: String = row.try_get_unchecked(0)?;

@@ -18,6 +18,11 @@ const UNFIT_MODES: &[&str] = &[
     "EMPTY_STRING_IS_NULL",
 ];
 
+/// Overrides, in sessions that only the agent uses, the global variables that would truncate or refuse
+/// its statements, or leave them uncommitted.
+pub(super) const NEUTRAL: &str = "sql_select_limit = 18446744073709551615, sql_big_selects = 1, \
+     sql_safe_updates = 0, sql_auto_is_null = 0, autocommit = 1, completion_type = 'NO_CHAIN'";
+
 /// What the database said when the branch began.
 #[derive(Clone, Debug)]
 pub(in crate::store) struct Session {
@@ -62,7 +67,8 @@ macro_rules! only_reads {
 
 /// Ends a transaction; what it set for itself goes back to the default.
 pub(super) const ROLLBACK: &str = concat!(
-    "ROLLBACK; SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = DEFAULT, ",
+    "ROLLBACK AND NO CHAIN NO RELEASE; \
+     SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = DEFAULT, ",
     only_reads!(),
     " = DEFAULT"
 );
@@ -94,7 +100,15 @@ pub(super) const XA_SETTINGS: &str =
 /// Commits a branch, whose undo record `insert` writes. Fails at once if the local
 /// transaction is not the one that the branch began.
 pub(super) fn commit(insert: &str) -> String {
-    format!("RELEASE SAVEPOINT {ANCHOR}; {insert}; {COMMIT}")
+    format!("{STILL_OPEN}{insert}; {COMMIT}")
+}
+
+/// Fails if the database has rolled back the local transaction since it began.
+pub(super) const STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; ";
+
+/// Opens a local transaction on a connection of phase two, and runs `first` in it.
+pub(super) fn begin_finishing(first: &str) -> String {
+    format!("START TRANSACTION; SET SESSION autocommit = 0; SAVEPOINT {ANCHOR}; {first}")
 }
 
 /// How many statements of [`commit`] come before the one that commits.
@@ -133,7 +147,7 @@ const LOOK: &str = "SELECT CAST(@@session.sql_mode AS CHAR), \
      CAST(@@session.unique_checks + 0 AS CHAR), CAST(DATABASE() AS CHAR), \
      CAST(SYSDATE(6) AS CHAR), CAST(@@session.auto_increment_increment AS CHAR), \
      CAST(@@global.innodb_flush_log_at_trx_commit AS CHAR), \
-     CAST(CONNECTION_ID() AS CHAR)";
+     CAST(CONNECTION_ID() AS CHAR) LIMIT 1";
 
 /// Opens the local transaction of a branch: one message, whose row [`read`] takes. Without
 /// autocommit, no statement is on its own if the database rolls all back.
@@ -226,7 +240,7 @@ pub(super) fn begin_xa(lock_timeout_s: u64, name: &XaName) -> String {
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}; \
          SELECT CAST(@@session.sql_mode AS CHAR), \
          CAST(@@global.innodb_flush_log_at_trx_commit AS CHAR), CAST(SYSDATE(6) AS CHAR), \
-         CAST(CONNECTION_ID() AS CHAR); XA START {name}"
+         CAST(CONNECTION_ID() AS CHAR) LIMIT 1; XA START {name}"
     )
 }
 

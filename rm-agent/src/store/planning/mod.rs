@@ -3,5 +3,6 @@
 pub(super) mod allowed;
 pub(super) mod fired;
 pub(super) mod remembered;
+pub(super) mod renewal;
 #[cfg(feature = "schema")]
 pub(super) mod samples;

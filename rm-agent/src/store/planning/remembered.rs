@@ -13,6 +13,9 @@ use crate::{clock, limits};
 
 const RENEW_AFTER: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(1));
 
+/// A cached plan asks for the answers that it rests on only when it expires itself.
+const IN_USE_FOR: Duration = limits::METADATA_RECHECK.saturating_mul(2);
+
 /// Answers of the catalog, each for [`METADATA_RECHECK`](limits::METADATA_RECHECK) after it was
 /// read.
 #[derive(Debug)]
@@ -25,6 +28,7 @@ pub(in crate::store) struct Remembered<K, V> {
 struct Answer<V> {
     value: V,
     read: Instant,
+    used: Instant,
     /// A caller has been told to read it again.
     is_renewed: bool,
 }
@@ -49,7 +53,8 @@ impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
     {
         let mut answers = self.answers.lock();
         let answer = answers.get_mut(key)?;
-        let age = clock::now().saturating_duration_since(answer.read);
+        answer.used = clock::now();
+        let age = answer.used.saturating_duration_since(answer.read);
         let renews = age >= RENEW_AFTER && !std::mem::replace(&mut answer.is_renewed, true);
         (!renews && age < limits::METADATA_RECHECK).then(|| (answer.value.clone(), answer.read))
     }
@@ -77,9 +82,34 @@ impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
             Answer {
                 value,
                 read,
+                used: clock::now(),
                 is_renewed: false,
             },
         );
+    }
+
+    /// The keys that were asked for recently, whose answers are worth [renewing](Self::renew).
+    pub(in crate::store) fn in_use(&self) -> Vec<K>
+    where
+        K: Clone,
+    {
+        let now = clock::now();
+        let answers = self.answers.lock();
+        let used = answers
+            .iter()
+            .filter(|(_, answer)| now.saturating_duration_since(answer.used) < IN_USE_FOR);
+        used.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Replaces an answer without counting that as a use. Returns false if it was forgotten or read
+    /// again meanwhile, because then `value` may be outdated.
+    pub(in crate::store) fn renew(&self, key: &K, value: V, read: Instant) -> bool {
+        let mut answers = self.answers.lock();
+        let Some(answer) = answers.get_mut(key).filter(|answer| answer.read < read) else {
+            return false;
+        };
+        (answer.value, answer.read, answer.is_renewed) = (value, read, false);
+        true
     }
 
     pub(in crate::store) fn forget(&self) {
@@ -103,6 +133,17 @@ mod tests {
         assert_eq!(remembered.peek(&()), Some(7));
         assert!(remembered.get(&()).is_none());
         assert!(remembered.get(&()).is_some());
+    }
+
+    #[test]
+    fn a_renewal_replaces_only_an_older_answer() {
+        let remembered = aged(RENEW_AFTER);
+        assert_eq!(remembered.in_use(), [()]);
+        assert!(!remembered.renew(&(), 8, clock::now() - limits::METADATA_RECHECK));
+        assert!(remembered.renew(&(), 9, clock::now()));
+        assert_eq!(remembered.peek(&()), Some(9));
+        remembered.forget();
+        assert!(!remembered.renew(&(), 10, clock::now()));
     }
 
     #[test]

@@ -85,6 +85,10 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// Behind a SELECT of a row that this transaction has locked: shows it as it is, not as it was.
     const AS_LOCKED: &'static str = "";
 
+    /// Precedes the statements that commit a handler's transaction, and fails if the database has rolled
+    /// that back, after a deadlock that the handler ignored for example.
+    const STILL_OPEN: &'static str = "";
+
     /// A table's name in a statement of an application's connection, which may have gone elsewhere.
     fn table(pool: &AtPool<Self>, name: &str) -> String;
 

@@ -20,7 +20,7 @@ use crate::{
 const ROWS: [&str; 3] = ["1,10,a", "2,20,b", "3,30,"];
 
 /// Undoes a branch that may have committed, as soon as its session lets go.
-async fn roll_back<DB: Tested>(f: &Fixture<DB>, number: u64) {
+pub(in crate::store) async fn roll_back<DB: Tested>(f: &Fixture<DB>, number: u64) {
     let undone = async {
         loop {
             match <DB as PhaseTwo>::roll_back(&f.pool, key(number), false, UndoPolicy::Check).await

@@ -8,7 +8,7 @@ pub(super) mod agent;
 mod altered;
 pub(super) mod blocked;
 mod branch;
-mod cancelled;
+pub(super) mod cancelled;
 pub(super) mod cascades;
 pub(super) mod concurrent;
 mod constraints;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sqlx::MySqlConnection;
 
-use super::{required, text};
+use super::{query, required, text};
 use crate::at::{
     mysql::types::{Class, signature},
     table::{Column, Equality},
@@ -71,7 +71,7 @@ pub(in crate::store::mariadb) async fn read(
     schema: &str,
     table: &str,
 ) -> Result<Vec<Described>, sqlx::Error> {
-    let rows = sqlx::query(
+    let rows = query(
         "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME,
                 EXTRA, COLUMN_DEFAULT, COLUMN_KEY
          FROM information_schema.COLUMNS

@@ -1,105 +1,171 @@
 //! Reads a table's incoming and outgoing foreign keys.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
-use sqlx::MySqlConnection;
+use sqlx::{MySqlConnection, Row as _};
 
-use super::{PRIMARY, required, text};
+use super::{PRIMARY, query, required, text};
 use crate::at::{
     mysql::{quote, quote_qualified},
     statement::TableName,
-    table::{Column, IncomingKey, ReferentialAction},
+    table::{Column, IncomingKey, ReferentialAction, is_same_column},
 };
 
-/// A foreign key that references a table.
+/// A foreign key's schema, table and name.
+type KeyName = (String, String, String);
+
+/// The foreign keys that reference the tables of one schema.
 #[derive(Debug)]
-pub(in crate::store::mariadb) struct Reference {
-    constraint: Arc<str>,
-    /// The referencing table, qualified and quoted.
-    child: Arc<str>,
-    child_table: TableName,
-    /// The referencing columns, and those that they reference.
+pub(in crate::store::mariadb) struct References {
+    schema: String,
+    keys: BTreeMap<KeyName, Reference>,
+    /// `lower_case_table_names` is set.
+    ignores_case: bool,
+}
+
+#[derive(Debug)]
+struct Reference {
+    /// The referenced table.
+    parent: String,
+    /// The referencing columns, and those that they reference, as the key spells them.
     columns: Vec<(Arc<str>, Arc<str>)>,
-    rule: Rule,
+    /// `None` if the key was dropped since, or may not be seen.
+    rule: Option<Rule>,
 }
 
 /// What `REFERENTIAL_CONSTRAINTS` says of a foreign key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
+    parent: String,
     on_delete: ReferentialAction,
     on_update: ReferentialAction,
     /// The referenced index, unless it is the primary key.
     index: Option<Arc<str>>,
 }
 
+impl References {
+    /// `information_schema` cannot look foreign keys up by the referenced table: it opens every table.
+    /// Those of the system, with all their views, take by far the longest and reference nobody's; a join
+    /// would open everything once more for each row.
+    pub(in crate::store::mariadb) async fn read(
+        connection: &mut MySqlConnection,
+        schema: &str,
+    ) -> Result<Self, sqlx::Error> {
+        let rows = query(
+            "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, COLUMN_NAME, REFERENCED_COLUMN_NAME,
+                    REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME,
+                    CAST(@@lower_case_table_names AS SIGNED)
+             FROM information_schema.KEY_COLUMN_USAGE
+             WHERE REFERENCED_TABLE_SCHEMA = ?
+               AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')
+             ORDER BY ORDINAL_POSITION",
+        );
+        let rows = rows.bind(schema).fetch_all(&mut *connection).await?;
+        let mut found = Self {
+            schema: schema.to_owned(),
+            keys: BTreeMap::new(),
+            ignores_case: false,
+        };
+        let mut rules: BTreeMap<String, BTreeMap<KeyName, Rule>> = BTreeMap::new();
+        for row in &rows {
+            found.ignores_case = row.try_get::<i64, _>(7)? != 0;
+            if !found.is_same(&required(row, 5)?, schema) {
+                continue;
+            }
+            let name: KeyName = (required(row, 0)?, required(row, 1)?, required(row, 2)?);
+            let rules = match rules.entry(name.0.clone()) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(read_rules(connection, &name.0, schema).await?),
+            };
+            let new = Reference {
+                parent: required(row, 6)?,
+                columns: Vec::new(),
+                rule: rules.get(&name).cloned(),
+            };
+            let columns = (required(row, 3)?.into(), required(row, 4)?.into());
+            found.keys.entry(name).or_insert(new).columns.push(columns);
+        }
+        Ok(found)
+    }
+
+    fn is_same(&self, one: &str, other: &str) -> bool {
+        one == other || self.ignores_case && one.to_lowercase() == other.to_lowercase()
+    }
+
+    /// Whether the schema's own tables still have the same keys. Unlike
+    /// [`read`](Self::read), this opens no table of other schemas.
+    pub(in crate::store::mariadb) async fn is_current(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> Result<bool, sqlx::Error> {
+        let rules = read_rules(connection, &self.schema, &self.schema).await?;
+        let own = self.keys.iter().filter(|(name, _)| name.0 == self.schema);
+        let known = own.filter_map(|(name, key)| Some((name, key.rule.as_ref()?)));
+        Ok(known.eq(&rules))
+    }
+
+    /// The keys that reference a table, with the positions of the referenced columns among `columns`.
+    ///
+    /// # Errors
+    /// Which key references a column that is not among them.
+    pub(in crate::store::mariadb) fn to(
+        &self,
+        table: &str,
+        columns: &[Column],
+    ) -> Result<Vec<IncomingKey>, String> {
+        let keys = self.keys.iter();
+        keys.filter(|(_, key)| self.is_same(&key.parent, table))
+            .map(|(name, key)| key.to(name, columns))
+            .collect()
+    }
+}
+
 impl Reference {
-    /// The same with the positions of the referenced columns among `columns`.
-    pub(in crate::store::mariadb) fn to(&self, columns: &[Column]) -> IncomingKey {
-        let position = |name: &str| columns.iter().position(|column| *column.name == *name);
-        let known = self.columns.iter().filter_map(|(child, referenced)| {
-            let position = position(referenced)?;
-            Some((Arc::clone(child), position))
-        });
-        let (child_columns, columns) = known.unzip();
+    fn to(
+        &self,
+        (schema, table, name): &KeyName,
+        columns: &[Column],
+    ) -> Result<IncomingKey, String> {
+        let child = quote_qualified(schema, table);
+        let position = |(_, referenced): &(Arc<str>, Arc<str>)| {
+            let mut columns = columns.iter();
+            let found = columns.position(|column| is_same_column(&column.name, referenced));
+            found.ok_or_else(|| {
+                format!(
+                    "the foreign key {name} of {child} references its column {referenced}, which \
+                     is missing, virtual or of an unsupported type"
+                )
+            })
+        };
+        let positions = self
+            .columns
+            .iter()
+            .map(position)
+            .collect::<Result<_, _>>()?;
         let equal = self.columns.iter().map(|(child, referenced)| {
             let (child, referenced) = (quote(child), quote(referenced));
             format!("accede_child.{child} = accede_parent.{referenced}")
         });
-        IncomingKey {
-            child_table: self.child_table.clone(),
+        let rule = self.rule.as_ref();
+        Ok(IncomingKey {
+            child_table: TableName::qualified(schema, table),
             join: equal.collect::<Vec<_>>().join(" AND ").into(),
-            index: self.rule.index.clone(),
-            constraint: Arc::clone(&self.constraint),
-            child: Arc::clone(&self.child),
-            child_columns,
-            columns,
-            on_delete: self.rule.on_delete,
-            on_update: self.rule.on_update,
-        }
+            index: rule.and_then(|rule| rule.index.clone()),
+            constraint: name.as_str().into(),
+            child: child.into(),
+            child_columns: self
+                .columns
+                .iter()
+                .map(|(own, _)| Arc::clone(own))
+                .collect(),
+            columns: positions,
+            on_delete: rule.map_or(ReferentialAction::Unknown, |rule| rule.on_delete),
+            on_update: rule.map_or(ReferentialAction::Unknown, |rule| rule.on_update),
+        })
     }
-}
-
-/// Foreign keys of any table that reference this one.
-///
-/// `information_schema` cannot look them up by the referenced table: it opens every
-/// table. Those of the system, with all their views, take by far the longest and
-/// reference nobody's; a join would open everything once more for each row.
-pub(in crate::store::mariadb) async fn read(
-    connection: &mut MySqlConnection,
-    schema: &str,
-    table: &str,
-) -> Result<Vec<Reference>, sqlx::Error> {
-    let rows = sqlx::query(
-        "SELECT CONSTRAINT_NAME, TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, REFERENCED_COLUMN_NAME
-         FROM information_schema.KEY_COLUMN_USAGE
-         WHERE REFERENCED_TABLE_SCHEMA = ? AND REFERENCED_TABLE_NAME = ?
-           AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')
-         ORDER BY TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION",
-    )
-    .bind(schema)
-    .bind(table)
-    .fetch_all(&mut *connection)
-    .await?;
-    let mut references: Vec<Reference> = Vec::new();
-    for row in &rows {
-        let constraint = required(row, 0)?;
-        let (child_schema, child_name) = (required(row, 1)?, required(row, 2)?);
-        let child = quote_qualified(&child_schema, &child_name);
-        let columns = (required(row, 3)?.into(), required(row, 4)?.into());
-        match references.last_mut() {
-            Some(last) if *last.constraint == *constraint && *last.child == *child => {
-                last.columns.push(columns);
-            }
-            _ => references.push(Reference {
-                rule: read_rule(connection, (&child_schema, &child_name), &constraint).await?,
-                constraint: constraint.into(),
-                child: child.into(),
-                child_table: TableName::qualified(&child_schema, &child_name),
-                columns: vec![columns],
-            }),
-        }
-    }
-    Ok(references)
 }
 
 /// A foreign key of a table.
@@ -107,7 +173,7 @@ pub(in crate::store::mariadb) struct OwnReference {
     /// The referenced table.
     pub(in crate::store::mariadb) schema: String,
     pub(in crate::store::mariadb) table: String,
-    /// Its own columns and those that they reference, in the order of the latter's names.
+    /// Its own columns and those that they reference, as the key spells them.
     pub(in crate::store::mariadb) columns: Vec<(String, String)>,
 }
 
@@ -117,12 +183,12 @@ pub(in crate::store::mariadb) async fn read_own(
     schema: &str,
     table: &str,
 ) -> Result<Vec<OwnReference>, sqlx::Error> {
-    let rows = sqlx::query(
+    let rows = query(
         "SELECT CONSTRAINT_NAME, REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, COLUMN_NAME,
                 REFERENCED_COLUMN_NAME
          FROM information_schema.KEY_COLUMN_USAGE
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL
-         ORDER BY CONSTRAINT_NAME, BINARY REFERENCED_COLUMN_NAME",
+         ORDER BY ORDINAL_POSITION",
     )
     .bind(schema)
     .bind(table)
@@ -140,39 +206,38 @@ pub(in crate::store::mariadb) async fn read_own(
     Ok(keys.into_values().collect())
 }
 
-/// Looks the key up by its own table, so that the server opens no other.
-async fn read_rule(
+/// The rules of the keys in `schema` that reference tables in `referenced`.
+async fn read_rules(
     connection: &mut MySqlConnection,
-    (schema, table): (&str, &str),
-    constraint: &str,
-) -> Result<Rule, sqlx::Error> {
-    let row = sqlx::query(
-        "SELECT DELETE_RULE, UPDATE_RULE, UNIQUE_CONSTRAINT_NAME
+    schema: &str,
+    referenced: &str,
+) -> Result<BTreeMap<KeyName, Rule>, sqlx::Error> {
+    let rows = query(
+        "SELECT TABLE_NAME, CONSTRAINT_NAME, REFERENCED_TABLE_NAME, DELETE_RULE, UPDATE_RULE,
+                UNIQUE_CONSTRAINT_NAME
          FROM information_schema.REFERENTIAL_CONSTRAINTS
-         WHERE CONSTRAINT_SCHEMA = ? AND TABLE_NAME = ? AND CONSTRAINT_NAME = ?",
+         WHERE CONSTRAINT_SCHEMA = ? AND UNIQUE_CONSTRAINT_SCHEMA = ?",
     );
-    let row = row.bind(schema).bind(table).bind(constraint);
-    // Without a row it was dropped since, or may not be seen.
-    let Some(row) = row.fetch_optional(connection).await? else {
-        return Ok(Rule {
-            on_delete: ReferentialAction::Unknown,
-            on_update: ReferentialAction::Unknown,
-            index: None,
-        });
-    };
-    Ok(Rule {
-        on_delete: action(&required(&row, 0)?),
-        on_update: action(&required(&row, 1)?),
-        index: text(&row, 2)?
-            .filter(|name| name != PRIMARY)
-            .map(Into::into),
-    })
+    let rows = rows.bind(schema).bind(referenced).fetch_all(connection);
+    let mut rules = BTreeMap::new();
+    for row in &rows.await? {
+        let rule = Rule {
+            parent: required(row, 2)?,
+            on_delete: action(&required(row, 3)?),
+            on_update: action(&required(row, 4)?),
+            index: text(row, 5)?.filter(|name| name != PRIMARY).map(Into::into),
+        };
+        let name = (schema.to_owned(), required(row, 0)?, required(row, 1)?);
+        rules.insert(name, rule);
+    }
+    Ok(rules)
 }
 
 fn action(rule: &str) -> ReferentialAction {
     match rule {
         "CASCADE" => ReferentialAction::Cascade,
         "SET NULL" | "SET DEFAULT" => ReferentialAction::Set,
-        _ => ReferentialAction::Refuse,
+        "RESTRICT" | "NO ACTION" => ReferentialAction::Refuse,
+        _ => ReferentialAction::Unknown,
     }
 }

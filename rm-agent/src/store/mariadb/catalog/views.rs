@@ -2,7 +2,7 @@
 
 use sqlx::MySqlConnection;
 
-use super::required;
+use super::{query, required};
 use crate::at::statement::TableName;
 
 /// What a name in a FROM clause stands for.
@@ -27,7 +27,7 @@ pub(in crate::store::mariadb) async fn relation(
     connection: &mut MySqlConnection,
     name: &TableName,
 ) -> Result<Relation, sqlx::Error> {
-    let found = sqlx::query(
+    let found = query(
         "SELECT TABLE_TYPE, TABLE_SCHEMA, DATABASE() FROM information_schema.TABLES
          WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?",
     )
@@ -42,7 +42,7 @@ pub(in crate::store::mariadb) async fn relation(
         return Ok(Relation::Table);
     }
     let schema = required(&found, 1)?;
-    let definition = sqlx::query(
+    let definition = query(
         "SELECT VIEW_DEFINITION FROM information_schema.VIEWS
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?",
     )

@@ -200,7 +200,7 @@ impl Met {
         connection: &mut MySqlConnection,
     ) -> Result<(Vec<RowImage>, bool), sqlx::Error> {
         let names = ASIDE.map(|(name, _)| name);
-        let message = format!("SELECT {}; SET {EMPTY_CAPTURE}", names.join(", "));
+        let message = format!("SELECT {} LIMIT 1; SET {EMPTY_CAPTURE}", names.join(", "));
         let row = session::send(connection, message).await?;
         let row = row.ok_or(sqlx::Error::RowNotFound)?;
         let (mut met, mut crossed) = (Vec::new(), false);

@@ -3,7 +3,7 @@
 //! Every row is locked and compared first. The rows are changed, in reverse order, only if all of
 //! them can be undone.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use sqlx::MySqlConnection;
 
@@ -11,7 +11,7 @@ use super::{
     super::{catalog::columns, plan::Planner},
     PhaseTwoError,
     apply::apply_all,
-    failure, report,
+    failure, renamed, report,
     table::{CurrentRow, CurrentTable, Locked},
 };
 use crate::at::{
@@ -47,6 +47,8 @@ pub(super) async fn undo(
     let mut tables = Vec::with_capacity(record.tables.len());
     let mut steps = Vec::new();
     let mut mismatches = Vec::new();
+    // For each table, the inserted rows that it no longer has.
+    let mut all_vanished: Vec<Vec<RowImage>> = Vec::new();
     let mut columns = Vec::new();
     let mut of = None;
     for undo in record.tables {
@@ -66,36 +68,66 @@ pub(super) async fn undo(
             .iter()
             .map(|image| table.undo.key_of(image))
             .collect();
+        let mut vanished = Vec::new();
         for (row, key) in rows.into_iter().zip(keys) {
             let current = found.remove(&key);
             let now = current.as_ref().map(|found| &found.image);
             let aim = Aim::of(&table.undo.columns, &row, now, table.has_more(), forced);
             let Some(Aim { target, clean }) = aim else {
+                vanished.extend(row.after.filter(|_| row.before.is_none() && !forced));
                 continue;
             };
             if !forced && !clean {
                 mismatches.push(steps.len());
             }
-            let step = Step {
+            steps.push(Step {
                 table: tables.len(),
                 row,
                 current,
                 target,
                 parked: None,
                 was: None,
-            };
-            if may_meet_references(&table, &step) {
-                table.read_incoming(connection, planner).await?;
-            }
-            steps.push(step);
+            });
         }
+        all_vanished.push(vanished);
         tables.push(table);
     }
     if !mismatches.is_empty() {
         return Err(report::stuck(&tables, &steps, &mismatches));
     }
+    for (table, vanished) in tables.iter().zip(&all_vanished) {
+        renamed::check(connection, table, vanished).await?;
+    }
+    read_references(connection, planner, &mut tables, &steps).await?;
     steps.sort_by_key(|step| std::cmp::Reverse(step.row.order));
     apply_all(connection, planner, &mut tables, steps, forced).await
+}
+
+/// Tells tables which foreign keys reference them, if that matters to their steps. The rows are locked
+/// by now, so a key that is added later cannot make others reference them.
+async fn read_references(
+    connection: &mut MySqlConnection,
+    planner: &Planner,
+    tables: &mut [CurrentTable],
+    steps: &[Step],
+) -> Result<(), PhaseTwoError> {
+    let meeting = steps
+        .iter()
+        .filter(|step| may_meet_references(&tables[step.table], step));
+    let meeting: BTreeSet<usize> = meeting.map(|step| step.table).collect();
+    let schemas = meeting
+        .iter()
+        .map(|&table| Arc::clone(&tables[table].undo.schema));
+    for schema in schemas.collect::<BTreeSet<Arc<str>>>() {
+        let references = planner.references(connection, &schema).await;
+        let references = references.map_err(|error| failure(&error))?;
+        for &table in &meeting {
+            if tables[table].undo.schema == schema {
+                tables[table].set_incoming(&references)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether its change may meet a foreign key that changes other rows.

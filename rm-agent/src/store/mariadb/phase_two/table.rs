@@ -7,7 +7,7 @@ use sqlx::{MySqlConnection, mysql::MySqlArguments};
 use super::{
     super::{
         Statement,
-        catalog::columns::Described,
+        catalog::{columns::Described, references::References},
         images::may_be_large,
         keys::RowKeys,
         plan::{Planner, read_sql},
@@ -210,13 +210,16 @@ impl CurrentTable {
         planner: &Planner,
     ) -> Result<(), PhaseTwoError> {
         if self.incoming.is_none() {
-            let found = planner
-                .references(connection, &self.undo.schema, &self.undo.name)
-                .await
-                .map_err(|error| failure(&error))?;
-            let keys = found.iter().map(|key| key.to(&self.table.columns));
-            self.incoming = Some(keys.collect());
+            let found = planner.references(connection, &self.undo.schema).await;
+            self.set_incoming(&*found.map_err(|error| failure(&error))?)?;
         }
+        Ok(())
+    }
+
+    /// `references`: those of its schema.
+    pub(super) fn set_incoming(&mut self, references: &References) -> Result<(), PhaseTwoError> {
+        let keys = references.to(&self.undo.name, &self.table.columns);
+        self.incoming = Some(keys.map_err(|what| changed(&self.name, &what))?);
         Ok(())
     }
 
@@ -282,7 +285,7 @@ impl CurrentTable {
     }
 }
 
-fn changed(table: &str, what: &str) -> PhaseTwoError {
+pub(super) fn changed(table: &str, what: &str) -> PhaseTwoError {
     PhaseTwoError::stuck(format!(
         "{table} changed since the branch ran ({what}), so its rows cannot be undone \
          automatically; restore them manually, then repair with accept"

@@ -1,6 +1,6 @@
 //! Checks that what a statement calls and reads does not write, also behind views.
 
-use std::{collections::HashSet, time::Instant};
+use std::collections::HashSet;
 
 use sqlx::MySqlConnection;
 
@@ -9,7 +9,7 @@ use super::{
         catalog::views::{self, Relation},
         server::Server,
     },
-    Planner, refuse,
+    Age, Planner, refuse,
 };
 use crate::{
     at::{
@@ -21,18 +21,17 @@ use crate::{
 };
 
 impl Planner {
-    /// Moves `since` back to when the oldest answer that it relies on was read.
     pub(super) async fn check_uses(
         &self,
         uses: &Uses,
         connection: &mut MySqlConnection,
-        since: &mut Instant,
+        age: &mut Age,
     ) -> Result<(), Error> {
         let server = self.server(connection).await?;
         self.check_functions(uses, server, "")?;
         for name in &uses.tables {
             if let Some(((), read)) = self.harmless.get(name) {
-                *since = (*since).min(read);
+                age.rely_on(read);
                 continue;
             }
             let read = clock::now();
@@ -61,7 +60,7 @@ impl Planner {
     }
 
     /// If it is a view, checks it and all views below it.
-    async fn check_relation(
+    pub(super) async fn check_relation(
         &self,
         name: &TableName,
         server: Server,

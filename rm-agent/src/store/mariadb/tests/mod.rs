@@ -1,11 +1,14 @@
 //! Tests AT against a real MariaDB server.
 
 mod batches;
+mod catalog;
+mod commits;
 mod escrow;
 mod fence;
 mod galera;
 mod idioms;
 mod locking;
+mod migrations;
 mod missed;
 mod narrow;
 mod outages;
@@ -22,13 +25,14 @@ mod strict;
 mod trips;
 mod unique_keys;
 mod upserts;
+mod variables;
 mod views;
 mod way_back;
 mod xa;
 
 use accede_test_servers::mariadb as server;
 
-use super::{AtPool, AtPoolBuilder, phase_two};
+use super::{AtPool, AtPoolBuilder, codes, phase_two};
 use crate::store::{
     phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy},
     tests::{

@@ -3,7 +3,11 @@
 use sqlx::MySql;
 
 use super::{
-    super::{catalog::read_table, phase_two::roll_back, server::Server},
+    super::{
+        catalog::{find_table, read_table, references::References},
+        phase_two::roll_back,
+        server::Server,
+    },
     AtPool, BranchKey, Fixture, UndoPolicy, proxy, server, xid,
 };
 use crate::{
@@ -121,8 +125,8 @@ async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize
     };
     let release = 1;
     let mut count = 0;
-    // The first round prepares the statements and learns who references the table.
-    for round in 0..2 {
+    // The first two rounds learn who references the table and prepare the statements.
+    for round in 0..3 {
         f.execute(setup).await;
         f.registrar.release();
         f.branch(xid(round + 1), &[sql]).await.expect("commit");
@@ -142,7 +146,7 @@ async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize
 }
 
 #[tokio::test]
-async fn a_rollback_needs_six_round_trips() {
+async fn a_rollback_needs_six_or_seven_round_trips() {
     let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, v INT);").await;
     let setup = "TRUNCATE t; TRUNCATE undo_log; INSERT INTO t VALUES (7, 1), (8, 2)";
     for (sql, trips) in [
@@ -150,7 +154,8 @@ async fn a_rollback_needs_six_round_trips() {
         ("UPDATE t SET v = v + 1 WHERE id = 7", 6),
         ("UPDATE t SET v = v + 1", 6),
         ("DELETE FROM t WHERE id = 7", 6),
-        ("INSERT INTO t (v) VALUES (3)", 6),
+        // To remove a row, it also checks for new foreign keys.
+        ("INSERT INTO t (v) VALUES (3)", 7),
     ] {
         assert_eq!(trips_of_rollback(&f, setup, sql).await, trips, "{sql}");
     }
@@ -167,8 +172,8 @@ async fn many_rollbacks_share_those_trips_and_leave_the_connection_patient() {
         }
     };
     let mut trips = 0;
-    // The first round prepares the statements.
-    for first in [1, 101] {
+    // The first two rounds prepare the statements.
+    for first in [1, 101, 201] {
         let mut keys = Vec::new();
         for n in first..first + 40 {
             let insert = format!("INSERT INTO t VALUES ({n})");
@@ -184,7 +189,7 @@ async fn many_rollbacks_share_those_trips_and_leave_the_connection_patient() {
         trips = counter.take();
     }
     // The driver looks at a connection that comes back, and at one that has been idle for a while.
-    assert!((6 + 1..=6 + 2).contains(&trips), "{trips}");
+    assert!((7 + 1..=7 + 2).contains(&trips), "{trips}");
     let patience = sqlx::query_scalar("SELECT CAST(@@innodb_lock_wait_timeout AS UNSIGNED)");
     let seconds: u64 = patience.fetch_one(pool.phase_two()).await.expect("told");
     assert_eq!(seconds, PHASE_TWO_LOCK_TIMEOUT.as_secs());
@@ -213,10 +218,12 @@ async fn a_table_is_described_without_a_look_at_the_tables_of_the_system() {
                 .await
                 .expect("it is counted");
         used.push(made.parse::<i64>().expect("a number"));
-        let found = read_table(&mut connection, &name, Server::MariaDb)
-            .await
-            .expect("it can be read");
-        assert_eq!(found.expect("it is there").table.incoming.len(), 2);
+        let found = find_table(&mut connection, &name).await.expect("readable");
+        let found = found.expect("it is there");
+        let references = References::read(&mut connection, &found.schema).await;
+        let references = references.expect("readable");
+        let found = read_table(&mut connection, found, &references, Server::MariaDb).await;
+        assert_eq!(found.expect("readable").table.incoming.len(), 2);
     }
     // Every view of the system that is opened makes some.
     let made = used[1] - used[0];

@@ -87,8 +87,7 @@ impl Concurrent for MySql {
 async fn inspect(connection: &XaConnection, sql: &str) -> Result<Text, Error> {
     let (text, words) = DIALECT.read(sql)?;
     if connection.branch.is_some() && text.writes != Writes::No {
-        let at = &connection.at;
-        let unfit = at.xa_known().unfit(at.phase_two()).await?;
+        let unfit = connection.at.non_transactional().names().await?;
         if let Some(table) = names_one_of(sql, &words, &unfit) {
             return Err(Error::Table {
                 table: table.clone(),

@@ -7,6 +7,7 @@
 mod begin;
 mod detach;
 mod dialect;
+mod non_transactional;
 mod open;
 mod parked;
 mod prepare;
@@ -15,16 +16,15 @@ mod statement;
 use std::{
     collections::HashMap,
     fmt,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use accede_proto::Xid;
 use parking_lot::Mutex;
-use sqlx::{MySqlPool, Row as _};
 use tokio::sync::OnceCell;
 
 pub(super) use begin::{begin, commit_unwritten};
+pub(super) use non_transactional::NonTransactional;
 pub(in crate::store) use open::Local;
 pub(super) use parked::Parked;
 pub(super) use prepare::prepare;
@@ -93,8 +93,6 @@ pub(in crate::store) struct XaFacts {
     /// Set once XA is found usable: whether a session lets go of what it prepares.
     detaches: OnceCell<bool>,
     names: OnceCell<Names>,
-    /// Tables that no transaction holds back, in small letters, and when that was read.
-    unfit: Mutex<Option<(Instant, Arc<[String]>)>>,
     /// When a sweep saw a prepared transaction first: the database does not know its age.
     seen: Mutex<HashMap<String, Instant>>,
 }
@@ -150,35 +148,6 @@ impl XaFacts {
             })
         };
         self.names.get_or_try_init(|| read).await
-    }
-
-    /// The tables whose rows a rollback leaves as they are.
-    ///
-    /// # Errors
-    /// [`Error::Database`] when the database cannot be asked.
-    pub(super) async fn unfit(&self, pool: &MySqlPool) -> Result<Arc<[String]>, Error> {
-        let now = clock::now();
-        if let Some((read, tables)) = &*self.unfit.lock()
-            && now.duration_since(*read) < limits::METADATA_RECHECK
-        {
-            return Ok(Arc::clone(tables));
-        }
-        let rows = sqlx::query(
-            "SELECT CAST(LOWER(t.TABLE_NAME) AS CHAR) FROM information_schema.TABLES t
-             JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE
-             WHERE t.TABLE_TYPE = 'BASE TABLE' AND e.XA <> 'YES'
-               AND t.TABLE_SCHEMA NOT IN
-                   ('mysql', 'sys', 'information_schema', 'performance_schema')",
-        )
-        .fetch_all(pool)
-        .await
-        .map_err(Error::database("listing non-transactional tables"))?;
-        let names: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get(0)).collect();
-        let tables: Arc<[String]> = names
-            .map_err(Error::database("listing non-transactional tables"))?
-            .into();
-        *self.unfit.lock() = Some((now, Arc::clone(&tables)));
-        Ok(tables)
     }
 
     /// How long ago each of these was seen first. What is not among them any more is forgotten.

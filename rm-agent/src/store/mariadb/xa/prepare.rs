@@ -131,8 +131,7 @@ impl Last<'_> {
             MySql::text(pool.resource()),
             self.created,
         );
-        // A cluster that finds conflicts at the end takes no XA.
-        let sent = send_commit(held.get(), message, before, None);
+        let sent = send_commit(held.get(), message, before, self.backend);
         let watch = Watch::new(pool, Some(self.key.xid), self.backend);
         watch.over(sent).await?;
         match end {

@@ -128,7 +128,8 @@ async fn read_index(
     let (mut columns, mut locked) = (Vec::new(), Vec::new());
     for (number, part) in parts.iter().enumerate() {
         let column: Option<String> = part.try_get(5)?;
-        let column = column.and_then(|name| table.column(&name));
+        let column = column.map(|name| positions(table, &[name])).transpose()?;
+        let column = column.map(|found| found[0]);
         columns.extend(column);
         // Of an exclusion constraint only what must be equal tells rows apart that can meet.
         if !part.try_get::<bool, _>(7)? {

@@ -262,7 +262,10 @@ async fn commit_after<DB: OwnTables>(
         });
     }
     let commit = DB::commit_fenced(transaction.begun.is_some());
-    let closed = DB::send(transaction.held.get(), last + commit);
+    let closed = DB::send(
+        transaction.held.get(),
+        [DB::STILL_OPEN, &last, commit].concat(),
+    );
     closed.await.map_err(|error| DB::failure(&error))?;
     transaction.held.clean();
     Ok(())

@@ -85,7 +85,8 @@ macro_rules! notes {
 
             async fn is_noted(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool> {
                 let ask = concat!(
-                    "SELECT 1 FROM accede_inbox WHERE message_id = ", $id, " AND subscription = ", $second
+                    "SELECT 1 FROM accede_inbox WHERE message_id = ", $id, " AND subscription = ", $second,
+                    " LIMIT 1"
                 );
                 let ask = sqlx::query(ask).bind(id.to_string()).bind(subscription);
                 Ok(ask.fetch_optional(tx).await?.is_some())
@@ -100,7 +101,7 @@ macro_rules! notes {
             }
 
             async fn answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>> {
-                let ask = concat!("SELECT answer FROM accede_answer WHERE message_id = ", $id);
+                let ask = concat!("SELECT answer FROM accede_answer WHERE message_id = ", $id, " LIMIT 1");
                 sqlx::query_scalar(ask).bind(id.to_string()).fetch_optional(tx).await
             }
         }

@@ -171,7 +171,7 @@ impl<DB: Server> XaFixture<DB> {
     }
 
     /// Repeats the order while a session that still ends is in its way, as the coordinator does.
-    async fn roll_back_patiently(&self, number: u64) {
+    pub(in crate::store) async fn roll_back_patiently(&self, number: u64) {
         let rolled_back = async {
             while let Err(error) = self.roll_back(number).await {
                 assert!(matches!(error, PhaseTwoError::Failed { .. }), "{error}");

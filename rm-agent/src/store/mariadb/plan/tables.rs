@@ -1,0 +1,147 @@
+//! Caches the metadata of tables, and renews it in the background.
+
+use std::{sync::Arc, time::Instant};
+
+use sqlx::{MySqlConnection, MySqlPool};
+
+use super::{
+    super::catalog::{self, TableInfo, references::References},
+    Age, Planner, refuse,
+};
+use crate::{at::statement::TableName, clock, error::Error, store::planning::renewal::Renews};
+
+impl Planner {
+    /// Forgets everything about tables, after one of them proved to have changed.
+    pub(in crate::store::mariadb) fn forget(&self) {
+        self.plans.forget();
+        self.tables.forget();
+        self.harmless.forget();
+        self.references.forget();
+    }
+
+    /// The foreign keys that reference a schema's tables, for an undo. Those of its own tables are
+    /// current. Others are at most [`METADATA_RECHECK`](crate::limits::METADATA_RECHECK) old.
+    pub(in crate::store::mariadb) async fn references(
+        &self,
+        connection: &mut MySqlConnection,
+        schema: &str,
+    ) -> Result<Arc<References>, sqlx::Error> {
+        if let Some((known, _)) = self.references.get(schema) {
+            if known.is_current(connection).await? {
+                return Ok(known);
+            }
+            self.forget();
+        }
+        let scanned = self.scan(connection, schema, clock::now()).await?;
+        Ok(scanned.0)
+    }
+
+    /// The foreign keys that reference a schema's tables, and when they were read: at `since` or later.
+    async fn scan(
+        &self,
+        connection: &mut MySqlConnection,
+        schema: &str,
+        since: Instant,
+    ) -> Result<(Arc<References>, Instant), sqlx::Error> {
+        if let Some(known) = self.references.get(schema).filter(|known| known.1 >= since) {
+            return Ok(known);
+        }
+        let read = clock::now();
+        let found = Arc::new(References::read(connection, schema).await?);
+        self.references
+            .insert(schema.to_owned(), Arc::clone(&found), read);
+        Ok((found, read))
+    }
+
+    pub(super) async fn table(
+        &self,
+        name: &TableName,
+        connection: &mut MySqlConnection,
+        age: &mut Age,
+    ) -> Result<Arc<TableInfo>, Error> {
+        if let Some((info, read)) = self.tables.get(name) {
+            age.rely_on(read);
+            return Ok(info);
+        }
+        let (info, read) = self.read_table(name, connection, age.began).await?;
+        self.guard(&info);
+        self.tables.insert(name.clone(), Arc::clone(&info), read);
+        age.rely_on(read);
+        Ok(info)
+    }
+
+    /// Reads a table, and returns when its oldest part was read. The tables of one statement, or of one
+    /// renewal, share a scan of the foreign keys. A scan from before `since` could miss those of a table
+    /// that was just created.
+    async fn read_table(
+        &self,
+        name: &TableName,
+        connection: &mut MySqlConnection,
+        since: Instant,
+    ) -> Result<(Arc<TableInfo>, Instant), Error> {
+        let failed = || Error::database("reading the catalog");
+        let began = clock::now();
+        let server = self.server(connection).await?;
+        let found = catalog::find_table(connection, name).await;
+        let found = found.map_err(failed())?.ok_or_else(|| {
+            refuse(
+                format!("the table {} does not exist", name.name),
+                "check its name and the connection's database",
+            )
+        })?;
+        let scan = self.scan(connection, &found.schema, since).await;
+        let (references, scanned) = scan.map_err(failed())?;
+        let info = catalog::read_table(connection, found, &references, server).await;
+        let mut info = info.map_err(failed())?;
+        if let Some(table) = Arc::get_mut(&mut info.table) {
+            let mut numbers = self.numbers.lock();
+            let next = u32::try_from(numbers.len() + 1).unwrap_or(u32::MAX);
+            let name = (Arc::clone(&table.schema), Arc::clone(&table.name));
+            table.oid = *numbers.entry(name).or_insert(next);
+            drop(numbers);
+            self.allowed.mark_columns(table);
+        }
+        Ok((Arc::new(info), began.min(scanned)))
+    }
+
+    /// An answer that cannot be renewed expires, and the statement that needs it then reports why.
+    async fn renew_on(&self, pool: &MySqlPool) -> Result<(), Error> {
+        let since = clock::now();
+        let acquired = pool.acquire().await;
+        let mut connection = acquired.map_err(Error::database("acquiring a connection"))?;
+        let server = self.server(&mut connection).await?;
+        for name in self.tables.in_use() {
+            match self.read_table(&name, &mut connection, since).await {
+                Ok((info, read)) if self.tables.renew(&name, Arc::clone(&info), read) => {
+                    self.guard(&info);
+                }
+                Err(error @ Error::Database { .. }) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        for name in self.harmless.in_use() {
+            let read = clock::now();
+            match self.check_relation(&name, server, &mut connection).await {
+                Ok(()) => {
+                    self.harmless.renew(&name, (), read);
+                }
+                Err(error @ Error::Database { .. }) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Renews for Planner {
+    async fn renew(&self) -> bool {
+        let is_idle = self.tables.in_use().is_empty() && self.harmless.in_use().is_empty();
+        let Some(pool) = self.background.as_ref().filter(|_| !is_idle) else {
+            return false;
+        };
+        if let Err(error) = self.renew_on(pool).await {
+            tracing::debug!(%error, "cannot renew the tables' metadata in the background");
+        }
+        true
+    }
+}

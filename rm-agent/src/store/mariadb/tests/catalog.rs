@@ -1,0 +1,119 @@
+//! Tests how foreign keys are read from the catalog, and how cached metadata is renewed.
+
+use super::{Fixture, is_held, server, xid};
+use crate::{Error, clock, limits::METADATA_RECHECK, store::tests::own};
+
+/// Schema scripts create tables in any order, and then the server keeps the key's own spelling.
+const COUNTRIES: &str = "
+SET foreign_key_checks = 0;
+CREATE TABLE city (id INT PRIMARY KEY, code VARCHAR(8),
+  FOREIGN KEY (Code) REFERENCES country (CODE) ON UPDATE SET NULL ON DELETE CASCADE);
+CREATE TABLE country (id INT PRIMARY KEY, code VARCHAR(8) NOT NULL UNIQUE);
+SET foreign_key_checks = 1;
+INSERT INTO country VALUES (1, 'a'); INSERT INTO city VALUES (1, 'a');";
+
+#[tokio::test]
+async fn a_foreign_key_may_spell_its_columns_in_another_case() {
+    let f = Fixture::new(COUNTRIES).await;
+    let before = f.dumps(&["city", "country"]).await;
+    let writes = [
+        "UPDATE country SET code = 'b'",
+        "DELETE FROM country",
+        "INSERT INTO country VALUES (2, 'c')",
+    ];
+    for (number, sql) in (1..).zip(writes) {
+        f.branch(xid(number), &[sql]).await.expect(sql);
+        f.roll_back(xid(number), 1).await.expect(sql);
+        assert_eq!(f.dumps(&["city", "country"]).await, before, "{sql}");
+        f.registrar.release();
+    }
+    f.branch(xid(8), &[writes[2]]).await.expect("commit");
+    let city = f.branch(xid(9), &["INSERT INTO city VALUES (2, 'c')"]);
+    assert!(is_held(city.await, "its country may be undone"));
+}
+
+/// MySQL does not create such keys.
+#[tokio::test]
+async fn a_table_is_refused_if_a_referenced_column_is_not_among_its_images() {
+    if server::is_mysql() {
+        return;
+    }
+    let f = Fixture::new(
+        "SET foreign_key_checks = 0;
+         CREATE TABLE a (id INT PRIMARY KEY, c INT, FOREIGN KEY (c) REFERENCES absent (nothing));
+         CREATE TABLE absent (id INT PRIMARY KEY);
+         SET foreign_key_checks = 1;
+         CREATE TABLE computed (id INT PRIMARY KEY, v INT AS (id + 1) VIRTUAL, KEY (v));
+         CREATE TABLE b (id INT PRIMARY KEY, c INT,
+           FOREIGN KEY (c) REFERENCES computed (v) ON DELETE CASCADE);",
+    )
+    .await;
+    for sql in ["DELETE FROM absent", "DELETE FROM computed"] {
+        let error = f.branch(xid(1), &[sql]).await.expect_err(sql);
+        assert!(matches!(own(&error), Error::Table { .. }), "{error}");
+        assert!(
+            error.to_string().contains("references its column"),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_table_that_is_new_to_the_pool_comes_with_its_current_foreign_keys() {
+    let f = Fixture::new("CREATE TABLE first (id INT PRIMARY KEY)").await;
+    let insert = ["INSERT INTO first VALUES (1)"];
+    f.branch(xid(1), &insert).await.expect("commit");
+    f.execute(COUNTRIES).await;
+    let before = f.dump("city").await;
+    let delete = ["DELETE FROM country"];
+    f.branch(xid(2), &delete).await.expect("commit");
+    f.roll_back(xid(2), 1).await.expect("undone");
+    assert_eq!(f.dump("city").await, before);
+}
+
+/// On its own server, because a scan of the shared one can take longer than a renewal may.
+#[tokio::test]
+async fn metadata_is_renewed_outside_of_branches_and_in_time() {
+    let own = server::start();
+    let url = server::database_on(&own.base_url).await;
+    let tables = "CREATE TABLE parent (id INT PRIMARY KEY); INSERT INTO parent VALUES (1);
+         CREATE TABLE child (id INT PRIMARY KEY, p INT,
+           FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE)";
+    let f = Fixture::at(url, tables, |builder| builder.max_connections(1)).await;
+    // How many prepared statements a branch runs on its connection.
+    let statements = async || {
+        let mut tx = f.pool.begin_plain().await?;
+        let status = sqlx::raw_sql("SHOW SESSION STATUS LIKE 'Com_stmt_execute'");
+        let count: String = sqlx::Row::try_get(&status.fetch_one(&mut tx).await?, 1)?;
+        tx.commit().await?;
+        let mut tx = f.pool.begin_in(xid(1)).await?;
+        sqlx::query("DELETE FROM parent").execute(&mut tx).await?;
+        tx.rollback().await?;
+        Ok::<i64, sqlx::Error>(count.parse().expect("a number"))
+    };
+    statements().await.expect("reads the catalog");
+    let mut total = statements().await.expect("accepted");
+    let mut counts = std::collections::BTreeSet::new();
+    let mut pace = tokio::time::interval(METADATA_RECHECK / 100);
+    let began = clock::now();
+    while clock::now() - began < 2 * METADATA_RECHECK {
+        pace.tick().await;
+        let before = std::mem::replace(&mut total, statements().await.expect("accepted"));
+        counts.insert(total - before);
+    }
+    assert_eq!(counts.len(), 1, "{counts:?}");
+
+    f.execute(
+        "CREATE TABLE heap (p INT, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE)",
+    )
+    .await;
+    let created = clock::now();
+    loop {
+        pace.tick().await;
+        let is_due = clock::now() - created >= METADATA_RECHECK;
+        match statements().await {
+            Ok(_) => assert!(!is_due, "the new foreign key was not noticed in time"),
+            Err(error) => return assert!(error.to_string().contains("heap"), "{error}"),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Tests schema changes between a branch and its undo.
+
+use super::{Fixture, UndoPolicy, suite::stuck, xid};
+
+const ACCOUNT: &str = "
+CREATE TABLE account (id INT PRIMARY KEY, balance INT NOT NULL); INSERT INTO account VALUES (1, 100);";
+const INSERT: [&str; 1] = ["INSERT INTO account VALUES (3, 1)"];
+const TAKE: [&str; 1] = ["UPDATE account SET balance = balance - 1 WHERE id = 1"];
+const REPLACE: &str = "RENAME TABLE account TO account_old; CREATE TABLE account LIKE account_old";
+
+#[tokio::test]
+async fn a_row_that_left_with_its_renamed_table_is_stuck() {
+    for (sql, why) in [(INSERT, "account_old"), (TAKE, "")] {
+        let f = Fixture::new(ACCOUNT).await.undone_together();
+        let before = f.dump("account").await;
+        f.branch(xid(1), &sql).await.expect("commit");
+        f.execute(REPLACE).await;
+        let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
+        assert!(reason.contains(why), "{reason}");
+        f.execute("DROP TABLE account; RENAME TABLE account_old TO account")
+            .await;
+        f.roll_back(xid(1), 1).await.expect("undone");
+        assert_eq!(f.dump("account").await, before);
+    }
+}
+
+/// As pt-online-schema-change and gh-ost do it.
+#[tokio::test]
+async fn a_table_that_was_replaced_by_its_copy_is_undone() {
+    let f = Fixture::new(ACCOUNT).await;
+    let before = f.dump("account").await;
+    let both = [INSERT[0], TAKE[0]];
+    f.branch(xid(1), &both).await.expect("commit");
+    f.execute(&format!(
+        "{REPLACE}; INSERT INTO account SELECT * FROM account_old"
+    ))
+    .await;
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.dump("account").await, before);
+}
+
+#[tokio::test]
+async fn a_trigger_that_came_later_fires() {
+    let f = Fixture::new(ACCOUNT).await;
+    f.branch(xid(1), &TAKE).await.expect("commit");
+    f.execute(
+        "ALTER TABLE account ADD wide BIGINT; UPDATE account SET wide = balance;
+         CREATE TRIGGER widen BEFORE UPDATE ON account FOR EACH ROW SET NEW.wide = NEW.balance",
+    )
+    .await;
+    let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
+    assert!(reason.contains("trigger"), "{reason}");
+    let forced = f.roll_back_by(xid(1), 1, UndoPolicy::Forced).await;
+    forced.expect("undone");
+    assert_eq!(f.rows("SELECT * FROM account").await, ["1,100,100"]);
+}
+
+#[tokio::test]
+async fn an_undo_does_not_cascade_through_a_foreign_key_that_was_just_added() {
+    let f = Fixture::new(ACCOUNT).await;
+    f.branch(xid(1), &INSERT).await.expect("commit");
+    f.execute(
+        "CREATE TABLE card (id INT PRIMARY KEY, account INT,
+           FOREIGN KEY (account) REFERENCES account (id) ON DELETE CASCADE);
+         INSERT INTO card VALUES (1, 3)",
+    )
+    .await;
+    let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
+    assert!(reason.contains("card"), "{reason}");
+    assert_eq!(f.number("SELECT COUNT(*) FROM card").await, 1);
+}
+
+/// Every undo has the same text, and runs on the same connection.
+#[tokio::test]
+async fn a_column_is_restored_exactly_after_each_change_of_its_type() {
+    let f = Fixture::with(ACCOUNT, |builder| builder.phase_two_connections(1)).await;
+    let kinds = [
+        "INT",
+        "DOUBLE",
+        "BIGINT UNSIGNED",
+        "DECIMAL(30, 9)",
+        "VARCHAR(40)",
+        "FLOAT",
+    ];
+    for (number, kind) in (1..).zip(kinds) {
+        f.execute(&format!("ALTER TABLE account MODIFY balance {kind}"))
+            .await;
+        let before = f.dump("account").await;
+        let fresh = Fixture::connect(f.url.clone(), |builder| builder).await;
+        fresh.branch(xid(number), &TAKE).await.expect(kind);
+        f.roll_back(xid(number), 1).await.expect(kind);
+        assert_eq!(f.dump("account").await, before, "{kind}");
+    }
+}

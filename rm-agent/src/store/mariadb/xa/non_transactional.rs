@@ -1,0 +1,73 @@
+//! Caches which tables keep their rows after a rollback.
+
+use std::sync::Arc;
+
+use sqlx::MySqlPool;
+
+use crate::{
+    clock,
+    error::Error,
+    store::planning::{
+        remembered::Remembered,
+        renewal::{Renewal, Renews},
+    },
+};
+
+/// The server's tables whose storage engine does not support XA.
+#[derive(Debug)]
+pub(in crate::store::mariadb) struct NonTransactional {
+    pool: MySqlPool,
+    names: Remembered<(), Arc<[String]>>,
+    renewal: Renewal,
+}
+
+impl NonTransactional {
+    pub(in crate::store::mariadb) fn new(pool: MySqlPool) -> Arc<Self> {
+        Arc::new(Self {
+            pool,
+            names: Remembered::new(1),
+            renewal: Renewal::default(),
+        })
+    }
+
+    /// Their names in lowercase.
+    ///
+    /// # Errors
+    /// [`Error::Database`] when the database cannot be asked.
+    pub(super) async fn names(self: &Arc<Self>) -> Result<Arc<[String]>, Error> {
+        if let Some((names, _)) = self.names.get(&()) {
+            return Ok(names);
+        }
+        self.renewal.start(self);
+        let read = clock::now();
+        let names = self.read().await;
+        let names = names.map_err(Error::database("listing non-transactional tables"))?;
+        self.names.insert((), Arc::clone(&names), read);
+        Ok(names)
+    }
+
+    async fn read(&self) -> Result<Arc<[String]>, sqlx::Error> {
+        let names = sqlx::query_scalar::<_, String>(
+            "SELECT CAST(LOWER(t.TABLE_NAME) AS CHAR) FROM information_schema.TABLES t
+             JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE
+             WHERE t.TABLE_TYPE = 'BASE TABLE' AND e.XA <> 'YES'
+               AND t.TABLE_SCHEMA NOT IN
+                   ('mysql', 'sys', 'information_schema', 'performance_schema')",
+        );
+        Ok(names.fetch_all(&self.pool).await?.into())
+    }
+}
+
+impl Renews for NonTransactional {
+    async fn renew(&self) -> bool {
+        if self.names.in_use().is_empty() {
+            return false;
+        }
+        let read = clock::now();
+        // After a failure the list expires, and the next statement reports the error.
+        if let Ok(names) = self.read().await {
+            self.names.renew(&(), names, read);
+        }
+        true
+    }
+}

@@ -1,0 +1,62 @@
+//! Renews cached metadata in the background, so that no branch reads the catalog while it holds locks.
+//!
+//! Expiry does not depend on this. If a renewal fails or is late, the answers expire as usual, and the
+//! next statement reads the catalog itself.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::sleep,
+};
+
+use crate::{clock, limits};
+
+/// A round has one second before [`Remembered::get`](super::remembered::Remembered::get) asks a caller.
+const PERIOD: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(2));
+
+/// A slow catalog must not be read without a break.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The owner of caches that are renewed in the background.
+pub(in crate::store) trait Renews: Send + Sync + 'static {
+    /// Reads the answers that are in use again, on a connection that is not the application's. Returns
+    /// false if none is in use.
+    fn renew(&self) -> impl Future<Output = bool> + Send;
+}
+
+/// Runs at most one task that renews.
+#[derive(Debug)]
+pub(in crate::store) struct Renewal(Arc<Semaphore>);
+
+impl Default for Renewal {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(1)))
+    }
+}
+
+impl Renewal {
+    /// Starts the task unless it is running. It ends when nothing is in use, or the owner is dropped.
+    pub(in crate::store) fn start(&self, owner: &Arc<impl Renews>) {
+        if let Ok(running) = Arc::clone(&self.0).try_acquire_owned() {
+            tokio::spawn(run(Arc::downgrade(owner), running));
+        }
+    }
+}
+
+async fn run(owner: Weak<impl Renews>, _running: OwnedSemaphorePermit) {
+    let mut pause = PERIOD;
+    loop {
+        sleep(pause).await;
+        let began = clock::now();
+        let Some(owner) = owner.upgrade() else { return };
+        if !owner.renew().await {
+            return;
+        }
+        let took = clock::now().saturating_duration_since(began);
+        pause = PERIOD.saturating_sub(took).max(SHORTEST_PAUSE);
+    }
+}
