@@ -204,7 +204,10 @@ async fn try_change(pool: &AtPool, table: &Arc<Table>, change: RowChange) -> Res
     branch.changed_referenced = change.1.is_some() && is_passed_on(table, &change);
     branch.changes.record_observed(table, change.0, change.1)?;
     branch.changes.end_statement()?;
-    branch.written(pool.planner()).await.map(drop)
+    // The values are made up, so the checks that depend on them are left out.
+    let record = branch.changes.take_record();
+    let checked = pool.planner().needs_triggers_off(&record, &branch).await;
+    checked.map(drop)
 }
 
 /// Refuses the statements that a trigger or a key's action passes on to a kept child.

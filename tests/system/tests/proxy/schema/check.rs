@@ -8,6 +8,7 @@ use crate::fixture::{Fixture, TAKE, place};
 
 const AWKWARD: &str = "
 CREATE TABLE plain (id int PRIMARY KEY, n int, f real, d numeric UNIQUE, i int GENERATED ALWAYS AS IDENTITY);
+ALTER TABLE plain ADD q tsquery, ADD CHECK (n > 0) NOT VALID;
 CREATE TABLE no_key (id int, n int);
 CREATE TABLE with_xml (id int PRIMARY KEY, n int, body xml);
 CREATE UNLOGGED TABLE not_logged (id int PRIMARY KEY, n int);
