@@ -6,6 +6,7 @@ mod client;
 mod fixture;
 mod isolation;
 mod login;
+mod migrations;
 mod operation;
 mod plain;
 mod races;

@@ -1,0 +1,153 @@
+//! Undos that meet a migration, an old row or a job worker end exact, stuck or refused.
+
+use accede_proto::Xid;
+use accede_test_servers::until;
+use anyhow::{Context as _, Result, ensure};
+use sqlx::AssertSqlSafe;
+
+use crate::fixture::{Fixture, Proxy};
+
+const ACCOUNT: &str = "
+CREATE TABLE account (id int PRIMARY KEY, balance bigint, updated_at timestamptz);
+INSERT INTO account VALUES (1, 100), (2, 5);
+CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS
+  'BEGIN NEW.updated_at = now(); RETURN NEW; END';
+CREATE TRIGGER stamp BEFORE UPDATE ON account FOR EACH ROW EXECUTE FUNCTION stamp()";
+
+const TAKE: &str = "UPDATE account SET balance = balance - 1 WHERE id = 1";
+const INSERT: &str = "INSERT INTO account VALUES (3, 1)";
+
+/// A database with these tables, and a proxy.
+async fn start(setup: &str) -> Result<(Fixture, Proxy)> {
+    let f = Fixture::new().await?;
+    execute(&f, setup).await?;
+    accede_rm_agent::schema::capture(&f.url, &[]).await?;
+    let proxy = f.proxy(&[]).await?;
+    Ok((f, proxy))
+}
+
+async fn execute(f: &Fixture, sql: &str) -> Result<()> {
+    sqlx::raw_sql(AssertSqlSafe(sql)).execute(&f.direct).await?;
+    Ok(())
+}
+
+/// Begins a global transaction with one branch, which it repeats after a retryable error.
+async fn branch(f: &Fixture, proxy: &Proxy, sql: &str) -> Result<Xid> {
+    let xid = f.begin().await?;
+    let mut client = proxy.client_in(xid).await?;
+    if client.run(sql).await?.contains("error 40001") {
+        client.ok(&[sql]).await?;
+        return Ok(xid);
+    }
+    ensure!(client.error.is_empty(), "{sql}: {}", client.error);
+    Ok(xid)
+}
+
+async fn ends_stuck(f: &Fixture, xid: Xid) -> Result<()> {
+    let error = f.roll_back(xid).await.err().context("it was rolled back")?;
+    ensure!(error.to_string().ends_with("is Stuck"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_conflict_in_tables_with_different_types_is_stuck() -> Result<()> {
+    let (f, proxy) = start(
+        "CREATE TABLE counter (id int PRIMARY KEY, n bigint); INSERT INTO counter VALUES (1, 5);
+         CREATE TABLE product (id int PRIMARY KEY, price int); INSERT INTO product VALUES (1, 9)",
+    )
+    .await?;
+    let both = "UPDATE counter SET n = n + 1; UPDATE product SET price = 12";
+    let xid = branch(&f, &proxy, both).await?;
+    execute(&f, "UPDATE counter SET n = n + 1").await?;
+    ends_stuck(&f, xid).await
+}
+
+#[tokio::test]
+async fn a_change_of_types_needs_no_restart() -> Result<()> {
+    let (f, proxy) = start(ACCOUNT).await?;
+    for migration in [
+        "",
+        "ALTER TABLE account ALTER id TYPE bigint, ALTER balance TYPE float8",
+    ] {
+        execute(&f, migration).await?;
+        for sql in [INSERT, TAKE, "DELETE FROM account WHERE id = 2"].repeat(9) {
+            f.roll_back(branch(&f, &proxy, sql).await?).await?;
+            assert_eq!(f.number("SELECT sum(balance) FROM account").await?, 105);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_column_that_is_kept_in_step_by_a_new_trigger_makes_the_undo_stuck() -> Result<()> {
+    let (f, proxy) = start(ACCOUNT).await?;
+    let xid = branch(&f, &proxy, TAKE).await?;
+    let expand = "ALTER TABLE account ADD wide numeric;
+        CREATE FUNCTION widen() RETURNS trigger LANGUAGE plpgsql AS
+          'BEGIN NEW.wide = NEW.balance; RETURN NEW; END';
+        CREATE TRIGGER widen BEFORE INSERT OR UPDATE ON account FOR EACH ROW EXECUTE FUNCTION widen();
+        UPDATE account SET id = id";
+    execute(&f, expand).await?;
+    ends_stuck(&f, xid).await?;
+    assert_eq!(
+        f.number("SELECT count(*) FROM account WHERE wide <> balance")
+            .await?,
+        0
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_table_that_was_replaced_makes_the_undo_stuck() -> Result<()> {
+    let (f, proxy) = start(ACCOUNT).await?;
+    let xid = branch(&f, &proxy, INSERT).await?;
+    let replace = "ALTER TABLE account RENAME TO account_old;
+                   CREATE TABLE account (LIKE account_old INCLUDING ALL)";
+    execute(&f, replace).await?;
+    ends_stuck(&f, xid).await
+}
+
+#[tokio::test]
+async fn rows_that_could_not_be_restored_are_refused() -> Result<()> {
+    let (f, proxy) = start(&format!(
+        "{ACCOUNT}; ALTER TABLE account ADD CONSTRAINT enough CHECK (balance > 10) NOT VALID;
+         CREATE TABLE search (id int PRIMARY KEY, query tsquery); INSERT INTO search VALUES (1, '')"
+    ))
+    .await?;
+    let xid = f.begin().await?;
+    let mut client = proxy.client_in(xid).await?;
+    for (sql, words) in [
+        (
+            "UPDATE account SET balance = 50",
+            "NOT VALID constraint enough",
+        ),
+        ("DELETE FROM search", "column query"),
+    ] {
+        assert_eq!(client.run(sql).await?, "error 0A000, idle", "{sql}");
+        assert!(client.error.contains(words), "{}", client.error);
+    }
+    client.ok(&[TAKE]).await?;
+    f.roll_back(xid).await?;
+    assert_eq!(f.number("SELECT sum(balance) FROM account").await?, 105);
+    assert_eq!(f.number("SELECT count(*) FROM search").await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_inserted_row_that_is_gone_is_logged_with_the_xid() -> Result<()> {
+    let (f, proxy) = start("CREATE TABLE job (id int PRIMARY KEY)").await?;
+    let xid = branch(&f, &proxy, "INSERT INTO job VALUES (1)").await?;
+    execute(&f, "DELETE FROM job").await?;
+    f.roll_back(xid).await?;
+    until(async || {
+        let (log, xid) = (proxy.process.output(), xid.to_string());
+        let is_warning = |line: &str| {
+            ["WARN", "already gone", &xid]
+                .iter()
+                .all(|part| line.contains(part))
+        };
+        ensure!(log.lines().any(is_warning), "{log}");
+        Ok(())
+    })
+    .await
+}
