@@ -1,7 +1,14 @@
-//! Tells what a text does from the first words of its statements. It parses nothing else.
+//! Tells what a text does from the first words of its statements, and from a few words anywhere in
+//! them. It parses nothing else.
 
-use accede_proxy_wire::{ErrorResponse, Statement, codes};
-use accede_rm_agent::proxied::{Mode, Token, is_irreversible, scan};
+mod signs;
+#[cfg(test)]
+mod tests;
+
+use accede_proxy_wire::{ErrorResponse, Search, Statement, codes};
+use accede_rm_agent::proxied::{Mode, Token, scan};
+
+use self::signs::Signs;
 
 /// Enough for `ROLLBACK TRANSACTION AND NO CHAIN` and `SET SESSION accede.xid TO '…'`.
 const FIRST_TOKENS: usize = 8;
@@ -19,7 +26,6 @@ const NEUTRAL: &[&str] = &[
     "show",
     "savepoint",
     "release",
-    "lock",
     "close",
     "listen",
     "unlisten",
@@ -58,6 +64,7 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
                  statements apart; send them one at a time",
             ))
         }
+        Some(Statement::Isolated(_, rest)) if *rest == Statement::Neutral => Statement::Neutral,
         Some(statement) => statement,
         None if is_readable => Statement::Neutral,
         None => Statement::Work,
@@ -68,9 +75,9 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
 struct Start<'a> {
     tokens: [Token<'a>; FIRST_TOKENS],
     length: usize,
-    previous: Token<'a>,
-    /// A function that it calls, whose effect would outlast a rollback.
-    irreversible: Option<&'a str>,
+    signs: Signs<'a>,
+    /// All words and quoted names of a LOCK TABLE.
+    names: Vec<String>,
 }
 
 impl Default for Start<'_> {
@@ -78,8 +85,8 @@ impl Default for Start<'_> {
         Self {
             tokens: [Token::End; FIRST_TOKENS],
             length: 0,
-            previous: Token::End,
-            irreversible: None,
+            signs: Signs::default(),
+            names: Vec::new(),
         }
     }
 }
@@ -90,18 +97,13 @@ impl<'a> Start<'a> {
             *slot = token;
         }
         self.length += 1;
-        if let (Token::Word(name), Token::Other("(")) = (self.previous, token) {
-            let is_refused = match mode {
-                Mode::At => is_irreversible(&name.to_ascii_lowercase()),
-                Mode::Xa => name.eq_ignore_ascii_case("pg_notify"),
-            };
-            self.irreversible = self.irreversible.or(is_refused.then_some(name));
+        self.signs.push(token, mode);
+        if self.is(0, &["lock"]) {
+            self.names.extend(name_of(token));
         }
-        // In `INSERT INTO lo_items (…)`, the name is a table's.
-        self.previous = match is_word(self.previous, "into") || is_word(self.previous, "copy") {
-            true => Token::End,
-            false => token,
-        };
+        if let (true, Token::Other(body)) = (self.is(0, &["do"]), token) {
+            self.signs.push_body(body, mode);
+        }
     }
 
     fn is(&self, index: usize, words: &[&str]) -> bool {
@@ -109,14 +111,25 @@ impl<'a> Start<'a> {
     }
 
     fn classify(&self, mode: Mode) -> Statement {
-        if let Some(function) = self.irreversible {
-            return irreversible(&format!("the function {function}"));
+        if let Some(what) = &self.signs.irreversible {
+            return irreversible(what);
+        }
+        if let Some(value) = self.signs.sets_xid {
+            return bypasses_proxy("set_config", value);
         }
         let Token::Word(first) = self.tokens[0] else {
             return Statement::Work;
         };
         if self.is(0, &["prepare"]) && self.is(1, &["transaction"]) {
             hidden_end("PREPARE TRANSACTION")
+        } else if let Some(search) = self.search().filter(|_| mode == Mode::At) {
+            Statement::Search(search)
+        } else if let Some(level) = self.isolation_level() {
+            Statement::Isolated(level, Statement::Neutral.into())
+        } else if self.is(0, &["lock"]) {
+            Statement::Lock(self.names.clone())
+        } else if self.is(0, &["discard"]) && self.is(1, &["all"]) {
+            Statement::Deallocate(None)
         } else if self.is(0, WORK) || self.creates_temporary() {
             Statement::Work
         } else if self.is(0, &["begin", "start"]) {
@@ -135,6 +148,24 @@ impl<'a> Start<'a> {
             let first: String = first.chars().take(20).collect();
             irreversible(&first.to_uppercase())
         }
+    }
+
+    /// Whether it may do nothing because of a row that it names.
+    fn search(&self) -> Option<Search> {
+        let signs = &self.signs;
+        let is_search = match () {
+            () if self.is(0, &["update", "delete"]) => true,
+            () if self.is(0, &["insert"]) => signs.has_exists,
+            () if self.is(0, &["select"]) => signs.locks,
+            () => self.is(0, &["with"]) && (signs.locks || signs.writes),
+        };
+        // The count of a WITH need not be that of its write.
+        is_search.then(|| Search::new(signs.has_list || self.is(0, &["with"])))
+    }
+
+    fn isolation_level(&self) -> Option<&'static str> {
+        let is_set = self.is(0, &["set"]) && self.is(1, &["transaction"]);
+        self.signs.isolation.filter(|_| is_set)
     }
 
     fn creates_temporary(&self) -> bool {
@@ -168,23 +199,24 @@ impl<'a> Start<'a> {
     fn deallocate(&self) -> Statement {
         let name = match self.tokens[(self.length - 1).min(2)] {
             word if is_word(word, "all") => return Statement::Deallocate(None),
-            Token::Word(name) => name.to_ascii_lowercase(),
-            Token::Other(quoted) => quoted.trim_matches('"').replace("\"\"", "\""),
-            Token::End => String::new(),
+            name => name_of(name).unwrap_or_default(),
         };
         Statement::Deallocate(Some(name.into_bytes().into()))
     }
 
-    /// `SET LOCAL` and the value `required` are meant for the server.
     fn sets_xid(&self) -> Option<Statement> {
-        let at = if self.is(1, &["session"]) { 2 } else { 1 };
+        let at = if self.is(1, &["session", "local"]) {
+            2
+        } else {
+            1
+        };
         let rest = match self.tokens.get(at..self.length.min(FIRST_TOKENS))? {
             [schema, Token::Other("."), name, rest @ ..]
-                if is_word(*schema, "accede") && is_word(*name, "xid") =>
+                if is_name(*schema, "accede") && is_name(*name, "xid") =>
             {
                 rest
             }
-            [Token::Other("\"accede.xid\""), rest @ ..] => rest,
+            [Token::Other(name), rest @ ..] if name.eq_ignore_ascii_case("\"accede.xid\"") => rest,
             _ => return None,
         };
         let value = match rest {
@@ -195,7 +227,8 @@ impl<'a> Start<'a> {
             _ => "?",
         };
         Some(match (value, value.parse()) {
-            ("required", _) => return None,
+            _ if self.is(1, &["local"]) => bypasses_proxy("SET LOCAL", value),
+            ("required", _) => bypasses_proxy("`required`", value),
             ("", _) => Statement::SetXid(None),
             (_, Ok(xid)) => Statement::SetXid(Some(xid)),
             (_, Err(error)) => Statement::Invalid(ErrorResponse::new(
@@ -210,16 +243,53 @@ fn is_word(token: Token<'_>, word: &str) -> bool {
     matches!(token, Token::Word(found) if found.eq_ignore_ascii_case(word))
 }
 
+/// A word or a quoted name, as the catalog stores it.
+fn name_of(token: Token<'_>) -> Option<String> {
+    match token {
+        Token::Word(name) => Some(name.to_ascii_lowercase()),
+        Token::Other(text) => {
+            let name = text.strip_prefix('"')?.strip_suffix('"')?;
+            Some(name.replace("\"\"", "\""))
+        }
+        Token::End => None,
+    }
+}
+
+fn is_name(token: Token<'_>, name: &str) -> bool {
+    name_of(token).is_some_and(|found| found.eq_ignore_ascii_case(name))
+}
+
+/// A statement that changes accede.xid on the server alone. Without an XID, it may switch `required`
+/// on and off.
+fn bypasses_proxy(how: &str, value: &str) -> Statement {
+    let advice = "send SET accede.xid = '…' on its own, or SET accede.xid = '' to leave the global \
+                  transaction";
+    match value {
+        "" | "required" => Statement::Irreversible(refusal(&format!(
+            "{how} cannot change accede.xid inside a global transaction; {advice}"
+        ))),
+        _ => Statement::Invalid(refusal(&format!(
+            "the proxy does not follow an XID that is set with {how}; {advice}"
+        ))),
+    }
+}
+
 /// What two statements do in one text. The proxy can step in only before and after the whole text.
 fn combine(first: Statement, second: Statement) -> Statement {
     use Statement::*;
     match (first, second) {
+        (Isolated(level, first), second) => match combine(*first, second) {
+            work @ (Work | Search(_) | Copy | Neutral) => Isolated(level, work.into()),
+            other => other,
+        },
+        (Neutral, isolated @ Isolated(..)) => isolated,
+        (first, Isolated(_, second)) => combine(first, *second),
         (refused @ Invalid(_), _) | (_, refused @ Invalid(_)) => refused,
         (SetXid(_), _) | (_, SetXid(_)) => Invalid(refusal(
             "SET accede.xid cannot share a text with other statements; send it on its own",
         )),
         (refused @ HiddenEnd(_), _) | (_, refused @ HiddenEnd(_)) => refused,
-        (control @ (Begin | RollbackTo), Neutral | Deallocate(_)) => control,
+        (control @ (Begin | RollbackTo), Neutral | Lock(_) | Deallocate(_)) => control,
         (Begin | Commit | Rollback | RollbackTo, _)
         | (_, Begin | Commit | Rollback | RollbackTo) => HiddenEnd(refusal(
             "BEGIN, COMMIT and ROLLBACK cannot share a text with other statements in a global \
@@ -227,7 +297,10 @@ fn combine(first: Statement, second: Statement) -> Statement {
         )),
         (refused @ Irreversible(_), _) | (_, refused @ Irreversible(_)) => refused,
         (Copy, _) | (_, Copy) => Copy,
+        (Search(_), _) | (_, Search(_)) => Search(accede_proxy_wire::Search::new(true)),
         (Work, _) | (_, Work) => Work,
+        (Lock(first), Lock(second)) => Lock([first, second].concat()),
+        (lock @ Lock(_), _) | (_, lock @ Lock(_)) => lock,
         _ => Neutral,
     }
 }
@@ -247,148 +320,4 @@ fn hidden_end(what: &str) -> Statement {
         "{what} is not supported inside a global transaction; end the local transaction with a \
          plain COMMIT or ROLLBACK"
     )))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn kind(sql: &str, mode: Mode) -> String {
-        let kind = format!("{:?}", classify(sql.as_bytes(), mode));
-        let is_refusal = kind.contains("ErrorResponse");
-        kind.split(|c| is_refusal && c == '(')
-            .next()
-            .expect("a name")
-            .to_owned()
-    }
-
-    #[test]
-    fn texts_are_classified_by_their_first_words() {
-        let cases: &[(&str, &[&str])] = &[
-            (
-                "Work",
-                &[
-                    "select 1",
-                    "(SELECT 1)",
-                    "/* COMMIT; */ UPDATE t SET a = ';COMMIT';",
-                    "DO $$ BEGIN COMMIT; END $$",
-                    "SAVEPOINT a; DELETE FROM t",
-                    "CREATE TEMP TABLE t ()",
-                    "INSERT INTO lo_items (a) VALUES (1)",
-                    "SELECT 'open",
-                    "SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *; RESET ALL;",
-                    "SELECT U&\"a\";",
-                ],
-            ),
-            (
-                "Copy",
-                &["COPY t (a) FROM STDIN", "SELECT 1; copy t from stdin"],
-            ),
-            (
-                "Neutral",
-                &[
-                    "",
-                    " ; -- ping",
-                    "SET LOCAL accede.xid = ''",
-                    "SET accede.xid = required",
-                    "SHOW accede.xid",
-                    "RESET ALL",
-                    "LOCK t",
-                ],
-            ),
-            (
-                "Begin",
-                &[
-                    "begin",
-                    "START TRANSACTION READ ONLY",
-                    "BEGIN; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
-                ],
-            ),
-            (
-                "Commit",
-                &[
-                    "COMMIT;",
-                    "end work",
-                    "COMMIT AND NO CHAIN",
-                    "-- now\ncommit",
-                ],
-            ),
-            ("Rollback", &["ROLLBACK", "abort transaction"]),
-            (
-                "RollbackTo",
-                &["ROLLBACK TO a", "ROLLBACK WORK TO SAVEPOINT a; RELEASE a"],
-            ),
-            (
-                "Deallocate(None)",
-                &["DEALLOCATE ALL", "deallocate prepare all"],
-            ),
-            (
-                "Deallocate(Some([115]))",
-                &["DEALLOCATE S", "DEALLOCATE PREPARE \"s\""],
-            ),
-            (
-                "SetXid(None)",
-                &[
-                    "SET accede.xid = ''",
-                    "RESET accede.xid",
-                    "set accede.xid to default",
-                ],
-            ),
-            (
-                "SetXid(Some(Xid(000c1f40a2e00001)))",
-                &[
-                    "SET accede.xid = '000c1f40a2e00001'",
-                    "/* app */ set session \"accede.xid\" to '000C1F40A2E00001'; /* trace */",
-                ],
-            ),
-            (
-                "Invalid",
-                &[
-                    "SET accede.xid = 'abc'",
-                    "SET accede.xid = $1",
-                    "SET accede.xid = ''; SELECT 1",
-                    "SET accede.xid",
-                ],
-            ),
-            (
-                "HiddenEnd",
-                &[
-                    "COMMIT AND CHAIN",
-                    "ROLLBACK WORK AND CHAIN",
-                    "PREPARE TRANSACTION 'a'",
-                    "COMMIT PREPARED 'a'",
-                    "BEGIN; DELETE FROM t",
-                    "DELETE FROM t; COMMIT",
-                    "ROLLBACK TO a; DELETE FROM t",
-                    "SELECT U&\"a\"; COMMIT",
-                ],
-            ),
-            (
-                "Irreversible",
-                &[
-                    "TRUNCATE t",
-                    "SELECT 1; CREATE TABLE t ()",
-                    "NOTIFY a",
-                    "SELECT pg_catalog.SETVAL ('s', 1)",
-                ],
-            ),
-        ];
-        for (expected, texts) in cases {
-            for sql in *texts {
-                assert_eq!(kind(sql, Mode::At), *expected, "{sql}");
-            }
-        }
-    }
-
-    #[test]
-    fn xa_takes_everything_but_notifications() {
-        for (sql, expected) in [
-            ("TRUNCATE t", "Work"),
-            ("SELECT lo_create(0)", "Work"),
-            ("NOTIFY a", "Irreversible"),
-            ("SELECT pg_notify('a', '')", "Irreversible"),
-        ] {
-            assert_eq!(kind(sql, Mode::Xa), expected, "{sql}");
-        }
-    }
 }

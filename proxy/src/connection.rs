@@ -58,7 +58,15 @@ pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
 async fn greet(mut client: Stream, shared: &Shared) -> io::Result<Greeted> {
     let mut has_tls = false;
     loop {
-        let packet = read_packet(&mut client).await?;
+        let start = client.read_u32().await?.to_be_bytes();
+        if let (startup::HANDSHAKE, Some(acceptor), false) = (start[0], &shared.tls, has_tls) {
+            // With sslnegotiation=direct, these bytes are part of the handshake.
+            let (input, output) = tokio::io::split(client);
+            let whole = tokio::io::join(io::Cursor::new(start).chain(input), output);
+            (client, has_tls) = (Box::new(acceptor.accept(whole).await?), true);
+            continue;
+        }
+        let packet = read_packet(&mut client, start).await?;
         match (packet.as_deref().map(startup::read), &shared.tls) {
             (Ok(Ok(Startup::Tls)), Some(acceptor)) if !has_tls => {
                 client.write_all(b"S").await?;
@@ -81,8 +89,10 @@ async fn greet(mut client: Stream, shared: &Shared) -> io::Result<Greeted> {
 }
 
 /// Reads no further than the packet, so that no plain text can be slipped in ahead of TLS.
-async fn read_packet(client: &mut Stream) -> io::Result<Result<Vec<u8>, ErrorResponse>> {
-    let start = client.read_u32().await?.to_be_bytes();
+async fn read_packet(
+    client: &mut Stream,
+    start: [u8; 4],
+) -> io::Result<Result<Vec<u8>, ErrorResponse>> {
     let mut packet = start.to_vec();
     match startup::size(start) {
         Ok(size) => packet.resize(size, 0),

@@ -6,9 +6,13 @@ use std::time::Duration;
 
 use accede_proto::Xid;
 use accede_proxy_wire::{
-    Branch, Client, ErrorResponse, Request, Rows, Rules, Session, Statement, codes,
+    Branch, Client, Doubt, ErrorResponse, Request, Rows, Rules, Search, Session, Statement, codes,
 };
-use accede_rm_agent::{Error, proxied::Connection, sqlx};
+use accede_rm_agent::{
+    Error,
+    proxied::{Connection, Duplicate, Local},
+    sqlx,
+};
 use tokio::time::timeout;
 
 use self::pipes::Pipes;
@@ -40,7 +44,19 @@ impl Rules for Sql<'_> {
     }
 
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request> {
-        self.shared.branches.join(from, to)
+        self.shared.branches.join(Some(from), to)
+    }
+
+    fn join_first(&self, to: Option<Xid>) -> Vec<Request> {
+        self.shared.branches.join(None, to)
+    }
+
+    fn note_read(&self, xid: Xid, snapshot: &str) {
+        self.shared.branches.note_read(xid, snapshot);
+    }
+
+    fn keeps_statements(&self) -> bool {
+        self.shared.branches.sessions_stay()
     }
 }
 
@@ -91,6 +107,10 @@ impl<'a> Relay<'a> {
                 Box::pin(self.commit(branch)).await?;
                 continue;
             }
+            if let Some(names) = self.session.lock_wanted() {
+                Box::pin(shared.branches.before_lock(&names)).await;
+                continue;
+            }
             if self.pipes.is_client_gone() || self.pipes.is_server_gone() {
                 return Ok(());
             }
@@ -128,28 +148,64 @@ impl<'a> Relay<'a> {
         let cancelable = shared.cancels.register(key);
         let canceled = async {
             cancelable.requested().await;
-            let message = "the commit was canceled while it waited for the coordinator";
+            let message = "the statement was canceled while it waited for the coordinator";
             let error = ErrorResponse::new(codes::QUERY_CANCELED, message);
             Error::Database {
                 doing: "committing the branch",
                 source: sqlstate::from_server(error),
             }
         };
-        let commit = shared
-            .branches
-            .commit(self, (xid, branch.has_changes), canceled);
-        let result = commit.await.map_err(|error| sqlstate::for_client(&error));
-        shared.metrics.count_commit(&result);
+        let canceled = std::pin::pin!(canceled);
+        let snapshot = self.session.snapshot();
+        let mut local = shared.branches.local(xid, snapshot, canceled);
+        let commits = !self.session.only_checks();
+        let mut result = self.confirm_answers(&mut local).await;
+        if commits && result.is_ok() {
+            result = local.commit(self, branch.has_changes).await;
+        }
+        let result = result.map_err(|error| sqlstate::for_client(&local.failed(error)));
+        if commits || result.is_err() {
+            shared.metrics.count_commit(&result);
+        }
         match result {
             Err(error) if error.is_fatal() => return Err(error),
             Err(_) if self.pipes.is_server_gone() => return Err(sqlstate::server_lost()),
             Err(ref error) => {
                 tracing::info!(%xid, code = error.code(), %error, "a branch did not commit")
             }
-            Ok(()) => tracing::debug!(%xid, "committed a local transaction"),
+            Ok(()) if commits => tracing::debug!(%xid, "committed a local transaction"),
+            Ok(()) => {}
         }
         self.session.end_commit(result);
         Ok(())
+    }
+
+    /// Waits until no rollback can make the answers wrong that the session has held back.
+    async fn confirm_answers(&mut self, local: &mut Local<'_>) -> Result<(), Error> {
+        for doubt in self.session.take_doubts() {
+            match doubt {
+                Doubt::Skipped => local.confirm_skipped(self).await?,
+                Doubt::Missed(search, rows) => {
+                    let sql = String::from_utf8_lossy(search.sql());
+                    local.confirm_missed(self, (&search, &sql), rows).await?;
+                }
+                Doubt::Duplicate(error) => {
+                    let [schema, index, detail] =
+                        [b's', b'n', b'D'].map(|tag| error.field(tag).unwrap_or_default());
+                    let duplicate = Duplicate {
+                        schema,
+                        index,
+                        detail,
+                    };
+                    local.confirm_duplicate(duplicate).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn rows(&mut self) -> Result<Rows, sqlx::Error> {
+        self.answer().await.map_err(sqlstate::from_server)
     }
 
     async fn answer(&mut self) -> Result<Rows, ErrorResponse> {
@@ -172,8 +228,33 @@ impl<'a> Relay<'a> {
 }
 
 impl Connection for Relay<'_> {
+    type Statement = Search;
+
     async fn ask(&mut self, requests: &[Request]) -> Result<Rows, sqlx::Error> {
         self.session.ask(requests);
-        self.answer().await.map_err(sqlstate::from_server)
+        self.rows().await
+    }
+
+    async fn describe(
+        &mut self,
+        requests: &[Request],
+        search: &Search,
+    ) -> Result<Rows, sqlx::Error> {
+        self.session.ask_and_describe(requests, search);
+        self.rows().await
+    }
+
+    async fn ask_with(
+        &mut self,
+        around: &[Request; 2],
+        query: &str,
+        search: &Search,
+    ) -> Result<Rows, sqlx::Error> {
+        self.session.ask_with(around, query, search);
+        self.rows().await
+    }
+
+    fn rows_before_error(&mut self) -> Rows {
+        self.session.take_rows()
     }
 }

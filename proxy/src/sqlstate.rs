@@ -12,17 +12,22 @@ use accede_rm_agent::{
 };
 
 /// The agent's advice names the Rust API. These are the proxy's equivalents.
-const IN_THE_PROXY: [(&str, &str); 4] = [
+const IN_THE_PROXY: [(&str, &str); 5] = [
     (
-        "allow_trigger",
-        "start it with --allow-trigger TABLE:TRIGGER",
+        "call `AtPool::builder(url).undo_url(\"postgres://…\")`",
+        "pass `--undo-url postgres://…`",
     ),
-    ("undo_url", "use such a role in its URL or in --undo-url"),
+    ("undo_url", "--undo-url"),
     (
-        "`publish`",
-        "insert the message after the global transaction has committed",
+        "call `AtPool::builder(url).behind_pooler()`",
+        "pass `--behind-pooler`",
     ),
-    ("behind_pooler", "start it with --behind-pooler"),
+    (
+        "in Rust, send messages with `publish`, so that they wait for the global decision; otherwise, \
+         send them",
+        "insert messages",
+    ),
+    (", or raise max_connections", ""),
 ];
 
 /// An error on a client's connection, as the agent sees it.
@@ -109,11 +114,22 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
     ErrorResponse::new(code, &with_proxy_advice(error.to_string()))
 }
 
-/// Adds the proxy's equivalent to a message of the agent that names its Rust API.
+/// Replaces the Rust API in a message of the agent with the proxy's flags.
 #[must_use]
 pub fn with_proxy_advice(message: String) -> String {
-    match IN_THE_PROXY.iter().find(|(api, _)| message.contains(api)) {
-        Some((_, advice)) => format!("{message} (with accede proxy, {advice})"),
-        None => message,
-    }
+    let message = with_trigger_flag(&message).unwrap_or(message);
+    let replace = |message: String, (api, flag): &(&str, &str)| message.replace(api, flag);
+    IN_THE_PROXY.iter().fold(message, replace)
+}
+
+fn with_trigger_flag(message: &str) -> Option<String> {
+    let (before, rest) = message.split_once("`AtPool::builder(url).allow_trigger_function(")?;
+    let (table, rest) = rest
+        .split_once("`.allow_trigger(\"")?
+        .1
+        .split_once("\", \"")?;
+    let (trigger, after) = rest.split_once("\")`")?;
+    Some(format!(
+        "{before}`--allow-trigger {table}:{trigger}`{after}"
+    ))
 }

@@ -45,7 +45,9 @@ pub(crate) fn acceptor((certificate, key): &(PathBuf, PathBuf)) -> Result<TlsAcc
         .with_safe_default_protocol_versions()
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
     let mismatch = |error| format!("it does not match --tls-certificate: {error}");
-    let config = config.map_err(|error| unusable("--tls-key", key, mismatch(error)))?;
+    let mut config = config.map_err(|error| unusable("--tls-key", key, mismatch(error)))?;
+    // libpq requires it with sslnegotiation=direct.
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
     Ok(Arc::new(config).into())
 }
 

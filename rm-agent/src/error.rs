@@ -184,6 +184,22 @@ pub enum Error {
         what: String,
     },
 
+    /// Another transaction's rollback restored one of the branch's rows after this transaction had
+    /// read from the database, so the branch may have built on an undone value. It is rolled back.
+    ///
+    /// Remedy: Read the rows again, and repeat the work with the new values. `AtPool::run` does this
+    /// automatically if its closure runs a query.
+    #[error(
+        "the rollback of transaction {undone} restored a row after this transaction may have read \
+         it; read again, and retry the local transaction with the new values"
+    )]
+    StaleRead {
+        /// The transaction that was rolled back.
+        undone: Xid,
+        /// Whether running the local transaction again also repeats the read.
+        is_read_again: bool,
+    },
+
     /// An escrow column would go out of bounds. The branch is rolled back.
     ///
     /// Remedy: Request a smaller amount, or retry after other transactions have released some of
@@ -358,7 +374,10 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused(refused) => refused.is_retryable(),
-            Self::TableChanged { .. } | Self::RowsMoved { .. } | Self::PreparedFull { .. } => true,
+            Self::TableChanged { .. }
+            | Self::RowsMoved { .. }
+            | Self::StaleRead { .. }
+            | Self::PreparedFull { .. } => true,
             Self::Database { source, .. } => is_retryable(source),
             _ => false,
         }

@@ -22,6 +22,10 @@ pub const MAX_XA_SQL_BYTES: usize = 8 * 1024 * 1024;
 /// not pay off.
 pub const MAX_REMEMBERED_STATEMENTS: usize = 2_000;
 
+/// Number of the most recent global transactions whose first read a pool remembers, in order to fail
+/// a later write that may build on an undone value. It remembers up to twice as many.
+pub const MAX_REMEMBERED_READERS: usize = 50_000;
+
 /// Maximum number of tables whose metadata a pool caches. When the cache is full, it is emptied.
 pub const MAX_REMEMBERED_TABLES: usize = 2_000;
 

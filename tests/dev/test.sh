@@ -195,6 +195,8 @@ look_harder() {
     export ACCEDE_TEST_STATEMENTS=${ACCEDE_TEST_STATEMENTS:-10000}
     # Pairs of transactions on generated constraints, on each database.
     export ACCEDE_TEST_PAIRS=${ACCEDE_TEST_PAIRS:-5000}
+    # Transactions of each client of the bank, among rollbacks and cancels.
+    export ACCEDE_TEST_BANK=${ACCEDE_TEST_BANK:-2000}
     # The guide's `cargo install`, which takes a release build.
     export ACCEDE_TEST_INSTALL=${ACCEDE_TEST_INSTALL:-1}
     export ACCEDE_TEST_SEATA=${ACCEDE_TEST_SEATA:-1.4.2,1.5.2,1.6.1,1.8.0,2.5.0-starter,2.6.0}

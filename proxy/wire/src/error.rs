@@ -20,6 +20,7 @@ pub mod codes {
     pub const SERIALIZATION_FAILURE: &str = "40001";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";
     pub const TRANSACTION_ROLLBACK: &str = "40000";
+    pub const UNIQUE_VIOLATION: &str = "23505";
 
     /// Not an error: the notice with which the capture announces a transaction's first change.
     pub const FIRST_CHANGE: &str = "AC000";

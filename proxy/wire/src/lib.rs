@@ -2,8 +2,10 @@
 //!
 //! A [`Session`] moves bytes between one client and one server connection, and changes no statement
 //! and no row. While the client has set an XID, it steps in at two points: it sends a *join* ahead
-//! of a local transaction's first statement, and it hands the commit to its caller.
+//! of a local transaction's first statement, and it hands the commit to its caller. It holds back
+//! the answers that the caller may still have to turn into an error.
 
+mod doubt;
 mod error;
 pub mod limits;
 mod login;
@@ -14,6 +16,7 @@ mod session;
 pub mod startup;
 mod statement;
 
+pub use doubt::{Doubt, Search};
 pub use error::{ErrorResponse, codes};
 pub use login::Client;
 pub use session::{Branch, Buffers, Rows, Session};

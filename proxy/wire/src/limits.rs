@@ -15,8 +15,13 @@ pub const MAX_STARTUP_BYTES: usize = 10_000;
 /// Input is not read while this much output waits for its recipient.
 pub const BUFFERED_BYTES: usize = 256 << 10;
 
+/// How much of the answers of a transaction that has written is held back until its commit. Earlier
+/// answers are sent on, but never the last command tag.
+pub const HELD_BYTES: usize = 16 << 20;
+
 /// How many messages may be unanswered before the next one waits.
 pub const MAX_UNANSWERED: usize = 2_048;
 
-/// How many prepared statements and portals of a connection may be other than queries and writes.
+/// How many prepared statements and portals of a connection the proxy remembers. Beyond that, it
+/// refuses those that are not queries or writes.
 pub const MAX_NAMES: usize = 65_536;

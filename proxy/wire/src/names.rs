@@ -44,6 +44,11 @@ impl Names {
 
     /// The change that giving the name this meaning would make, if any.
     pub(crate) fn change(&self, space: Space, name: &[u8], to: &Statement) -> Option<Change> {
+        let is_full = self.confirmed[space as usize].len() >= limits::MAX_NAMES;
+        let to = match to {
+            Statement::Search(_) if is_full => &Statement::Work,
+            _ => to,
+        };
         let is_change = *to != Statement::Work || self.find(space, name).is_some();
         is_change.then(|| Change(space, significant(name).into(), to.clone()))
     }

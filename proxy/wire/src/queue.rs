@@ -3,7 +3,7 @@
 use accede_proto::Xid;
 
 use crate::{
-    ErrorResponse, Statement,
+    ErrorResponse, Search, Statement,
     message::{backend, frontend},
 };
 
@@ -13,6 +13,8 @@ pub(crate) struct Sent {
     pub(crate) tag: u8,
     pub(crate) owner: Owner,
     pub(crate) effect: Effect,
+    /// The name of the statement that a client's Parse creates, unless that is the unnamed one.
+    pub(crate) creates: Option<Box<[u8]>>,
 }
 
 /// Who gets the answer.
@@ -71,6 +73,14 @@ impl Sent {
     /// Whether it may start a COPY FROM STDIN.
     pub(crate) fn may_copy(&self) -> bool {
         matches!(self.effect, Effect::Ran(Statement::Copy))
+    }
+
+    /// The search that it runs, if any.
+    pub(crate) fn search(&self) -> Option<&Search> {
+        match &self.effect {
+            Effect::Ran(Statement::Search(search)) => Some(search),
+            _ => None,
+        }
     }
 
     /// Whether it is an explicit end of the transaction.

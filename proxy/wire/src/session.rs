@@ -2,6 +2,7 @@
 
 mod client;
 mod commit;
+mod held;
 mod output;
 mod server;
 
@@ -10,9 +11,9 @@ use std::collections::VecDeque;
 use accede_proto::Xid;
 use bytes::{Buf as _, BytesMut};
 
-use self::commit::Commit;
 pub use self::commit::Rows;
-use crate::{Client, ErrorResponse, Rules, limits, login::Login, names::Names, queue::Sent};
+use self::{commit::Commit, held::Held};
+use crate::{Client, Doubt, ErrorResponse, Rules, limits, login::Login, names::Names, queue::Sent};
 
 /// The bytes on their way through a session.
 #[derive(Debug, Default)]
@@ -59,10 +60,25 @@ struct Transaction {
     target: Option<Option<Xid>>,
     /// A rollback to a savepoint was sent after that join.
     must_rejoin: bool,
+    /// It was open when the client set its XID, so it may have written without a join.
+    is_late: bool,
     /// The XID of the last join that succeeded.
     joined: Option<Xid>,
     backend: Option<i64>,
+    /// What its first join has returned.
+    snapshot: Option<String>,
     has_changes: bool,
+    /// The answers that the caller has not confirmed yet.
+    doubts: Vec<Doubt>,
+}
+
+/// The client's next message, if that is a LOCK TABLE under an XID.
+#[derive(Debug)]
+enum Lock {
+    None,
+    /// It waits until the caller has taken these names.
+    Waiting(Vec<String>),
+    Announced,
 }
 
 /// The part of a long message that has not arrived yet.
@@ -90,9 +106,11 @@ impl Rest {
 /// The caller repeats these steps:
 ///
 /// 1. Call [`advance`](Self::advance).
-/// 2. If [`commit_wanted`](Self::commit_wanted) returns a branch, commit it with
-///    [`ask`](Self::ask) and [`answer`](Self::answer), then call [`end_commit`](Self::end_commit).
-/// 3. Write the output in [`io`](Self::io), and read the input that the session wants.
+/// 2. If [`commit_wanted`](Self::commit_wanted) returns a branch, confirm the answers in
+///    [`take_doubts`](Self::take_doubts), and commit it unless [`only_checks`](Self::only_checks).
+///    Use [`ask`](Self::ask) and [`answer`](Self::answer), then call [`end_commit`](Self::end_commit).
+/// 3. If [`lock_wanted`](Self::lock_wanted) returns names, look at those tables, and start over.
+/// 4. Write the output in [`io`](Self::io), and read the input that the session wants.
 #[derive(Debug)]
 pub struct Session<R> {
     /// The input and the output.
@@ -109,11 +127,15 @@ pub struct Session<R> {
     server_rest: Rest,
     /// The proxy's own messages, while they wait for the end of one from the client.
     own: BytesMut,
-    /// The last CommandComplete of a wrapped Query. As in PostgreSQL, it is sent after the commit.
-    held_tag: BytesMut,
+    /// The texts of the proxy's statements that are prepared on the server, by their numbers.
+    prepared: Vec<String>,
+    held: Held,
     commit: Option<Commit>,
+    lock: Lock,
     /// After an error, everything up to the next Sync is ignored.
     is_skipping: bool,
+    /// The client has sent a message of the extended protocol since its last Sync.
+    is_unsynced: bool,
     /// The server expects the data of a COPY.
     is_copying: bool,
     /// The server may be holding answers back until it gets a Flush.
@@ -140,9 +162,12 @@ impl<R: Rules> Session<R> {
             client_rest: Rest::default(),
             server_rest: Rest::default(),
             own: BytesMut::new(),
-            held_tag: BytesMut::new(),
+            prepared: Vec::new(),
+            held: Held::default(),
             commit: None,
+            lock: Lock::None,
             is_skipping: false,
+            is_unsynced: false,
             is_copying: false,
             needs_flush: false,
             is_blocked: false,
@@ -156,12 +181,15 @@ impl<R: Rules> Session<R> {
     pub fn advance(&mut self) -> Result<(), ErrorResponse> {
         while self.next_from_server()? {}
         while self.next_from_client()? {}
+        if self.held.is_awaited && self.commit.is_none() {
+            self.release_held();
+        }
         Ok(())
     }
 
     /// Queues a last error for the client, unless it would land inside another message.
     pub fn close(&mut self, error: &ErrorResponse) {
-        if self.server_rest.bytes == 0 {
+        if self.server_rest.bytes == 0 || !self.held.is_empty() {
             error.write(&mut self.io.to_client);
         }
     }
@@ -178,8 +206,11 @@ impl<R: Rules> Session<R> {
 
     /// Whether to read from the server. A slow client does not delay the commit of its branch.
     pub fn wants_server(&self) -> bool {
-        let room = if self.commit.is_some() { 3 } else { 1 };
-        self.io.to_client.len() < room * limits::BUFFERED_BYTES
+        let room = match self.commit {
+            Some(_) => limits::HELD_BYTES + 3 * limits::BUFFERED_BYTES,
+            None => limits::BUFFERED_BYTES,
+        };
+        self.io.to_client.len() < room
     }
 
     /// Whether the server has accepted the login.
@@ -195,6 +226,21 @@ impl<R: Rules> Session<R> {
     /// The XID that the client has set.
     pub fn xid(&self) -> Option<Xid> {
         self.xid
+    }
+
+    /// What the first join of the open transaction has returned as its snapshot.
+    pub fn snapshot(&self) -> Option<&str> {
+        self.transaction.snapshot.as_deref()
+    }
+
+    /// Returns the names in a LOCK TABLE, once. The next [`advance`](Self::advance) sends it.
+    pub fn lock_wanted(&mut self) -> Option<Vec<String>> {
+        let Lock::Waiting(names) = &mut self.lock else {
+            return None;
+        };
+        let names = std::mem::take(names);
+        self.lock = Lock::Announced;
+        Some(names)
     }
 
     /// Whether closing the connection now would interrupt nothing.

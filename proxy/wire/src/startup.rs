@@ -10,7 +10,7 @@ const TLS: u32 = 80_877_103;
 const GSS: u32 = 80_877_104;
 
 /// The first byte of a TLS handshake.
-const HANDSHAKE: u8 = 0x16;
+pub const HANDSHAKE: u8 = 0x16;
 
 /// Asks a server for TLS.
 pub const TLS_REQUEST: [u8; 8] = ((8 << 32) | TLS as u64).to_be_bytes();
@@ -36,7 +36,8 @@ pub fn size(start: [u8; 4]) -> Result<usize, ErrorResponse> {
     match u32::from_be_bytes(start) as usize {
         size @ 8..=limits::MAX_STARTUP_BYTES => Ok(size),
         _ if start[0] == HANDSHAKE => Err(unsupported(
-            "direct TLS is not supported; remove sslnegotiation=direct",
+            "the client began with TLS, but the proxy has no certificate; start it with \
+             --tls-certificate, or remove sslnegotiation=direct",
         )),
         size => Err(damaged(&format!("a startup packet of {size} bytes"))),
     }
@@ -72,6 +73,15 @@ fn login(mut parameters: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
                     "replication is not supported; connect to the database directly",
                 ));
             }
+            b"accede.xid" => check_xid(value)?,
+            b"options" => {
+                let options = value.split(u8::is_ascii_whitespace);
+                let mut xids = options.filter_map(|option| {
+                    let setting = option.strip_prefix(b"-c").or(option.strip_prefix(b"--"));
+                    setting.unwrap_or(option).strip_prefix(b"accede.xid=")
+                });
+                xids.try_for_each(check_xid)?;
+            }
             _ => {}
         }
     }
@@ -80,6 +90,17 @@ fn login(mut parameters: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
     } else {
         database
     }))
+}
+
+/// Only the server would get an XID from here, and the proxy would not follow it.
+fn check_xid(value: &[u8]) -> Result<(), ErrorResponse> {
+    match value {
+        b"" | b"required" => Ok(()),
+        _ => Err(unsupported(
+            "in the connection string, accede.xid can only be `required`; send SET accede.xid = '…' \
+             after connecting",
+        )),
+    }
 }
 
 fn unsupported(message: &str) -> ErrorResponse {
@@ -107,6 +128,10 @@ mod tests {
         let replication = read(&packet("user\0ann\0replication\0database\0\0")).map(drop);
         for (result, expected) in [
             (replication, "replication is not supported"),
+            (
+                read(&packet("options\0-c accede.xid=1f\0\0")).map(drop),
+                "send SET accede.xid",
+            ),
             (size(*b"GET ").map(drop), "protocol version 3"),
             (size([HANDSHAKE, 3, 1, 0]).map(drop), "sslnegotiation"),
         ] {

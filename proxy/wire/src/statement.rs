@@ -1,9 +1,9 @@
-//! What the session needs to know about SQL. It reads and writes none itself, except BEGIN, COMMIT
-//! and ROLLBACK.
+//! What the session needs to know about SQL. It reads and writes none itself, except transaction
+//! control.
 
 use accede_proto::Xid;
 
-use crate::ErrorResponse;
+use crate::{ErrorResponse, Search};
 
 /// What the text of a Query or a Parse message does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,8 +13,14 @@ pub enum Statement {
     Work,
     /// The same, and it may switch the connection to COPY FROM STDIN.
     Copy,
+    /// It is work that names rows, and may find fewer.
+    Search(Search),
+    /// It sets this isolation level, which must come before the join, and then does the other.
+    Isolated(&'static str, Box<Statement>),
     /// It writes nothing, and may have to run before the transaction has a snapshot.
     Neutral,
+    /// The same, and it locks tables whose names are among these.
+    Lock(Vec<String>),
     /// It removes the prepared statement with this name, or all of them.
     Deallocate(Option<Box<[u8]>>),
     /// BEGIN or START TRANSACTION.
@@ -44,6 +50,20 @@ pub trait Rules {
     fn classify(&self, sql: &[u8]) -> Statement;
 
     /// The statements that move the open transaction from one global transaction to another. They
-    /// fail if it has already written. The last one returns the id of the server's process.
+    /// fail if it has already written. The last one returns the id of the server's process, and may
+    /// add its snapshot.
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request>;
+
+    /// The same for a transaction that has not run any work yet.
+    fn join_first(&self, to: Option<Xid>) -> Vec<Request> {
+        self.join(None, to)
+    }
+
+    /// Notes that the client has read rows under this XID, no earlier than the snapshot.
+    fn note_read(&self, _xid: Xid, _snapshot: &str) {}
+
+    /// Whether the server keeps prepared statements from one transaction to the next.
+    fn keeps_statements(&self) -> bool {
+        false
+    }
 }

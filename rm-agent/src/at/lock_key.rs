@@ -103,6 +103,17 @@ pub(crate) fn primary_key(table: &Table, image: &RowImage) -> Vec<u8> {
     value_key(table, "", columns, image)
 }
 
+/// Stands for any row of the table. No branch locks it.
+pub(crate) fn of_table(table: &Table) -> Vec<u8> {
+    start(&table.schema, &table.name, "")
+}
+
+/// A key as `undo_log.row_keys` stores it.
+pub(crate) fn hash(key: &[u8]) -> i64 {
+    let hash = fnv1a_128(key);
+    (((hash >> 64) ^ hash) as u64).cast_signed()
+}
+
 /// The one key of an index whose rows all share a lock.
 pub(crate) fn index_key(table: &Table, index: &UniqueIndex) -> Vec<u8> {
     start(&table.schema, &table.name, &index.name)

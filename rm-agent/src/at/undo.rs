@@ -352,6 +352,15 @@ impl Changes {
         locks
     }
 
+    /// The net changes of each table's rows.
+    pub(crate) fn rows(&self) -> Vec<(&Table, Vec<&UndoRow>)> {
+        let mut all = Vec::new();
+        for TableChanges { table, rows } in &self.tables {
+            all.push((&**table, rows.values().map(|slim| &slim.row).collect()));
+        }
+        all
+    }
+
     /// The tables that were changed.
     pub(crate) fn tables(&self) -> Vec<Arc<Table>> {
         let tables = self.tables.iter();

@@ -355,6 +355,14 @@ pub(super) trait Dialect: Lendable + Driver {
     /// Whether the statement changes and locks nothing.
     fn only_reads(plan: &Self::Plan) -> bool;
 
+    /// Notes in the branch's basis what the next statement may build on.
+    fn note_statement(_: &mut AtConnection<Self>, _: &Self::Plan) {}
+
+    /// Takes the snapshot that the basis needs, ahead of that statement.
+    fn take_snapshot(_: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Whether names may mean other tables after it.
     fn changes_names(_: &Self::Plan) -> bool {
         false

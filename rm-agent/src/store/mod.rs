@@ -14,6 +14,7 @@ pub(crate) mod phase_two;
 pub(crate) mod planning;
 pub(crate) mod pool;
 pub(crate) mod postgres;
+mod reads;
 pub(crate) mod sqlite;
 pub(crate) mod tables;
 #[cfg(test)]

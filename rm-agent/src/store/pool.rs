@@ -30,6 +30,7 @@ use super::{
         cache::ConnectionCache,
         connection::PooledConnection,
     },
+    reads::Reads,
     transaction::{
         AtConnection, AtPoolConnection, AtTransaction,
         modes::Modes,
@@ -66,6 +67,7 @@ struct Inner<DB: Dialect> {
     questions: Semaphore,
     /// A message was written here, which the relay need not find by itself.
     written: Notify,
+    reads: Reads,
     own: DB::Pool,
 }
 
@@ -123,6 +125,7 @@ impl<DB: Dialect> AtPool<DB> {
             manner,
             questions: Semaphore::new(1),
             written: Notify::new(),
+            reads: Reads::default(),
             own: connections.own,
         };
         Self {
@@ -182,6 +185,10 @@ impl<DB: Dialect> AtPool<DB> {
     /// What the database's dialect keeps here.
     pub(super) fn own(&self) -> &DB::Pool {
         &self.inner.own
+    }
+
+    pub(super) fn first_reads(&self) -> &Reads {
+        &self.inner.reads
     }
 
     pub(super) fn registrar(&self) -> &Arc<dyn Registrar> {

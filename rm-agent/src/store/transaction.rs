@@ -234,8 +234,13 @@ impl<DB: Dialect> AtConnection<DB> {
         self.begin_if_needed_to_plan().await?;
         let was = self.usable()?;
         let plan = self.plan(&statement, &was).await?;
+        DB::note_statement(self, &plan);
         if was == State::Idle {
             self.begin_branch().await?;
+        }
+        if self.own_branch().basis.reads {
+            let taken = DB::take_snapshot(self).await;
+            taken.map_err(|error| self.break_by(error))?;
         }
         if DB::only_reads(&plan) {
             return Ok(self.read(statement));
@@ -431,6 +436,9 @@ impl<DB: Dialect> AtConnection<DB> {
         if matches!(error, sqlx::Error::Protocol(_)) {
             // The driver may still wait for the response to a statement that it did not send.
             self.held.interrupt();
+        }
+        if let Some(branch) = &self.branch {
+            branch.note_failure(&self.pool, &error);
         }
         break_by::<DB>(&mut self.state, &mut self.retryable, error)
     }

@@ -1,16 +1,12 @@
 //! Handles the client's messages.
 
-use super::{Rest, Session, Status, commit::Trigger};
+use super::{Lock, Rest, Session, Status, commit::Trigger};
 use crate::{
-    ErrorResponse, Rules, Statement, codes, limits,
+    ErrorResponse, Rules, Search, Statement, codes, limits,
     message::{Header, damaged, frontend::*, string},
     names::{Change, Space},
     queue::{Effect, Owner, ends_with_ready},
 };
-
-/// A syntax error, which fails the transaction as a refused statement must. It shows in the
-/// server's log.
-const REFUSED: &str = "accede proxy refused a statement";
 
 /// What happens to a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,9 +70,12 @@ impl<R: Rules> Session<R> {
         if self.must_wait(tag) {
             return Ok(Verdict::Wait);
         }
+        if matches!(tag, FLUSH | SYNC | QUERY) {
+            self.held.is_awaited = tag == FLUSH;
+        }
         match tag {
             SYNC => {
-                self.is_skipping = false;
+                (self.is_skipping, self.is_unsynced) = (false, false);
                 self.expect(tag, Owner::Client, Effect::None);
             }
             TERMINATE | FLUSH => {}
@@ -125,12 +124,18 @@ impl<R: Rules> Session<R> {
         let Some((statement, change)) = self.inspect(header) else {
             return Ok(Verdict::Incomplete);
         };
+        let (isolation, statement) = match statement {
+            Statement::Isolated(level, statement) => (Some(level), *statement),
+            statement => (None, statement),
+        };
         let runs = matches!(tag, QUERY | EXECUTE | FUNCTION_CALL);
         match &statement {
             // Preparing a statement does not run it, but takes table locks that a later join could
             // mistake for writes.
-            Statement::Work | Statement::Copy if tag == PARSE && self.is_in_block() => {
-                self.join(tag)
+            Statement::Work | Statement::Copy | Statement::Search(_)
+                if tag == PARSE && self.is_in_block() =>
+            {
+                self.join(tag, None);
             }
             _ if tag == PARSE => {}
             Statement::Invalid(error) => return Ok(self.refuse(tag, error)),
@@ -138,11 +143,16 @@ impl<R: Rules> Session<R> {
                 return Ok(self.refuse(tag, error));
             }
             Statement::HiddenEnd(error) if self.is_involved() => return Ok(self.refuse(tag, error)),
-            Statement::Work | Statement::Copy | Statement::Irreversible(_) => self.join(tag),
+            Statement::Work
+            | Statement::Copy
+            | Statement::Search(_)
+            | Statement::Irreversible(_) => self.join(tag, isolation),
             _ if !runs => {}
             Statement::SetXid(_) if !self.is_up_to_date() => return Ok(Verdict::Wait),
             Statement::SetXid(xid) => {
                 self.xid = *xid;
+                // Before a Sync, the server may be in a transaction that no BEGIN has opened.
+                self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
                 self.reply_complete("SET");
                 if tag == QUERY {
                     self.reply_ready();
@@ -161,8 +171,18 @@ impl<R: Rules> Session<R> {
                     return Ok(Verdict::Drop);
                 }
             }
+            Statement::Lock(names) if self.xid.is_some() => {
+                if !matches!(
+                    std::mem::replace(&mut self.lock, Lock::None),
+                    Lock::Announced
+                ) {
+                    self.lock = Lock::Waiting(names.clone());
+                    return Ok(Verdict::Wait);
+                }
+            }
             Statement::Begin => self.transaction.is_opening = true,
             Statement::RollbackTo => self.transaction.must_rejoin = true,
+            Statement::Deallocate(None) => self.prepared.clear(),
             _ => {}
         }
         let effect = match change {
@@ -170,8 +190,21 @@ impl<R: Rules> Session<R> {
             None if runs => Effect::Ran(statement),
             None => Effect::None,
         };
+        self.is_unsynced = !ends_with_ready(tag);
         self.expect(tag, Owner::Client, effect);
+        if tag == PARSE && self.is_involved() {
+            self.note_created(header);
+        }
         Ok(Verdict::Pass)
+    }
+
+    /// Notes the name in the Parse that was just sent, whose answer may have to be discarded.
+    fn note_created(&mut self, header: Header) {
+        let head = header.body(&self.io.from_client, limits::HEAD_BYTES);
+        let name = head.map(|head| string(head).0);
+        if let Some(sent) = self.unanswered.back_mut() {
+            sent.creates = name.filter(|name| !name.is_empty()).map(Box::from);
+        }
     }
 
     /// The statement that a message is about, and the name that it defines. `None` if too little of
@@ -183,10 +216,12 @@ impl<R: Rules> Session<R> {
             true => header.length,
             false => limits::HEAD_BYTES,
         };
-        let (first, rest) = string(header.body(&self.io.from_client, most)?);
-        let classify = |sql| match is_too_long {
+        let body = header.body(&self.io.from_client, most)?;
+        let (first, rest) = string(body);
+        // `text` is the rest of the message, from the start of the statement.
+        let classify = |text: &[u8]| match is_too_long {
             true => Statement::HiddenEnd(too_long(header.length)),
-            false => self.rules.classify(sql),
+            false => with_text(self.rules.classify(string(text).0), text),
         };
         let named = |space, name, statement: Statement| {
             let change = self.names.change(space, name, &statement);
@@ -197,10 +232,13 @@ impl<R: Rules> Session<R> {
             (Statement::Neutral, change)
         };
         Some(match (header.tag, first) {
-            (QUERY, sql) => (classify(sql), None),
-            (PARSE, name) => named(Space::Prepared, name, classify(string(rest).0)),
+            (QUERY, _) => (classify(body), None),
+            (PARSE, name) => named(Space::Prepared, name, classify(rest)),
             (BIND, portal) => {
-                let statement = self.names.get(Space::Prepared, string(rest).0);
+                let statement = match self.names.get(Space::Prepared, string(rest).0) {
+                    Statement::Search(search) => self.with_values(search, header)?,
+                    statement => statement,
+                };
                 named(Space::Portal, portal, statement)
             }
             (EXECUTE, portal) => (self.names.get(Space::Portal, portal), None),
@@ -211,6 +249,16 @@ impl<R: Rules> Session<R> {
         })
     }
 
+    /// Adds the parameters of a Bind. `None` if they have not arrived.
+    fn with_values(&self, search: Search, header: Header) -> Option<Statement> {
+        if self.xid.is_none() {
+            return Some(Statement::Work);
+        }
+        let body = header.body(&self.io.from_client, limits::MAX_STATEMENT_BYTES)?;
+        let bound = search.bound(string(string(body).1).1);
+        Some(bound.map_or(Statement::Work, Statement::Search))
+    }
+
     fn is_in_block(&self) -> bool {
         self.transaction.status != Status::Idle || self.transaction.is_opening
     }
@@ -218,7 +266,7 @@ impl<R: Rules> Session<R> {
     /// Makes the statement that follows run in a transaction that belongs to the client's XID.
     ///
     /// No Sync comes in between, so the server skips the statement if any of this fails.
-    fn join(&mut self, tag: u8) {
+    fn join(&mut self, tag: u8, isolation: Option<&str>) {
         let transaction = &self.transaction;
         let is_joined = transaction.target == Some(self.xid) && !transaction.must_rejoin;
         if is_joined || !self.is_involved() {
@@ -232,7 +280,16 @@ impl<R: Rules> Session<R> {
             self.transaction.is_opening = true;
             self.transaction.is_wrapped = true;
         }
-        let requests = self.rules.join(self.transaction.joined, self.xid);
+        if let Some(level) = isolation {
+            // The join takes a snapshot, after which only the same level may be set again.
+            let set = format!("SET TRANSACTION ISOLATION LEVEL {level}");
+            self.send_command(&set, &owner, Effect::None);
+        }
+        let transaction = &self.transaction;
+        let requests = match transaction.is_late || transaction.target.is_some() {
+            true => self.rules.join(transaction.joined, self.xid),
+            false => self.rules.join_first(self.xid),
+        };
         for (number, request) in (1..).zip(&requests) {
             let effect = match number == requests.len() {
                 true => Effect::Joined(self.xid),
@@ -250,13 +307,26 @@ impl<R: Rules> Session<R> {
         if !self.is_up_to_date() {
             return Verdict::Wait;
         }
-        self.send_parse(REFUSED, &Owner::Refusal(error.clone()));
+        self.send_refusal(error.clone());
         if ends_with_ready(tag) {
             self.send_sync(&Owner::Client);
         } else {
             self.is_skipping = true;
         }
         Verdict::Drop
+    }
+}
+
+/// Gives a search its text.
+fn with_text(statement: Statement, text: &[u8]) -> Statement {
+    match statement {
+        Statement::Search(search) => search
+            .parsed(text)
+            .map_or(Statement::Work, Statement::Search),
+        Statement::Isolated(level, rest) => {
+            Statement::Isolated(level, with_text(*rest, text).into())
+        }
+        other => other,
     }
 }
 

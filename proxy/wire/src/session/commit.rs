@@ -1,8 +1,11 @@
-//! Lends the server's connection to the caller, who commits a branch on it.
+//! Lends the server's connection to the caller, who checks or commits a branch on it.
 
-use super::{Branch, Session, Status};
+use bytes::Bytes;
+
+use super::{Branch, Session, Status, output::NAME};
 use crate::{
-    ErrorResponse, Request, Rules, Statement,
+    Doubt, ErrorResponse, Request, Rules, Search, Statement,
+    message::frontend,
     queue::{Effect, Owner},
 };
 
@@ -18,6 +21,8 @@ pub(super) enum Trigger {
     Execute,
     /// The ReadyForQuery after statements in autocommit mode.
     Autocommit,
+    /// A ReadyForQuery after answers that are in doubt. Nothing commits.
+    Doubts,
 }
 
 /// A commit in progress. The client's next message waits for its end.
@@ -27,33 +32,75 @@ pub(super) struct Commit {
     /// Until the caller has taken it.
     branch: Option<Branch>,
     pub(super) rows: Rows,
+    /// The parameter types of the last statement that was described.
+    pub(super) types: Bytes,
     pub(super) error: Option<ErrorResponse>,
 }
 
 impl<R: Rules> Session<R> {
     /// Starts the commit if the transaction is a branch that can commit.
     pub(super) fn start_commit(&mut self, trigger: Trigger) -> bool {
-        let can_commit = self.transaction.status == Status::Open;
+        let can_commit = self.transaction.status == Status::Open || trigger == Trigger::Doubts;
         self.commit = self.branch().filter(|_| can_commit).map(|branch| Commit {
             trigger,
             branch: Some(branch),
             rows: Rows::new(),
+            types: Bytes::new(),
             error: None,
         });
         self.commit.is_some()
     }
 
-    /// Returns a branch, once, when it has to be committed.
+    /// Returns a branch, once, when it has to be checked or committed.
     pub fn commit_wanted(&mut self) -> Option<Branch> {
         self.commit.as_mut()?.branch.take()
     }
 
+    /// Whether the branch is only to be checked, and stays as it is.
+    pub fn only_checks(&self) -> bool {
+        matches!(&self.commit, Some(commit) if commit.trigger == Trigger::Doubts)
+    }
+
+    /// Returns the answers to confirm. In a failed transaction no statement can run, so only its
+    /// error is among them.
+    pub fn take_doubts(&mut self) -> Vec<Doubt> {
+        let mut doubts = std::mem::take(&mut self.transaction.doubts);
+        let has_failed = self.transaction.status == Status::Failed;
+        doubts.retain(|doubt| has_failed == matches!(doubt, Doubt::Duplicate(_)));
+        doubts
+    }
+
     /// During a commit, sends statements in one round trip. The first error skips the others.
     pub fn ask(&mut self, requests: &[Request]) {
+        self.send_requests(requests);
+        self.send_sync(&Owner::Commit);
+    }
+
+    /// The same, and has the server infer the parameter types of a search, for
+    /// [`ask_with`](Self::ask_with).
+    pub fn ask_and_describe(&mut self, requests: &[Request], search: &Search) {
+        self.send_requests(requests);
+        self.send_parse(NAME, (search.sql(), &search.types), &Owner::Commit);
+        self.request(frontend::DESCRIBE, &[b"S", NAME], &Owner::Commit);
+        self.send_sync(&Owner::Commit);
+    }
+
+    /// Like [`ask`](Self::ask), with a query in between that gets the parameters of the search that
+    /// was described last.
+    pub fn ask_with(&mut self, [before, after]: &[Request; 2], query: &str, search: &Search) {
+        let types = self.commit.as_ref().map(|commit| commit.types.clone());
+        self.send_requests(std::slice::from_ref(before));
+        let statement = (query.as_bytes(), &*types.unwrap_or_default());
+        self.send_parse(NAME, statement, &Owner::Commit);
+        self.send_execute(NAME, &search.values, &Owner::Commit, Effect::None);
+        self.ask(std::slice::from_ref(after));
+    }
+
+    fn send_requests(&mut self, requests: &[Request]) {
+        self.take_rows();
         for request in requests {
             self.send_statement(request, &Owner::Commit, Effect::None);
         }
-        self.send_sync(&Owner::Commit);
     }
 
     /// Returns the result of [`ask`](Self::ask), once it is complete or the server has ended the
@@ -64,34 +111,51 @@ impl<R: Rules> Session<R> {
         if !is_fatal && (!self.unanswered.is_empty() || self.server_rest.bytes > 0) {
             return None;
         }
-        let rows = std::mem::take(&mut commit.rows);
-        Some(commit.error.take().map_or(Ok(rows), Err))
+        Some(
+            commit
+                .error
+                .take()
+                .map_or_else(|| Ok(self.take_rows()), Err),
+        )
+    }
+
+    /// After an error, returns the rows that came before it.
+    pub fn take_rows(&mut self) -> Rows {
+        let rows = self.commit.as_mut().map(|commit| &mut commit.rows);
+        rows.map(std::mem::take).unwrap_or_default()
     }
 
     /// Answers the client. After an error the transaction is rolled back, as after a failed COMMIT.
+    /// One that was only checked fails, as after a failed statement.
     pub fn end_commit(&mut self, result: Result<(), ErrorResponse>) {
         let Some(Commit { trigger, .. }) = self.commit.take() else {
             return;
         };
+        self.transaction.doubts.clear();
         let Err(error) = result else {
+            self.release_held();
             match trigger {
                 Trigger::Query | Trigger::Execute => self.reply_complete("COMMIT"),
-                Trigger::Autocommit => self.release_held_tag(),
+                Trigger::Autocommit | Trigger::Doubts => {}
             }
             if trigger != Trigger::Execute {
-                self.reply_ready();
+                self.ready_for_client();
             }
             return;
         };
-        self.held_tag.clear();
-        error.write(&mut self.io.to_client);
-        if self.transaction.status != Status::Idle {
-            let owner = Owner::Ahead { of_query: false };
-            self.send_command("ROLLBACK", &owner, Effect::Ran(Statement::Rollback));
+        self.discard_held();
+        if trigger == Trigger::Doubts {
+            self.send_refusal(error);
+        } else {
+            error.write(&mut self.io.to_client);
+            if self.transaction.status != Status::Idle {
+                let owner = Owner::Ahead { of_query: false };
+                self.send_command("ROLLBACK", &owner, Effect::Ran(Statement::Rollback));
+            }
         }
         match trigger {
-            Trigger::Query | Trigger::Autocommit => self.send_sync(&Owner::Client),
             Trigger::Execute => self.is_skipping = true,
+            _ => self.send_sync(&Owner::Client),
         }
     }
 }

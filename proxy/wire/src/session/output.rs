@@ -4,19 +4,32 @@ use bytes::BufMut as _;
 
 use super::{Session, Status};
 use crate::{
-    Request,
+    ErrorResponse, Request, Rules,
+    doubt::NONE,
     message::{self, backend, frontend},
     queue::{Effect, Owner, Sent, ends_with_ready},
 };
 
 /// The name of the proxy's statement and portal. The client may still need the unnamed ones.
-const NAME: &[u8] = b"accede\0";
+pub(super) const NAME: &[u8] = b"accede\0";
+
+/// A syntax error, which fails the transaction as a refused statement must. It shows in the
+/// server's log.
+const REFUSED: &[u8] = b"accede proxy refused a statement";
+
+/// The length up to which a text without parameters is a fixed command, such as `SAVEPOINT accede`.
+const COMMAND_BYTES: usize = 32;
 
 impl<R> Session<R> {
     /// Notes that the server owes an answer to a message.
     pub(super) fn expect(&mut self, tag: u8, owner: Owner, effect: Effect) {
         self.needs_flush = !ends_with_ready(tag);
-        self.unanswered.push_back(Sent { tag, owner, effect });
+        self.unanswered.push_back(Sent {
+            tag,
+            owner,
+            effect,
+            creates: None,
+        });
     }
 
     fn send(&mut self, tag: u8, parts: &[&[u8]]) {
@@ -27,7 +40,7 @@ impl<R> Session<R> {
         message::write(output, tag, parts);
     }
 
-    fn request(&mut self, tag: u8, parts: &[&[u8]], owner: &Owner) {
+    pub(super) fn request(&mut self, tag: u8, parts: &[&[u8]], owner: &Owner) {
         self.send(tag, parts);
         self.expect(tag, owner.clone(), Effect::None);
     }
@@ -43,43 +56,41 @@ impl<R> Session<R> {
         }
     }
 
-    pub(super) fn send_parse(&mut self, sql: &str, owner: &Owner) {
-        self.request(frontend::PARSE, &[NAME, sql.as_bytes(), b"\0\0\0"], owner);
+    /// `types` is the list of parameter types.
+    pub(super) fn send_parse(&mut self, name: &[u8], (sql, types): (&[u8], &[u8]), owner: &Owner) {
+        self.request(frontend::CLOSE, &[b"S", name], owner);
+        self.request(frontend::PARSE, &[name, sql, b"\0", types], owner);
     }
 
-    /// Runs a statement. It is parsed each time, because a pooler or the client's DEALLOCATE ALL
-    /// may have taken it away.
-    pub(super) fn send_statement(&mut self, request: &Request, owner: &Owner, effect: Effect) {
-        let (sql, parameters) = request;
-        let mut values = Vec::new();
-        values.put_u16(u16::try_from(parameters.len()).unwrap_or(u16::MAX));
-        for parameter in parameters {
-            values.put_u32(u32::try_from(parameter.len()).unwrap_or(u32::MAX));
-            values.put_slice(parameter.as_bytes());
-        }
+    /// Runs a parsed statement. `values` lists the parameters' formats and values.
+    pub(super) fn send_execute(
+        &mut self,
+        name: &[u8],
+        values: &[u8],
+        owner: &Owner,
+        effect: Effect,
+    ) {
         self.request(frontend::CLOSE, &[b"P", NAME], owner);
-        self.request(frontend::CLOSE, &[b"S", NAME], owner);
-        self.send_parse(sql, owner);
-        let all_text = b"\0\0";
-        self.request(
-            frontend::BIND,
-            &[NAME, NAME, all_text, &values, all_text],
-            owner,
-        );
+        self.request(frontend::BIND, &[NAME, name, values, NONE], owner);
         self.send(frontend::EXECUTE, &[NAME, b"\0\0\0\0"]);
         self.expect(frontend::EXECUTE, owner.clone(), effect);
     }
 
-    pub(super) fn send_command(&mut self, command: &str, owner: &Owner, effect: Effect) {
-        self.send_statement(&(command.to_owned(), Vec::new()), owner, effect);
+    /// Fails the transaction on the server, and gives the client this error.
+    pub(super) fn send_refusal(&mut self, error: ErrorResponse) {
+        self.send_parse(NAME, (REFUSED, NONE), &Owner::Refusal(error));
     }
 
     pub(super) fn reply_complete(&mut self, tag: &str) {
-        let output = &mut self.io.to_client;
+        let output = match self.held.is_empty() {
+            true => &mut self.io.to_client,
+            false => &mut self.held.bytes,
+        };
         message::write(output, backend::COMMAND_COMPLETE, &[tag.as_bytes(), b"\0"]);
     }
 
     pub(super) fn reply_ready(&mut self) {
+        self.release_held();
         let status = match self.transaction.status {
             Status::Idle => b"I",
             Status::Open => b"T",
@@ -87,11 +98,41 @@ impl<R> Session<R> {
         };
         message::write(&mut self.io.to_client, backend::READY_FOR_QUERY, &[status]);
     }
+}
 
-    pub(super) fn release_held_tag(&mut self) {
-        if !self.held_tag.is_empty() {
-            self.io.to_client.extend_from_slice(&self.held_tag);
-            self.held_tag.clear();
+impl<R: Rules> Session<R> {
+    pub(super) fn send_statement(&mut self, request: &Request, owner: &Owner, effect: Effect) {
+        let (sql, parameters) = request;
+        let mut values = NONE.to_vec();
+        values.put_u16(u16::try_from(parameters.len()).unwrap_or(u16::MAX));
+        for parameter in parameters {
+            values.put_u32(u32::try_from(parameter.len()).unwrap_or(u32::MAX));
+            values.put_slice(parameter.as_bytes());
         }
+        // The other texts may have values in them, and so never come again.
+        let recurs = !parameters.is_empty() || sql.len() <= COMMAND_BYTES;
+        let name = match recurs && self.rules.keeps_statements() {
+            true => self.prepare(sql, owner),
+            false => {
+                self.send_parse(NAME, (sql.as_bytes(), NONE), owner);
+                NAME.to_vec()
+            }
+        };
+        self.send_execute(&name, &values, owner, effect);
+    }
+
+    /// Returns the name of the statement, which it prepares unless the server has it.
+    fn prepare(&mut self, sql: &str, owner: &Owner) -> Vec<u8> {
+        let known = self.prepared.iter().position(|known| known == sql);
+        let name = format!("accede_{}\0", known.unwrap_or(self.prepared.len())).into_bytes();
+        if known.is_none() {
+            self.prepared.push(sql.to_owned());
+            self.send_parse(&name, (sql.as_bytes(), NONE), owner);
+        }
+        name
+    }
+
+    pub(super) fn send_command(&mut self, command: &str, owner: &Owner, effect: Effect) {
+        self.send_statement(&(command.to_owned(), Vec::new()), owner, effect);
     }
 }

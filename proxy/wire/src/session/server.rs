@@ -4,56 +4,85 @@ use bytes::Buf as _;
 
 use super::{Rest, Session, Status, Transaction, commit::Trigger};
 use crate::{
-    ErrorResponse, Rules, Statement, codes,
+    Doubt, ErrorResponse, Rules, Statement, codes,
     error::field,
     limits,
-    message::{self, Header, backend::*, frontend},
-    queue::{Effect, Owner, ends_with_ready},
+    message::{self, HEADER_BYTES, Header, backend::*, frontend},
+    queue::{Effect, Owner, Sent, ends_with_ready},
 };
+
+/// The command tags of statements that show the client rows which it has not written.
+const READS: [&[u8]; 4] = [b"SELECT", b"FETCH", b"COPY", b"CALL"];
 
 impl<R: Rules> Session<R> {
     /// Handles the next message. Returns false if it has not arrived.
     pub(super) fn next_from_server(&mut self) -> Result<bool, ErrorResponse> {
         let io = &mut self.io;
-        if !self
-            .server_rest
-            .stream(&mut io.from_server, &mut io.to_client)
-        {
+        let output = match self.held.is_empty() {
+            true => &mut io.to_client,
+            false => &mut self.held.bytes,
+        };
+        if !self.server_rest.stream(&mut io.from_server, output) {
             return Ok(false);
         }
         let Some(header) = Header::read(&io.from_server)? else {
             return Ok(false);
         };
-        if self.is_only_relayed(header) {
-            self.release_held_tag();
-            self.follow(header.tag, &[]);
-            self.server_rest = Rest {
-                bytes: header.size(),
-                is_dropped: false,
-            };
-            return Ok(true);
-        }
         // Taken out for a moment, so that the body can be read while the session changes.
         let mut input = std::mem::take(&mut self.io.from_server);
-        let body = header.body(&input, header.length);
-        let handled = body.map(|body| self.handle(header.tag, body)).transpose();
-        if matches!(handled, Ok(Some(()))) {
-            input.advance(header.size());
-        }
+        let handled = self.take_message(header, &input);
+        input.advance(*handled.as_ref().unwrap_or(&0));
         self.io.from_server = input;
-        Ok(handled?.is_some())
+        Ok(handled? > 0)
     }
 
-    /// Whether the message goes to the client whatever its body is.
+    /// Returns how much of the input it has used. What is left of the message is streamed.
+    fn take_message(&mut self, header: Header, input: &[u8]) -> Result<usize, ErrorResponse> {
+        let Header { tag, length } = header;
+        if !self.is_only_relayed(header) {
+            let Some(body) = header.body(input, length) else {
+                return Ok(0);
+            };
+            return self.handle(tag, body).map(|()| header.size());
+        }
+        let mut is_dropped = false;
+        if tag == NOTICE_RESPONSE {
+            // It may quote a long statement, but its code comes first.
+            let Some(head) = header.body(input, limits::HEAD_BYTES) else {
+                return Ok(0);
+            };
+            is_dropped = self.is_first_change(head);
+        }
+        if !is_dropped {
+            let output = self.output_for(tag, length);
+            output.extend_from_slice(&input[..HEADER_BYTES]);
+        }
+        self.follow(tag, &[]);
+        self.server_rest = Rest {
+            bytes: length,
+            is_dropped,
+        };
+        Ok(HEADER_BYTES)
+    }
+
+    /// Whether the message is passed on without being read to its end.
     fn is_only_relayed(&self, header: Header) -> bool {
         let owner = self.unanswered.front().map(|sent| &sent.owner);
+        let is_long = header.length > limits::HEAD_BYTES;
         match header.tag {
             _ if self.login.is_some() => false,
-            NOTICE_RESPONSE => header.length > limits::HEAD_BYTES,
-            NOTIFICATION_RESPONSE | PARAMETER_STATUS => self.held_tag.is_empty(),
-            COMMAND_COMPLETE | READY_FOR_QUERY => false,
+            NOTICE_RESPONSE => is_long,
+            ERROR_RESPONSE if !is_long => false,
+            NOTIFICATION_RESPONSE | PARAMETER_STATUS | COMMAND_COMPLETE | READY_FOR_QUERY => false,
             _ => matches!(owner, None | Some(Owner::Client)),
         }
+    }
+
+    /// Notes the capture's announcement, if the notice is that.
+    fn is_first_change(&mut self, notice: &[u8]) -> bool {
+        let is_it = field(notice, b'C') == Some(codes::FIRST_CHANGE);
+        self.transaction.has_changes |= is_it;
+        is_it
     }
 
     fn handle(&mut self, tag: u8, body: &[u8]) -> Result<(), ErrorResponse> {
@@ -66,36 +95,45 @@ impl<R: Rules> Session<R> {
             }
             return Ok(());
         }
+        if tag == NOTICE_RESPONSE && self.is_first_change(body) {
+            return Ok(());
+        }
         let sent = self.unanswered.front();
-        let is_query = sent.is_some_and(|sent| sent.tag == frontend::QUERY);
         let is_join = sent.is_some_and(|sent| matches!(sent.effect, Effect::Joined(_)));
-        let output = &mut self.io.to_client;
         match (sent.map_or(&Owner::Client, |sent| &sent.owner), tag) {
-            (_, NOTICE_RESPONSE) if field(body, b'C') == Some(codes::FIRST_CHANGE) => {
-                self.transaction.has_changes = true;
-            }
+            // They belong to no statement, so they are never held or discarded.
             (_, NOTICE_RESPONSE | NOTIFICATION_RESPONSE | PARAMETER_STATUS) => {
-                message::write(output, tag, &[body]);
+                message::write(&mut self.io.to_client, tag, &[body]);
             }
             (Owner::Client, READY_FOR_QUERY) => {
                 self.follow(tag, body);
                 self.ready_for_client();
                 return Ok(());
             }
-            (Owner::Client, _) if is_query && self.transaction.is_wrapped => {
-                self.release_held_tag();
-                message::write(&mut self.held_tag, tag, &[body]);
-            }
             (Owner::Client, _) | (Owner::Ahead { .. }, ERROR_RESPONSE) => {
-                message::write(output, tag, &[body]);
+                self.examine(tag, body);
+                message::write(self.output_for(tag, body.len()), tag, &[body]);
+                let is_doubted =
+                    matches!(self.transaction.doubts.last(), Some(Doubt::Duplicate(_)));
+                if tag == ERROR_RESPONSE && !is_doubted {
+                    self.release_held();
+                }
             }
             (Owner::Ahead { .. }, DATA_ROW) if is_join => {
-                let columns = message::columns(body);
-                self.transaction.backend = columns.first().and_then(|id| id.parse().ok());
+                let (mut columns, transaction) = (message::columns(body), &mut self.transaction);
+                transaction.backend = columns.first().and_then(|id| id.parse().ok());
+                if transaction.snapshot.is_none() && columns.len() == 2 {
+                    transaction.snapshot = columns.pop();
+                }
             }
-            (Owner::Refusal(error), ERROR_RESPONSE) => error.write(output),
+            (Owner::Refusal(error), ERROR_RESPONSE) => {
+                let error = error.clone();
+                self.release_held();
+                error.write(&mut self.io.to_client);
+            }
             (Owner::Commit, _) => match (&mut self.commit, tag) {
                 (Some(commit), DATA_ROW) => commit.rows.push(message::columns(body)),
+                (Some(commit), PARAMETER_DESCRIPTION) => commit.types = body.to_vec().into(),
                 (Some(commit), ERROR_RESPONSE) => commit.error = Some(ErrorResponse::read(body)),
                 _ => {}
             },
@@ -105,15 +143,50 @@ impl<R: Rules> Session<R> {
         Ok(())
     }
 
-    /// Ends a wrapped transaction before the client hears that the server is ready.
-    fn ready_for_client(&mut self) {
-        let is_wrapped = std::mem::take(&mut self.transaction.is_wrapped);
-        if is_wrapped && self.start_commit(Trigger::Autocommit) {
+    /// Looks at a command tag or an error on its way to the client.
+    fn examine(&mut self, tag: u8, body: &[u8]) {
+        if matches!(body, b"DEALLOCATE ALL\0" | b"DISCARD ALL\0") {
+            self.prepared.clear();
+        }
+        if self.transaction.joined.is_none() {
             return;
         }
-        self.release_held_tag();
-        if is_wrapped {
+        let sent = self.unanswered.front();
+        let doubt = if tag == COMMAND_COMPLETE {
+            if READS.iter().any(|read| body.starts_with(read)) {
+                self.note_read();
+            }
+            Doubt::of(sent.and_then(Sent::search), body)
+        } else {
+            let error = ErrorResponse::read(body);
+            // The statements have completed, but their transaction will not commit.
+            let comes_late = sent.is_none_or(|sent| ends_with_ready(sent.tag));
+            if self.transaction.is_wrapped && (comes_late || error.is_fatal()) {
+                self.discard_held();
+            }
+            (error.code() == codes::UNIQUE_VIOLATION).then_some(Doubt::Duplicate(error))
+        };
+        let doubts = &mut self.transaction.doubts;
+        doubts.extend(doubt.filter(|doubt| doubts.last() != Some(doubt)));
+    }
+
+    fn note_read(&self) {
+        if let (Some(xid), Some(snapshot)) = (self.transaction.joined, self.snapshot()) {
+            self.rules.note_read(xid, snapshot);
+        }
+    }
+
+    /// Has doubts cleared up, and ends a wrapped transaction, before the client hears that the
+    /// server is ready.
+    pub(super) fn ready_for_client(&mut self) {
+        let is_wrapped = self.transaction.is_wrapped;
+        if is_wrapped && self.start_commit(Trigger::Autocommit) {
+            self.transaction.is_wrapped = false;
+        } else if !self.transaction.doubts.is_empty() && self.start_commit(Trigger::Doubts) {
+            // Its end leads here again.
+        } else if is_wrapped {
             // It has failed, in which case this rolls it back, or it belongs to no XID any more.
+            self.transaction.is_wrapped = false;
             self.send_command("COMMIT", &Owner::Ahead { of_query: false }, Effect::None);
             self.send_sync(&Owner::Client);
         } else {
@@ -130,6 +203,7 @@ impl<R: Rules> Session<R> {
             (READY_FOR_QUERY, b"T") => self.transaction.status = Status::Open,
             (READY_FOR_QUERY, _) => self.transaction.status = Status::Failed,
             (COPY_IN_RESPONSE, _) => self.is_copying = true,
+            (PORTAL_SUSPENDED, _) => self.note_read(),
             (ERROR_RESPONSE, _) => return self.fail(),
             _ => {}
         }
@@ -143,6 +217,8 @@ impl<R: Rules> Session<R> {
             false => is_complete,
         };
         if has_succeeded {
+            let created = sent.creates.take().filter(|_| !self.held.is_empty());
+            self.held.parsed.extend(created);
             let effect = std::mem::take(&mut sent.effect);
             self.apply(effect);
         }
@@ -163,7 +239,10 @@ impl<R: Rules> Session<R> {
                 transaction.status = Status::Open;
             }
             Effect::Ran(Statement::RollbackTo) => transaction.status = Status::Open,
-            Effect::Ran(Statement::Commit | Statement::Rollback) => self.end_transaction(),
+            Effect::Ran(Statement::Commit | Statement::Rollback) => {
+                self.release_held();
+                self.end_transaction();
+            }
             Effect::Ran(Statement::Deallocate(name)) => self.names.deallocate(name.as_deref()),
             Effect::Ran(_) | Effect::None => {}
         }
@@ -185,6 +264,14 @@ impl<R: Rules> Session<R> {
             return;
         };
         let skips_query = failed.owner == Owner::Ahead { of_query: true };
+        // One of the proxy's statements may be missing on the server, or is not prepared after all.
+        if self
+            .unanswered
+            .iter()
+            .any(|sent| sent.owner != Owner::Client)
+        {
+            self.prepared.clear();
+        }
         while let Some(skipped) = self
             .unanswered
             .pop_front_if(|sent| sent.tag != frontend::SYNC)

@@ -100,6 +100,11 @@ impl Words {
     }
 }
 
+/// Whether a text has one of these keywords.
+pub(crate) fn has_word(text: &str, keywords: &[&str]) -> bool {
+    Words::of(text).is_none_or(|words| words.has(keywords))
+}
+
 /// A name as the catalog stores it.
 pub(super) fn identifier(text: &str, token: &Token) -> String {
     let name = &text[token.span.clone()];

@@ -9,6 +9,7 @@ use super::{
     branch::IS_PREPARED,
     connection::{PooledConnection, Session},
     plan::Plan,
+    undone::SNAPSHOT,
 };
 use crate::{clock, error::Error, limits, store::transaction::modes::Modes};
 
@@ -59,22 +60,30 @@ impl AtConnection {
             *self.held.session() = Session::default();
         }
         let begin = with_modes(self.pool.begins(), self.modes);
+        let snapshot = match self.own_branch().basis.needs_snapshot() {
+            true => format!("; {SNAPSHOT}"),
+            false => String::new(),
+        };
         let message = |session: Session| match session.backend {
-            Some(_) => format!("{begin}; SET LOCAL lock_timeout = {lock_timeout}"),
+            Some(_) => format!("{begin}; SET LOCAL lock_timeout = {lock_timeout}{snapshot}"),
             None => format!(
                 "{begin}; SELECT pg_backend_pid(), {IS_PREPARED}, \
-                 set_config('lock_timeout', '{lock_timeout}', true)"
+                 set_config('lock_timeout', '{lock_timeout}', true){snapshot}"
             ),
         };
         let answer = first_message(&mut self.held, &self.pool, message).await?;
+        self.keep_snapshot(&answer);
         let session = self.held.session();
-        if let Some(row) = answer.first() {
+        if let Some(row) = answer.first().filter(|row| row.len() > 1) {
             session.backend = row.try_get::<i32, _>(0).ok().map(i64::from);
             session.undo_prepared = row.try_get(1)?;
         }
-        let backend = session.backend;
+        let (backend, begun) = (session.backend, clock::now());
+        let tracking = self.pool.undo_tracking().is_installed(self.held.get());
+        let tracks_undos = tracking.await?;
         let branch = self.own_branch();
-        branch.begun = Some(clock::now());
+        branch.own.tracks_undos = tracks_undos;
+        branch.begun = Some(begun);
         branch.backend = backend;
         Ok(())
     }

@@ -5,11 +5,17 @@ use std::time::Duration;
 use accede_proto::Xid;
 
 use super::{
-    AtConnection, Branch, capture::Capture, codes, connection::Session, plan::Planner,
-    settings::Names, xa,
+    AtConnection, Branch,
+    capture::Capture,
+    commit::{self, ID},
+    connection::Session,
+    plan::Planner,
+    settings::Names,
+    undone::{self, RowKeys},
+    xa,
 };
 use crate::{
-    error::{Error, sql_state},
+    error::Error,
     store::{
         dialect::{Joined, Written},
         tables::own_tables::hex,
@@ -36,32 +42,24 @@ macro_rules! in_time {
     };
 }
 
-/// Writes an undo record. Prepared once in a session, for its analysis costs the database as much
-/// as the change that it is for.
-const PREPARE: &str = concat!(
-    "PREPARE accede_undo(bigint, integer, bytea, interval) AS \
-     INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created) \
-     VALUES ($1, $2, $3, 0, ",
-    in_time!("$4"),
-    "); "
-);
-
-/// The same for a session in which nothing is prepared.
+/// Writes an undo record and its keys, and returns the transaction's [`ID`]. The fourth parameter is
+/// how long the transaction may take.
 pub(super) fn insert_undo_record(table: &str) -> String {
     format!(
         concat!(
-            "INSERT INTO {} (xid, branch_id, rollback_info, log_status, log_created) \
+            "INSERT INTO {} (xid, branch_id, rollback_info, log_status, log_created, row_keys) \
              VALUES ($1, $2, $3, 0, ",
             in_time!("$4::interval"),
-            ")"
+            ", $5) RETURNING {}"
         ),
-        table
+        table, ID
     )
 }
 
-/// Asks whether the session has it.
+/// Asks whether the session has prepared that. Its analysis costs the database as much as the change
+/// that it is for.
 pub(super) const IS_PREPARED: &str =
-    "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'accede_undo')";
+    "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'accede_undo_record')";
 
 /// The name of the statement that writes the fences of XA.
 pub(super) const FENCE_STATEMENT: &str = "accede_xa_fence";
@@ -90,6 +88,10 @@ pub(in crate::store) struct PgBranchState {
     pub(super) capture: Option<Capture>,
     /// An allowed trigger may have written rows that were not recorded.
     pub(super) hides_writes: bool,
+    /// The database has migration 0008.
+    pub(super) tracks_undos: bool,
+    /// Set when the branch ends, if it has.
+    pub(super) keys: Option<RowKeys>,
 }
 
 impl Branch {
@@ -100,35 +102,48 @@ impl Branch {
             return Written::new(locks, None);
         }
         let tables = self.changes.tables();
+        self.own.keys = self.own.tracks_undos.then(|| RowKeys::of(self, &locks));
         let mut record = self.changes.take_record();
         Box::pin(planner.check_restorable(&record, &tables)).await?;
         record.without_triggers = planner.needs_triggers_off(&record, self).await?;
         Written::new(locks, Some(&record))
     }
-
-    /// The undo record and COMMIT as one message; before it the record's statement, if the
-    /// session does not have it yet.
-    fn commit_message(&self, joined: &Joined, session: Session) -> String {
-        let Joined {
-            xid,
-            registered,
-            sent,
-            record,
-        } = joined;
-        let left = self.left(*sent, registered.give_up);
-        let prepare = if session.undo_prepared { "" } else { PREPARE };
-        format!(
-            "{}{prepare}EXECUTE accede_undo({}, {}, '\\x{}', '{} ms'); COMMIT",
-            self.own.names.back(),
-            xid.as_u64(),
-            registered.branch,
-            hex(record),
-            left.as_millis()
-        )
-    }
 }
 
 impl AtConnection {
+    /// The check of the branch's rows, its undo record and COMMIT, as one message.
+    fn commit_message(&self, branch: &Branch, joined: &Joined, session: Session) -> String {
+        let left = branch.left(joined.sent, joined.registered.give_up);
+        let (back, xid, number) = (
+            branch.own.names.back(),
+            joined.xid,
+            joined.registered.branch,
+        );
+        let record = format!("{}, {number}, '\\x{}'", xid.as_u64(), hex(&joined.record));
+        let Some(keys) = &branch.own.keys else {
+            return format!(
+                "{back}INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created) \
+                 VALUES ({record}, 0, {}) RETURNING {ID}; COMMIT",
+                in_time(left)
+            );
+        };
+        let since = branch.basis.since(self.pool.first_reads(), Some(xid));
+        let check = since.map(|since| undone::check(&since, &keys.checked) + "; ");
+        let prepare = (!session.undo_prepared).then(|| {
+            format!(
+                "PREPARE accede_undo_record AS {}; ",
+                insert_undo_record("undo_log")
+            )
+        });
+        format!(
+            "{back}{}{}EXECUTE accede_undo_record({record}, '{} ms', '{}'); COMMIT",
+            check.unwrap_or_default(),
+            prepare.unwrap_or_default(),
+            left.as_millis(),
+            keys.recorded
+        )
+    }
+
     /// Writes the undo record and commits.
     pub(super) async fn commit_recorded(
         &mut self,
@@ -138,17 +153,20 @@ impl AtConnection {
     ) -> Result<(), NotCommitted> {
         // What a failed message leaves in the session is asked for the next time.
         let session = std::mem::take(self.held.session());
-        let message = branch.commit_message(&joined, session);
+        let message = self.commit_message(branch, &joined, session);
         outcome.sent = true;
-        let commit = sqlx::raw_sql(sqlx::AssertSqlSafe(message)).execute(self.held.get());
+        let commit = commit::send(self.held.get(), joined.xid, message);
         let committed = Watch::new(&self.pool, Some(joined.xid), branch.backend)
             .over(commit)
             .await;
         self.pool.learn_from(&committed);
-        committed.map_err(|error| not_committed(joined.xid, error))?;
+        committed.map_err(|failed| NotCommitted {
+            error: undone::explain(failed.error, &branch.basis),
+            ..failed
+        })?;
         if self.pool.sessions_stay() {
             *self.held.session() = Session {
-                undo_prepared: true,
+                undo_prepared: session.undo_prepared || branch.own.keys.is_some(),
                 ..session
             };
         }
@@ -181,49 +199,4 @@ impl AtConnection {
 /// The time of a row whose transaction must commit so long after its BEGIN at the latest.
 pub(super) fn in_time(left: Duration) -> String {
     format!(in_time!("'{} ms'"), left.as_millis())
-}
-
-/// What a failed message that ends in COMMIT means.
-pub(super) fn not_committed(xid: Xid, error: sqlx::Error) -> NotCommitted {
-    let certain = rolled_back_for_sure(&error);
-    NotCommitted {
-        error: commit_error(xid, error, certain),
-        certain,
-    }
-}
-
-/// What a failed commit message of a branch means. `certain`: it did not commit.
-pub(super) fn commit_error(xid: Xid, error: sqlx::Error, certain: bool) -> Error {
-    if !certain {
-        return Error::CommitUnknown {
-            xid,
-            reason: error.to_string(),
-        };
-    }
-    let ours = error
-        .as_database_error()
-        .is_some_and(|database| matches!(database.table(), Some("undo_log" | "accede_fence")));
-    match sql_state(&error).as_deref() {
-        Some(codes::NOT_NULL_VIOLATION) if ours => Error::GaveUp { xid },
-        Some(codes::UNIQUE_VIOLATION) if ours => Error::RolledBackMeanwhile { xid },
-        _ => Error::Database {
-            doing: "committing the branch",
-            source: error,
-        },
-    }
-}
-
-/// Whether this answer to the message that ends in COMMIT excludes a commit. An ERROR of the
-/// database does. What ends the connection does not, nor does what is said about a connection
-/// (class 08): a pooler that has lost the database in the middle may call that an ERROR, too.
-pub(super) fn rolled_back_for_sure(error: &sqlx::Error) -> bool {
-    let Some(database) = error.as_database_error() else {
-        return false;
-    };
-    // The proxy's errors have no severity here; it reports a fatal one as a lost connection.
-    let postgres = database.try_downcast_ref::<sqlx::postgres::PgDatabaseError>();
-    postgres.is_none_or(|error| error.severity() == sqlx::postgres::PgSeverity::Error)
-        && database
-            .code()
-            .is_some_and(|code| !(code.starts_with("57P") || code.starts_with("08")))
 }

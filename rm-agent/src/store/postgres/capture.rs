@@ -6,20 +6,21 @@
 
 #[cfg(feature = "schema")]
 pub(super) mod install;
+pub(super) mod kept;
 pub(super) mod notes;
+pub(super) mod report;
 
 use std::collections::HashSet;
 
 use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::PgCopyIn};
 
+use self::report::Report;
 use super::{
     AtConnection, Branch,
-    plan::{INSTALL_CAPTURE, lacks_capture},
+    plan::{INSTALL_CAPTURE, Plan},
     settings::{ASK_NAMES, Names, restore_names},
 };
-use crate::{at::names::HOW_TO_PUBLISH, error::Error, store::transaction::watch::Watch};
-
-const SWITCH_ON: &str = "SET LOCAL accede.xid = 'library'";
+use crate::{error::Error, store::transaction::watch::Watch};
 
 /// What `accede schema capture` has set up in a database.
 #[derive(Debug, Default)]
@@ -58,6 +59,17 @@ impl Setup {
 pub(super) struct Capture {
     /// Restores the session's role and search path, which a function may have changed.
     restore_names: String,
+    /// The database has the capture of an earlier version.
+    is_outdated: bool,
+}
+
+impl Capture {
+    fn switch_on(&self) -> &'static str {
+        match self.is_outdated {
+            true => "SET LOCAL accede.xid = 'library'",
+            false => "SELECT accede_capture.start('library', NULL, false)",
+        }
+    }
 }
 
 impl AtConnection {
@@ -65,13 +77,19 @@ impl AtConnection {
         if self.own_branch().own.capture.is_some() {
             return Ok(());
         }
-        let names = self.ask(format!("{SWITCH_ON}; {ASK_NAMES}")).await?;
+        let is_current = self.pool.current_capture().is_installed(self.held.get());
+        let mut capture = Capture {
+            is_outdated: !is_current.await?,
+            ..Capture::default()
+        };
+        let start = AssertSqlSafe(format!("{ASK_NAMES}; {}", capture.switch_on()));
+        let rows = sqlx::raw_sql(start).fetch_all(self.held.get()).await?;
         let own = &mut self.own_branch().own;
-        let restore_names = match &own.names {
-            Names::OfSession => restore_names(&names)?,
+        capture.restore_names = match &own.names {
+            Names::OfSession => restore_names(rows.first().ok_or(sqlx::Error::RowNotFound)?)?,
             Names::Own { back, .. } => back.clone(),
         };
-        own.capture = Some(Capture { restore_names });
+        own.capture = Some(capture);
         Ok(())
     }
 
@@ -87,6 +105,8 @@ impl AtConnection {
             }
             .into());
         }
+        self.note_statement(&Plan::Captured(Plan::Read.into()));
+        self.take_snapshot().await?;
         self.start_capture().await
     }
 
@@ -103,20 +123,26 @@ impl AtConnection {
 
     /// A rollback to an earlier savepoint switches it off.
     pub(super) async fn resume_capture(&mut self) -> Result<(), sqlx::Error> {
-        let resume = sqlx::raw_sql(SWITCH_ON).execute(self.held.get());
+        let capture = self.own_branch().own.capture.as_ref();
+        let resume = sqlx::raw_sql(capture.map_or("", Capture::switch_on)).execute(self.held.get());
         resume.await.map(drop)
     }
 
     /// Adds the captured images to the branch's changes. Fails if anything else was written.
     pub(super) async fn collect_captured(&mut self, branch: &mut Branch) -> Result<(), Error> {
-        let Some(Capture { restore_names }) = &branch.own.capture else {
+        let Some(Capture {
+            restore_names,
+            is_outdated,
+        }) = &branch.own.capture
+        else {
             return Ok(());
         };
         // Deferred triggers may write too.
         let take = format!(
             "SET CONSTRAINTS ALL IMMEDIATE; {restore_names}\
-             SELECT kind, content FROM accede_capture.take('library', {})",
-            branch.publishes
+             SELECT kind, content FROM accede_capture.take('library', {}{})",
+            branch.publishes,
+            if *is_outdated { "" } else { ", true" }
         );
         branch.own.names = Names::OfSession;
         let take = sqlx::raw_sql(AssertSqlSafe(take)).fetch_all(self.held.get());
@@ -124,50 +150,26 @@ impl AtConnection {
         let rows = watch.over(take).await;
         let rows = rows.map_err(Error::database("committing the branch"))?;
         // Restoring the names returns a row too.
-        let taken = rows.iter().filter_map(|row| {
+        let kinds = rows.iter().filter_map(|row| {
             let kind = row.try_get("kind").ok()?;
-            let content = row.try_get("content");
-            let content = content.map_err(Error::database("reading the captured rows"));
-            Some(content.and_then(|content| images(kind, content)))
+            Some(row.try_get("content").map(|content| (kind, content)))
         });
-        let chunks = taken.collect::<Result<Vec<&str>, Error>>()?;
-        notes::record(self.pool.planner(), self.held.get(), &chunks, branch).await
-    }
-}
-
-/// The images in a row of `accede_capture.take`, or the problem that it reports.
-pub(super) fn images<'a>(kind: &str, content: &'a str) -> Result<&'a str, Error> {
-    let refuse = |part: &str, advice: &str| {
-        Err(Error::Table {
-            table: content.to_owned(),
-            part: part.to_owned(),
-            advice: advice.to_owned(),
-        })
-    };
-    match kind {
-        "images" => Ok(content),
-        "uncaptured" => Err(lacks_capture(content.to_owned())),
-        "uncapturable" => refuse(
-            "it is a foreign table or a system catalog, whose changes cannot be undone",
-            "write to it outside the global transaction",
-        ),
-        "encoding" => refuse(
-            "its rows were captured in a client encoding other than UTF8",
-            "connect with client_encoding=UTF8",
-        ),
-        "outbox" => refuse("it is one of Accede's own tables", HOW_TO_PUBLISH),
-        "altered" => refuse(
-            "it was created, altered, truncated, dropped or locked exclusively, which cannot be \
-             undone",
-            "do that outside the global transaction, or use XA mode",
-        ),
-        _ => Err(Error::Statement {
-            part: "the setting accede.xid was reset inside the branch, so its changes were not \
-                   recorded"
-                .to_owned(),
-            advice: "remove RESET ALL and SET LOCAL accede.xid from the local transaction and its \
-                     functions, or use XA mode"
-                .to_owned(),
-        }),
+        let kinds: Result<Vec<_>, _> = kinds.collect();
+        let kinds = kinds.map_err(Error::database("reading the captured rows"))?;
+        let report = Report::read(&self.pool, &kinds, branch.publishes).await?;
+        let (planner, connection) = (self.pool.planner(), self.held.get());
+        notes::record(planner, connection, &report, branch).await?;
+        for (probe, refusal) in kept::probes(planner, connection, &report, &branch.changes).await? {
+            let found = sqlx::raw_sql(AssertSqlSafe(probe))
+                .fetch_all(&mut *connection)
+                .await;
+            if !found
+                .map_err(Error::database("checking a foreign key"))?
+                .is_empty()
+            {
+                return Err(refusal);
+            }
+        }
+        Ok(())
     }
 }

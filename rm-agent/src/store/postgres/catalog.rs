@@ -63,7 +63,7 @@ pub(super) struct Called {
     pub(super) column: Option<String>,
 }
 
-fn quoted_name(name: &TableName) -> String {
+pub(super) fn quoted_name(name: &TableName) -> String {
     match &name.schema {
         Some(schema) => quote_qualified(schema, &name.name),
         None => quote(&name.name),

@@ -22,6 +22,7 @@ use crate::{
             url,
         },
         transaction::outcome::{NotCommitted, Outcome},
+        xa::Ending,
     },
 };
 
@@ -125,7 +126,15 @@ impl Dialect for Postgres {
     }
 
     fn only_reads(plan: &Plan) -> bool {
-        matches!(plan, Plan::Read)
+        matches!(plan, Plan::Read | Plan::Command)
+    }
+
+    fn note_statement(connection: &mut AtConnection, plan: &Plan) {
+        connection.note_statement(plan);
+    }
+
+    fn take_snapshot(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(connection.take_snapshot())
     }
 
     fn changes_names(plan: &Plan) -> bool {
@@ -147,7 +156,14 @@ impl Dialect for Postgres {
         connection: &'c mut AtConnection,
         branch: &'c mut Branch,
     ) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(connection.collect_captured(branch))
+        Box::pin(async move {
+            connection.collect_captured(branch).await?;
+            match (branch.xid, branch.ending) {
+                // Its check goes with its undo record.
+                (Some(_), Ending::Recorded) => Ok(()),
+                _ => connection.check_undone(branch).await,
+            }
+        })
     }
 
     fn written<'c>(

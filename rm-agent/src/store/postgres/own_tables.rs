@@ -8,8 +8,9 @@ use sqlx::{AssertSqlSafe, PgPool, Postgres, Row as _, postgres::PgRow};
 
 use super::{
     AtPool,
-    branch::{in_time, not_committed},
+    branch::in_time,
     codes,
+    commit::{self, ID},
     connection::{PooledConnection, Session},
     messages,
     phase_two::{self, give_back, is_of_branches},
@@ -216,13 +217,8 @@ impl OwnTables for Postgres {
         _: &'c Begun<Self>,
         insert: String,
     ) -> BoxFuture<'c, Result<(), NotCommitted>> {
-        let message = AssertSqlSafe(format!("{insert}; COMMIT"));
-        Box::pin(async move {
-            let committed = sqlx::raw_sql(message).execute(held.get()).await;
-            committed
-                .map(drop)
-                .map_err(|error| not_committed(xid, error))
-        })
+        let message = format!("{insert}; SELECT {ID}; COMMIT");
+        Box::pin(commit::send(held.get(), xid, message))
     }
 
     fn failure(error: &sqlx::Error) -> PhaseTwoError {

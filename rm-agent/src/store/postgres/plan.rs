@@ -18,13 +18,17 @@ use parking_lot::Mutex;
 use sqlx::{PgConnection, PgPool};
 
 use super::{
-    capture::Setup,
+    capture::{Setup, report::TableId},
     catalog::{self, TableInfo, Writes},
     missed::Misses,
 };
 use crate::{
     at::{
-        postgres::{analysis, rewrite::rewrite_locking, skim::skim},
+        postgres::{
+            analysis,
+            rewrite::rewrite_locking,
+            skim::{has_word, skim},
+        },
         statement::{Analysis, LockingRead, TableName, Unsupported, Wait},
         table::Table,
     },
@@ -50,6 +54,8 @@ pub(super) const INSTALL_CAPTURE: &str = "run `accede schema capture URL`";
 pub(in crate::store) enum Plan {
     /// Untouched.
     Read,
+    /// The same, and it reads no rows: LOCK, SET or SHOW.
+    Command,
     /// The same, but what it sets changes how the next statements run.
     Setting(Sets),
     /// With images of the locked rows in its last columns, one per table.
@@ -91,7 +97,8 @@ struct Shared {
     undoer: PgPool,
     functions: Remembered<String, Writes>,
     setup: Remembered<(), Arc<Setup>>,
-    names: Remembered<u32, TableName>,
+    /// The tables that the capture has reported.
+    written: Remembered<TableId, Arc<TableInfo>>,
     /// The answers to queries on `undoer`, by their text.
     undoer_answers: Remembered<String, Option<(String, String)>>,
     /// The tables that have triggers.
@@ -127,7 +134,7 @@ impl Planner {
             undoer,
             functions: Remembered::new(limits::MAX_REMEMBERED_FUNCTIONS),
             setup: Remembered::new(1),
-            names: Remembered::new(limits::MAX_REMEMBERED_TABLES),
+            written: Remembered::new(limits::MAX_REMEMBERED_TABLES),
             undoer_answers: Remembered::new(limits::MAX_REMEMBERED_TABLES),
             with_triggers: Mutex::default(),
             warned: Mutex::default(),
@@ -171,30 +178,44 @@ impl Planner {
         Ok(plan)
     }
 
-    /// The table that the capture names by this oid, if its rows can be undone.
+    /// The table that the capture names so, if its rows can be undone.
     pub(super) async fn captured_table(
         &self,
-        oid: u32,
+        id: TableId,
         connection: &mut PgConnection,
     ) -> Result<Arc<TableInfo>, Error> {
-        let changed = || Error::TableChanged {
-            table: format!("with oid {oid}"),
-        };
-        let name = if let Some((name, _)) = self.shared.names.get(&oid) {
-            name
-        } else {
-            let name = catalog::name_of(connection, oid).await;
-            let name = name.map_err(catalog_error)?.ok_or_else(changed)?;
-            self.shared.names.insert(oid, name.clone(), clock::now());
-            name
-        };
-        let info = self.planning(connection).table(&name).await?;
-        if info.table.oid != oid {
-            return Err(changed());
-        }
+        let info = self.written_table(id, connection).await?;
         check_obstacle(&info)?;
         check_capturable(&info)?;
         Ok(info)
+    }
+
+    /// The same whether they can or not. A migration changes the id, so it is noticed at once.
+    pub(super) async fn written_table(
+        &self,
+        id @ (oid, _): TableId,
+        connection: &mut PgConnection,
+    ) -> Result<Arc<TableInfo>, Error> {
+        if let Some((info, _)) = self.shared.written.get(&id) {
+            return Ok(info);
+        }
+        let changed = || Error::TableChanged {
+            table: format!("with oid {oid}"),
+        };
+        let read = clock::now();
+        let name = catalog::name_of(connection, oid).await;
+        let name = name.map_err(catalog_error)?.ok_or_else(changed)?;
+        let info = self.planning(connection).read_table(&name).await?;
+        if info.table.oid != oid {
+            return Err(changed());
+        }
+        self.shared.written.insert(id, Arc::clone(&info), read);
+        Ok(info)
+    }
+
+    /// Renews a definition that cannot be read again now, and cannot have changed.
+    pub(super) fn renew_written(&self, id: TableId, info: Arc<TableInfo>) {
+        self.shared.written.insert(id, info, clock::now());
     }
 
     /// Forgets everything about tables, after one of them proved to have changed.
@@ -203,7 +224,7 @@ impl Planner {
         self.tables.forget();
         self.reached.forget();
         self.behind.forget();
-        self.shared.names.forget();
+        self.shared.written.forget();
         self.shared.setup.forget();
         self.others.lock().values().for_each(|other| other.forget());
     }
@@ -243,8 +264,9 @@ impl Planning<'_> {
         let sets = Sets::read(&analysis, uses)?;
         self.check_functions(uses).await?;
         match &analysis {
-            Analysis::Read(_) if sets == Sets::default() => Ok(Plan::Read),
-            Analysis::Read(_) => Ok(Plan::Setting(sets)),
+            Analysis::Read(_) if sets != Sets::default() => Ok(Plan::Setting(sets)),
+            Analysis::Read(_) if has_word(sql, &["select", "values"]) => Ok(Plan::Read),
+            Analysis::Read(_) => Ok(Plan::Command),
             Analysis::LockingRead(read) => self.locking(sql, read).await,
             Analysis::Write(write) => self.write(sql, write).await,
         }

@@ -5,10 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use sqlx::{Connection as _, Either, PgPool, Postgres};
 
 use super::{
-    AtPool, Statement,
-    codes::is_of_other_session,
-    plan::{Plan, Planner},
-    pooler, start_check,
+    AtPool, Statement, codes::is_of_other_session, optional::Optional, plan::Planner, pooler,
+    start_check, undone,
 };
 use crate::{
     at::postgres::analysis,
@@ -17,6 +15,7 @@ use crate::{
     store::{
         dialect::{Dialect as _, Steps},
         pool::start_check::in_time,
+        transaction::outcome::NotCommitted,
         xa::pool::XaState,
     },
 };
@@ -32,7 +31,15 @@ pub(in crate::store) struct PgPoolState {
     sessions_stay: AtomicBool,
     /// It is behind one that knows nothing of prepared statements.
     behind_pooler: bool,
+    undo_tracking: Optional,
+    current_capture: Optional,
 }
+
+const NO_UNDO_TRACKING: &str = "the database lacks migration 0008, so a branch can overwrite a row \
+    with a value that it computed from an undone change; run `accede schema create URL`";
+
+const OLD_CAPTURE: &str = "the capture is that of an earlier version, which overlooks some writes \
+    that cannot be undone; run `accede schema capture URL`";
 
 impl PgPoolState {
     pub(super) fn new(undoer: Option<PgPool>, planner: Planner, behind_pooler: bool) -> Self {
@@ -42,6 +49,8 @@ impl PgPoolState {
             planner,
             sessions_stay: AtomicBool::new(!behind_pooler),
             behind_pooler,
+            undo_tracking: Optional::new(undone::CHECK, NO_UNDO_TRACKING),
+            current_capture: Optional::new("accede_capture.start", OLD_CAPTURE),
         }
     }
 }
@@ -60,6 +69,14 @@ impl AtPool {
         &self.own().planner
     }
 
+    pub(super) fn undo_tracking(&self) -> &Optional {
+        &self.own().undo_tracking
+    }
+
+    pub(super) fn current_capture(&self) -> &Optional {
+        &self.own().current_capture
+    }
+
     pub(super) fn sessions_stay(&self) -> bool {
         self.own().sessions_stay.load(Ordering::Relaxed)
     }
@@ -70,8 +87,13 @@ impl AtPool {
     }
 
     /// Learns from the answer to a message that relied on what is prepared in a session.
-    pub(super) fn learn_from<T>(&self, answer: &Result<T, sqlx::Error>) {
-        if answer.as_ref().is_err_and(is_of_other_session) {
+    pub(super) fn learn_from(&self, answer: &Result<(), NotCommitted>) {
+        if let Err(NotCommitted {
+            error: Error::Database { source, .. },
+            ..
+        }) = answer
+            && is_of_other_session(source)
+        {
             self.doubt_sessions();
         }
     }
@@ -116,6 +138,9 @@ impl AtPool {
         kind: Kind,
     ) -> Result<Either<Steps<'_, Postgres>, Statement>, sqlx::Error> {
         Ok(if self.goes_straight(&statement, kind).await? {
+            if let Some(xid) = kind.xid() {
+                self.note_read(xid).await?;
+            }
             Either::Left(self.fetch_straight(statement))
         } else {
             Either::Right(statement)
@@ -140,7 +165,7 @@ impl AtPool {
             }
         };
         match plan {
-            Ok(plan) => Ok(matches!(*plan, Plan::Read)),
+            Ok(plan) => Ok(Postgres::only_reads(&plan)),
             // What cannot be undone may still only read: the database judges.
             Err(Error::Statement { .. } | Error::Table { .. })
                 if matches!(kind, Kind::ReadOnly) =>

@@ -36,6 +36,8 @@ const SQL: &str = concat!(
     "\n",
     include_str!("../../../migrations/postgres/0007_accede_outbox_checks.sql"),
     "\n",
+    include_str!("../../../migrations/postgres/0008_accede_undone.sql"),
+    "\n",
     include_str!("../../../migrations/postgres/0009_accede_plain_checks.sql"),
 );
 

@@ -33,7 +33,7 @@ impl AtConnection {
     ) -> Result<Vec<Step>, sqlx::Error> {
         let watch = self.watch();
         match plan {
-            Plan::Read => {
+            Plan::Read | Plan::Command => {
                 let run = statement.run(self.held.get(), true, |_| Ok(()));
                 watch.over(run).await
             }

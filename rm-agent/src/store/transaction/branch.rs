@@ -13,11 +13,13 @@ use crate::{
     at::undo::Changes,
     clock,
     context::Kind,
+    error::{Error, is_retryable},
     limits,
     registrar::{Refused, Registration, RowLocks},
     store::{
         dialect::{Dialect, Joined},
         pool::AtPool,
+        reads::Basis,
         xa::Ending,
     },
 };
@@ -34,6 +36,7 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     /// The session in the database that runs it, as BEGIN's answer told.
     pub(in crate::store) backend: Option<i64>,
     pub(in crate::store) changes: Changes,
+    pub(in crate::store) basis: Basis,
     /// It has written messages, whose fate its undo record tells.
     pub(in crate::store) publishes: bool,
     /// It has changed a value that is referenced with an ON UPDATE action.
@@ -64,6 +67,7 @@ impl<DB: Dialect> Branch<DB> {
             begun: None,
             backend: None,
             changes,
+            basis: Basis::default(),
             publishes: false,
             changed_referenced: false,
             own: DB::Branch::default(),
@@ -78,6 +82,15 @@ impl<DB: Dialect> Branch<DB> {
 
     pub(in crate::store) fn wait_limit(&self) -> Duration {
         self.remaining().saturating_sub(limits::LOCK_WAIT_MARGIN)
+    }
+
+    /// After this error, the application may read again, and its earlier reads no longer count.
+    pub(in crate::store) fn note_failure(&self, pool: &AtPool<DB>, error: &sqlx::Error) {
+        let was_told = matches!(Error::from_sqlx(error), Some(Error::StaleRead { .. }));
+        let reads_again = is_retryable(error) && self.basis.is_renewed_by_retry();
+        if let Some(xid) = self.xid.filter(|_| was_told || reads_again) {
+            pool.first_reads().forget(xid);
+        }
     }
 
     /// Registers the branch with its row locks. Its local transaction must end right afterwards.

@@ -34,7 +34,10 @@ impl<DB: Dialect> AtConnection<DB> {
         }
         let result = match self.branch.take() {
             None => self.end_locally(false).await,
-            Some(branch) => self.finish_branch(branch).await,
+            Some(mut branch) => {
+                let finished = self.finish_branch(&mut branch).await;
+                finished.inspect_err(|error| branch.note_failure(&self.pool, error))
+            }
         };
         if let Err(error) = &result {
             self.retryable = is_retryable(error);
@@ -60,23 +63,23 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(())
     }
 
-    async fn finish_branch(&mut self, mut branch: Branch<DB>) -> Result<(), sqlx::Error> {
-        DB::collect(self, &mut branch).await?;
+    async fn finish_branch(&mut self, branch: &mut Branch<DB>) -> Result<(), sqlx::Error> {
+        DB::collect(self, branch).await?;
         if let (Some(xid), Ending::Prepared) = (branch.xid, branch.ending) {
-            return DB::prepare(self, xid, &branch).await;
+            return DB::prepare(self, xid, branch).await;
         }
-        let Written { locks, mut record } = DB::written(self, &mut branch).await?;
+        let Written { locks, mut record } = DB::written(self, branch).await?;
         if record.is_none() && branch.publishes {
             record = Written::new(RowLocks::default(), Some(&UndoRecord::default()))?.record;
         }
         match (branch.xid, record) {
             (Some(xid), Some(record)) => {
-                let committed = self.commit_branch(xid, &branch, locks, record).await;
+                let committed = self.commit_branch(xid, branch, locks, record).await;
                 committed.map_err(Into::into)
             }
             // An undo record is written only for a change that remains. What else it was told of
             // rows must stay true all the same.
-            _ => self.commit_checked(&branch, locks).await,
+            _ => self.commit_checked(branch, locks).await,
         }
     }
 

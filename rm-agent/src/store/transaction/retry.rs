@@ -74,7 +74,15 @@ impl Retry {
 
     /// Whether there is another attempt after this error.
     pub(in crate::store) fn may_repeat(&self, error: &sqlx::Error) -> bool {
-        self.has_attempts() && crate::is_retryable(error)
+        // Only the application can read again what it read before the local transaction.
+        let stays_stale = matches!(
+            Error::from_sqlx(error),
+            Some(Error::StaleRead {
+                is_read_again: false,
+                ..
+            })
+        );
+        self.has_attempts() && crate::is_retryable(error) && !stays_stale
     }
 
     /// Whether there is another attempt. Who is refused many times for the sake of others, who

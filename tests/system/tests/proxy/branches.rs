@@ -48,6 +48,9 @@ const UNDONE: &[&[&str]] = &[
         "DISCARD ALL",
         TAKE,
     ],
+    &["BEGIN", "LOCK TABLE stock", TAKE, "COMMIT"],
+    &["BEGIN", TAKE, "CLOSE ALL", "COMMIT"],
+    &["BEGIN", TAKE, "COMMIT", "DEALLOCATE ALL", TAKE],
     &["SET search_path = ''", "UPDATE public.stock SET count = 0"],
     &[
         "BEGIN",
@@ -197,6 +200,30 @@ const REFUSED: &[(&[&str], &str, &str)] = &[
         "PREPARE TRANSACTION",
     ),
     (
+        &["BEGIN", "SET LOCAL accede.xid = ''"],
+        "error 0A000, failed",
+        "SET LOCAL cannot change accede.xid",
+    ),
+    (
+        &["SELECT set_config('accede.xid', '0000000000000001', false)"],
+        "error 0A000, idle",
+        "set with set_config",
+    ),
+    (
+        &["SELECT set_config('accede' || '.xid', '', false)"],
+        "error 0A000, idle",
+        "does not follow",
+    ),
+    (
+        &[
+            "BEGIN",
+            "DECLARE c CURSOR WITH HOLD FOR SELECT take()",
+            "COMMIT",
+        ],
+        "error 0A000, idle",
+        "cursor WITH HOLD",
+    ),
+    (
         &["BEGIN", TAKE, "RESET ALL", "DELETE FROM line", "COMMIT"],
         "error 0A000, idle",
         "RESET ALL",
@@ -274,7 +301,10 @@ async fn what_cannot_be_undone_is_refused_and_leaves_nothing() -> Result<()> {
     let f = Fixture::new().await?;
     let mut direct = f.client().await?;
     direct
-        .ok(&["CREATE TABLE pair (id int PRIMARY KEY, a int UNIQUE DEFERRABLE)"])
+        .ok(&[
+            "CREATE TABLE pair (id int PRIMARY KEY, a int UNIQUE DEFERRABLE)",
+            &format!("CREATE FUNCTION take() RETURNS void LANGUAGE sql AS '{TAKE}'"),
+        ])
         .await?;
     accede_rm_agent::schema::capture(&f.url, &[]).await?;
     direct
@@ -291,9 +321,7 @@ async fn what_cannot_be_undone_is_refused_and_leaves_nothing() -> Result<()> {
                     false => client.pipeline(&[sql]).answer().await?,
                 };
             }
-            // The extended protocol completes a statement before it commits.
-            let is_expected = answer == *expected || !is_simple && answer.ends_with(expected);
-            assert!(is_expected, "{statements:?}: {answer}: {}", client.error);
+            assert_eq!(answer, *expected, "{statements:?}: {}", client.error);
             assert!(
                 client.error.contains(reason),
                 "{statements:?}: {}",
@@ -375,10 +403,56 @@ async fn a_trigger_that_notifies_must_be_allowed() -> Result<()> {
     let strict = f.proxy(&[]).await?;
     let mut client = strict.client_in(xid).await?;
     assert_eq!(client.run(TAKE).await?, "error 0A000, idle");
-    assert!(client.error.contains("--allow-trigger"), "{}", client.error);
+    let has_flag = client.error.ends_with("`--allow-trigger stock:tell`");
+    assert!(has_flag, "{}", client.error);
     let lenient = f.proxy(&["--allow-trigger", "stock:tell"]).await?;
     lenient.client_in(xid).await?.ok(&[TAKE]).await?;
     f.roll_back(xid).await?;
     assert_eq!(f.count().await?, 100);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_text_may_set_the_isolation_level_before_its_first_write() -> Result<()> {
+    let f = Fixture::new().await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let mut client = proxy.client_in(xid).await?;
+    let text = format!(
+        "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; {TAKE}; SHOW transaction_isolation"
+    );
+    assert_eq!(
+        client.run(&text).await?,
+        "SET, UPDATE 1, row repeatable read, SHOW, idle"
+    );
+    client.ok(&["BEGIN", &text, "COMMIT"]).await?;
+    assert_eq!(f.count().await?, 98);
+    f.roll_back(xid).await?;
+    assert_eq!(f.count().await?, 100);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_plain_write_does_not_join_a_later_xid() -> Result<()> {
+    let f = Fixture::new().await?;
+    for mode in ["at", "xa"] {
+        let proxy = f.proxy(&["--mode", mode]).await?;
+        let set = format!("SET accede.xid = '{}'", f.begin().await?);
+        let mut client = proxy.client().await?;
+        client.ok(&["BEGIN", TAKE, &set]).await?;
+        assert_eq!(
+            client.run("DELETE FROM note").await?,
+            "error 0A000, failed",
+            "{mode}"
+        );
+        let mut client = proxy.client().await?;
+        let answer = client
+            .pipeline(&["DELETE FROM line", &set, "DELETE FROM note"])
+            .answer()
+            .await?;
+        assert!(
+            answer.ends_with("SET, error 0A000, idle"),
+            "{mode}: {answer}"
+        );
+    }
     Ok(())
 }

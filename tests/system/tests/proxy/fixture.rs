@@ -5,8 +5,8 @@ use std::{net::SocketAddr, process::Command, time::Duration};
 use accede_proto::{
     Xid,
     v1::{
-        BeginRequest, CommitRequest, GetOutcomeRequest, RollBackRequest, Status,
-        transactions_client::TransactionsClient,
+        BeginRequest, CommitRequest, GetOutcomeRequest, ListRowLocksRequest, RollBackRequest,
+        Status, operator_client::OperatorClient, transactions_client::TransactionsClient,
     },
 };
 use accede_rm_agent::schema;
@@ -144,19 +144,28 @@ impl Fixture {
         Xid::from_u64(begun.get_ref().xid).context("no XID")
     }
 
+    /// Asks for a commit or a rollback, and does not wait for phase two.
+    pub(crate) async fn decide(&self, xid: Xid, commits: bool) -> Result<()> {
+        let (mut transactions, xid) = (self.transactions.clone(), xid.as_u64());
+        if commits {
+            transactions.commit(CommitRequest { xid }).await?;
+        } else {
+            let reason = "the test says so".into();
+            transactions
+                .roll_back(RollBackRequest { xid, reason })
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Asks for a commit, and returns how the transaction has ended.
     pub(crate) async fn commit(&self, xid: Xid) -> Result<Status> {
-        let request = CommitRequest { xid: xid.as_u64() };
-        self.transactions.clone().commit(request).await?;
+        self.decide(xid, true).await?;
         self.ended(xid).await
     }
 
     pub(crate) async fn roll_back(&self, xid: Xid) -> Result<()> {
-        let request = RollBackRequest {
-            xid: xid.as_u64(),
-            reason: "the test says so".into(),
-        };
-        self.transactions.clone().roll_back(request).await?;
+        self.decide(xid, false).await?;
         let status = self.ended(xid).await?;
         ensure!(status == Status::RolledBack, "{xid} is {status:?}");
         Ok(())
@@ -214,6 +223,21 @@ impl Fixture {
     pub(crate) async fn registering(&self) -> Result<()> {
         self.session("state = 'idle in transaction' AND query LIKE '%accede_capture.collect%'")
             .await
+    }
+
+    /// Waits until a request waits for a row lock at the coordinator.
+    pub(crate) async fn somebody_waits(&self) -> Result<()> {
+        let operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
+        until(async || {
+            let locks = operator
+                .clone()
+                .list_row_locks(ListRowLocksRequest::default())
+                .await?;
+            let mut locks = locks.get_ref().row_locks.iter();
+            let is_awaited = locks.any(|lock| !lock.waiting.is_empty());
+            is_awaited.then_some(()).context("nobody waits")
+        })
+        .await
     }
 
     /// All rows, in their binary form.

@@ -2,9 +2,9 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use accede_proto::{Xid, v1::ListRowLocksRequest, v1::operator_client::OperatorClient};
+use accede_proto::Xid;
 use accede_rm_agent::{AtPool, RmAgent, is_retryable};
-use accede_test_servers::{assert_generated, until};
+use accede_test_servers::assert_generated;
 use anyhow::{Context as _, Result};
 use sqlx::{Connection as _, PgConnection, Row as _, postgres::PgRow, raw_sql};
 
@@ -106,27 +106,13 @@ async fn play(
 ) -> Result<String> {
     let (holder, xid, before) = (f.begin().await?, f.begin().await?, f.rows().await?);
     proxy.client_in(holder).await?.ok(&[first]).await?;
-    let url = f.coordinator.as_ref().context("it runs")?.url();
-    let operator = OperatorClient::connect(url).await?;
-    let waits = until(async || {
-        let locks = operator
-            .clone()
-            .list_row_locks(ListRowLocksRequest::default())
-            .await?;
-        let waited_for = locks
-            .get_ref()
-            .row_locks
-            .iter()
-            .any(|lock| !lock.waiting.is_empty());
-        waited_for.then_some(()).context("nobody waits")
-    });
     let mut second = Box::pin(second(xid));
     let outcome = tokio::select! {
         result = &mut second => {
             f.roll_back(holder).await?;
             seen(result)?
         }
-        waits = waits => {
+        waits = f.somebody_waits() => {
             waits?;
             let (rolled_back, result) = tokio::join!(f.roll_back(holder), second);
             rolled_back?;

@@ -1,5 +1,7 @@
 //! Tests `accede proxy` as a process, with a real coordinator and a real PostgreSQL.
 
+mod answers;
+mod bank;
 mod bouncer;
 mod branches;
 mod client;
@@ -10,6 +12,10 @@ mod migrations;
 mod operation;
 mod plain;
 mod races;
+mod route;
 mod schema;
+mod skipped;
+mod stale;
 mod tripwire;
+mod uncaptured;
 mod xa;

@@ -1,15 +1,14 @@
--- The setting accede.xid switches the capture on. It holds one of:
---   an XID      a branch of accede proxy, which must not commit without its undo record
---   'library'   a branch of the Rust library
---   'required'  no branch, in a session that must not write outside of one
+-- These transaction-local settings drive the capture:
+--   accede.xid       switches it on, and holds one of:
+--                      an XID      a branch of accede proxy, which must not commit without its undo record
+--                      'library'   a branch of the Rust library
+--                      'required'  no branch, in a session that must not write outside of one
+--   accede.started   what start() has put into accede.xid, so that a change of either is noticed
+--   accede.counters  counters() at that moment
+--   accede.attempt   the row that an INSERT is about to write
+--   accede.chunks, accede.skips   the lengths of two series of notes; see append()
 CREATE OR REPLACE FUNCTION accede_capture.branch() RETURNS text LANGUAGE sql STABLE
 RETURN nullif(nullif(current_setting('accede.xid', true), ''), 'required');
-
-CREATE OR REPLACE FUNCTION accede_capture.has_triggers(id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
-BEGIN
-  RETURN 3 = (SELECT count(*) FROM accede_capture.triggers t WHERE t.table_id = has_triggers.id AND t.is_enabled
-              AND t.name IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete'));
-END $$;
 
 -- Triggers that call this function do not look at accede.xid, and must be installed again.
 DROP FUNCTION IF EXISTS accede_capture.note CASCADE;
@@ -22,151 +21,80 @@ BEGIN
     HINT = 'If you do, send SET accede.xid as a statement of its own.';
 END $$;
 
--- A trigger's WHEN condition calls this, because the condition runs at the moment of the change,
--- whereas AFTER triggers run later and out of order. The images go into transaction-local settings,
--- which savepoints roll back and which need no WAL. Each setting holds more than the one before, so
--- that neither their number nor the cost of appending grows quickly.
-CREATE OR REPLACE FUNCTION accede_capture.record(home regclass, old_row bytea, new_row bytea)
-RETURNS boolean LANGUAGE plpgsql AS $$
+-- Notes go into settings, which savepoints roll back and which need no WAL. Each setting of a series
+-- holds more than the one before, so that neither their number nor the cost of appending grows quickly.
+CREATE OR REPLACE FUNCTION accede_capture.append(series text, note text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-  n integer := nullif(current_setting('accede.chunks', true), '');
+  n integer := nullif(current_setting(series || 's', true), '');
   chunk text;
 BEGIN
-  IF n IS NULL THEN
-    n := set_config('accede.chunks', '1', true);
-    IF current_setting('accede.xid') = 'required' THEN
-      RAISE feature_not_supported USING
-        MESSAGE = format('accede: a write to %s outside a global transaction, which this connection requires', home),
-        HINT = 'Check that the XID reaches this code. For a deliberate plain write, run SET LOCAL accede.xid = '''' first.';
-    ELSIF current_setting('accede.xid') <> 'library' THEN
-      -- COMMIT runs the query of a held cursor, unless release() has closed it. A deferred trigger
-      -- would not do, because SET CONSTRAINTS fires it early.
-      EXECUTE 'DECLARE accede_guard CURSOR WITH HOLD FOR SELECT accede_capture.guard()';
-      RAISE INFO USING MESSAGE = 'accede: first change', ERRCODE = 'AC000';
-    END IF;
+  IF n IS NOT NULL THEN
+    chunk := current_setting(series || n);
   END IF;
-  chunk := set_config('accede.chunk' || n, concat(current_setting('accede.chunk' || n, true),
-    home::oid, ',', encode(old_row, 'hex'), ',', encode(new_row, 'hex'), ';'), true);
-  IF octet_length(chunk) > 1024 * n THEN
+  IF n IS NULL OR octet_length(chunk) > 1024 * n THEN
     IF n >= 512 OR octet_length(chunk) > 1 << 27 THEN
       RAISE program_limit_exceeded USING
         MESSAGE = 'accede: the captured rows of this branch are too large',
         HINT = 'Change fewer rows in one local transaction, or use XA mode.';
     END IF;
-    chunk := set_config('accede.chunks', (n + 1)::text, true);
+    n := set_config(series || 's', (coalesce(n, 0) + 1)::text, true);
+    chunk := '';
   END IF;
-  RETURN false;
+  RETURN set_config(series || n, chunk || note, true) IS NULL;
 END $$;
 
--- The tables that the transaction may have written, as its own locks reveal them. Temporary and kept
--- tables do not count.
-CREATE OR REPLACE FUNCTION accede_capture.written()
-RETURNS TABLE (id oid, kind text) LANGUAGE plpgsql AS $$
+-- A trigger's WHEN condition calls this, because the condition runs at the moment of the change,
+-- whereas AFTER triggers run later and out of order. Returns false.
+CREATE OR REPLACE FUNCTION accede_capture.record(home regclass, old_row bytea, new_row bytea)
+RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-  held_mode text;
+  xid text := current_setting('accede.xid', true);
 BEGIN
-  -- Only a write to a foreign table needs no transaction id.
-  IF pg_current_xact_id_if_assigned() IS NULL AND NOT EXISTS (SELECT FROM pg_catalog.pg_foreign_table) THEN
-    RETURN;
+  IF current_setting('accede.started', true) NOT IN ('', xid) THEN
+    RAISE feature_not_supported USING
+      MESSAGE = format('accede: a write to %s after accede.xid was changed inside the branch', home),
+      HINT = 'Remove SET accede.xid and set_config from the local transaction and its functions.';
+  ELSIF coalesce(current_setting('accede.chunks', true), '') <> '' OR xid = 'library' THEN
+    NULL;
+  ELSIF xid = 'required' THEN
+    RAISE feature_not_supported USING
+      MESSAGE = format('accede: a write to %s outside a global transaction, which this connection requires', home),
+      HINT = 'Check that the XID reaches this code. For a deliberate plain write, run SET LOCAL accede.xid = '''' first.';
+  ELSIF current_setting('accede.collected', true) = 'on' THEN
+    RAISE feature_not_supported USING
+      MESSAGE = format('accede: the query of a cursor WITH HOLD writes to %s during the commit, which cannot be undone', home),
+      HINT = 'Fetch all its rows before the commit, or declare it without HOLD.';
+  ELSE
+    -- COMMIT runs the query of a held cursor, unless release() has closed it. A deferred trigger
+    -- would not do, because SET CONSTRAINTS fires it early.
+    EXECUTE 'DECLARE accede_guard CURSOR WITH HOLD FOR SELECT accede_capture.guard()';
+    RAISE INFO USING MESSAGE = 'accede: first change', ERRCODE = 'AC000';
   END IF;
-  FOR id, held_mode IN
-    SELECT l.relation, l.mode FROM pg_lock_status() l
-    WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation'
-      AND l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
-  LOOP
-    SELECT CASE
-      WHEN c.relkind NOT IN ('r', 'p', 'f', 'm') OR c.relpersistence = 't' THEN NULL
-      WHEN accede_capture.is_kept(c.oid) THEN NULL
-      WHEN held_mode = 'AccessExclusiveLock' THEN 'altered'
-      WHEN c.relname = 'accede_outbox' AND accede_capture.is_own(c.oid) THEN 'outbox'
-      WHEN accede_capture.is_own(c.oid) OR accede_capture.has_triggers(c.oid) THEN 'captured'
-      WHEN c.relkind = 'f' OR c.relnamespace = 'pg_catalog'::regnamespace THEN 'uncapturable'
-      ELSE 'uncaptured' END
-    INTO kind FROM pg_catalog.pg_class c WHERE c.oid = id;
-    IF NOT FOUND THEN
-      kind := 'altered';
-    END IF;
-    IF kind IS NOT NULL THEN
-      RETURN NEXT;
-    END IF;
-  END LOOP;
+  IF old_row IS NULL THEN
+    xid := set_config('accede.attempt', '', true);
+  END IF;
+  RETURN accede_capture.append('accede.chunk',
+    concat(home::oid, ',', encode(old_row, 'hex'), ',', encode(new_row, 'hex'), ';'));
 END $$;
 
--- Returns the images in the order of the changes, after any sign of a write that they do not show.
-DROP FUNCTION IF EXISTS accede_capture.take(boolean);
-CREATE OR REPLACE FUNCTION accede_capture.take(branch text, publishes boolean)
-RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+-- Notes the row that an INSERT is about to write. If the row of the last call is still there, it was
+-- never written: ON CONFLICT has skipped it. Without a table, this only checks for that.
+CREATE OR REPLACE FUNCTION accede_capture.record(home regclass, new_row text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-  written record;
+  last text := current_setting('accede.attempt', true);
 BEGIN
-  FOR written IN SELECT * FROM accede_capture.written() LOOP
-    kind := CASE
-      WHEN accede_capture.branch() IS DISTINCT FROM branch THEN 'off'
-      -- The images hold text in the client's encoding.
-      WHEN pg_client_encoding() <> 'UTF8' THEN 'encoding'
-      ELSE written.kind END;
-    IF kind <> 'captured' AND NOT (kind = 'outbox' AND publishes) THEN
-      content := written.id::regclass;
-      RETURN NEXT;
-    END IF;
-  END LOOP;
-  kind := 'images';
-  FOR n IN 1 .. coalesce(nullif(current_setting('accede.chunks', true), ''), '0')::integer LOOP
-    content := coalesce(current_setting('accede.chunk' || n, true), '');
-    RETURN NEXT;
-  END LOOP;
-END $$;
-
--- The proxy calls this ahead of a transaction's first statement, to make it a branch of the global
--- transaction xid, or of none if that is NULL. Returns the server's process id.
-CREATE OR REPLACE FUNCTION accede_capture.join(xid text, lock_timeout_ms integer)
-RETURNS integer LANGUAGE plpgsql AS $$
-DECLARE
-  unused text;
-BEGIN
-  IF accede_capture.branch() IS DISTINCT FROM xid THEN
-    IF pg_current_xact_id_if_assigned() IS NOT NULL THEN
-      IF EXISTS (SELECT FROM accede_capture.written()) THEN
-        RAISE feature_not_supported USING
-          MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s; '
-            'begin and commit it inside the global transaction',
-            coalesce('in global transaction ' || accede_capture.branch(), 'outside a global transaction'),
-            coalesce('in global transaction ' || xid, 'outside of it'));
-      END IF;
-    END IF;
-    unused := set_config('accede.xid', xid, true);
+  IF last <> '' THEN
+    last := accede_capture.append('accede.skip', encode(convert_to(last, getdatabaseencoding()), 'hex') || ';');
   END IF;
-  IF current_setting('lock_timeout')::interval NOT BETWEEN '1 ms' AND lock_timeout_ms * interval '1 ms' THEN
-    unused := set_config('lock_timeout', lock_timeout_ms::text, true);
-  END IF;
-  RETURN pg_backend_pid();
+  last := set_config('accede.attempt', coalesce(home::oid || ',' || new_row, ''), true);
 END $$;
 
--- The proxy's take(), which first runs the deferred triggers. If the proxy has seen no change, its
--- COMMIT is already on the way, so anything to report is raised as an error.
-CREATE OR REPLACE FUNCTION accede_capture.collect(xid text, has_changes boolean)
-RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION accede_capture.record() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-  IF pg_current_xact_id_if_assigned() IS NOT NULL THEN
-    SET CONSTRAINTS ALL IMMEDIATE;
-  END IF;
-  FOR kind, content IN SELECT * FROM accede_capture.take(xid, false) LOOP
-    IF NOT has_changes THEN
-      RAISE USING ERRCODE = 'AC001', TABLE = left(content, 200), MESSAGE = kind;
-    END IF;
-    RETURN NEXT;
-  END LOOP;
+  PERFORM accede_capture.record(TG_RELID, NEW::text);
+  RETURN NEW;
 END $$;
 
--- Lets a branch of the proxy commit. A later change declares a new guard.
-CREATE OR REPLACE FUNCTION accede_capture.release() RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-  guard refcursor := 'accede_guard';
-  unused text := set_config('accede.chunks', '', true);
-BEGIN
-  CLOSE guard;
-END $$;
-
-GRANT EXECUTE ON FUNCTION accede_capture.branch, accede_capture.has_triggers,
-  accede_capture.guard, accede_capture.record, accede_capture.written, accede_capture.take,
-  accede_capture.join, accede_capture.collect, accede_capture.release TO PUBLIC;
+GRANT EXECUTE ON FUNCTION accede_capture.branch, accede_capture.guard,
+  accede_capture.append, accede_capture.record(regclass, bytea, bytea), accede_capture.record(regclass, text),
+  accede_capture.record() TO PUBLIC;

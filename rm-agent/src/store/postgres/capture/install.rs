@@ -17,6 +17,10 @@ const SQL: &str = concat!(
     ";\nGRANT SELECT ON accede_capture.own TO PUBLIC;\n\n",
     include_str!("capture.sql"),
     "\n",
+    include_str!("written.sql"),
+    "\n",
+    include_str!("branch.sql"),
+    "\n",
     include_str!("view.sql"),
 );
 

@@ -1,16 +1,18 @@
 //! Turns the captured images into a branch's changes.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
 use bytes::{BufMut as _, Bytes};
 use sqlx::{AssertSqlSafe, PgConnection};
 
+use super::report::{Report, unknown_format};
 use crate::{
     at::{
         image::RowImage,
+        lock_key::named_keys,
         postgres::rewrite::{from_hex, image_of},
         table::Table,
         undo::{RowChange, identity},
@@ -49,16 +51,49 @@ impl Note {
         let rows = [row()?, row()?];
         Some(Self { table, rows })
     }
+
+    fn read_all(chunks: &[&str]) -> Result<Vec<Self>, Error> {
+        let notes = chunks.iter().flat_map(|chunk| chunk.split_terminator(';'));
+        let notes: Option<Vec<Self>> = notes.map(Self::read).collect();
+        notes.ok_or_else(unknown_format)
+    }
 }
 
-/// Records the notes in `chunks`, in their order.
+fn by_table(notes: &[Note]) -> BTreeMap<u32, Vec<&Note>> {
+    let mut by_table: BTreeMap<u32, Vec<&Note>> = BTreeMap::new();
+    for note in notes {
+        by_table.entry(note.table).or_default().push(note);
+    }
+    by_table
+}
+
+/// The row locks of the rows that INSERTs have skipped, in the tables that a branch can write.
+pub(in crate::store::postgres) async fn skipped_keys(
+    planner: &Planner,
+    connection: &mut PgConnection,
+    report: &Report<'_>,
+) -> Result<BTreeSet<Vec<u8>>, Error> {
+    let (notes, mut keys) = (Note::read_all(&report.skipped)?, BTreeSet::new());
+    for (oid, notes) in by_table(&notes) {
+        let info = match planner.captured_table(report.table(oid), connection).await {
+            Err(Error::Table { .. }) => continue,
+            info => info?,
+        };
+        for image in read_images(connection, &info, &notes).await? {
+            keys.extend(named_keys(&info.table, &image).exclusive);
+        }
+    }
+    Ok(keys)
+}
+
+/// Records the changes in a report, in their order.
 pub(in crate::store::postgres) async fn record(
     planner: &Planner,
     connection: &mut PgConnection,
-    chunks: &[&str],
+    report: &Report<'_>,
     branch: &mut Branch,
 ) -> Result<(), Error> {
-    let recorded = record_as_planned(planner, connection, chunks, branch).await;
+    let recorded = record_as_planned(planner, connection, report, branch).await;
     if matches!(recorded, Err(Error::TableChanged { .. })) {
         planner.forget();
     }
@@ -68,34 +103,25 @@ pub(in crate::store::postgres) async fn record(
 async fn record_as_planned(
     planner: &Planner,
     connection: &mut PgConnection,
-    chunks: &[&str],
+    report: &Report<'_>,
     branch: &mut Branch,
 ) -> Result<(), Error> {
-    let notes = chunks.iter().flat_map(|chunk| chunk.split_terminator(';'));
-    let notes: Option<Vec<Note>> = notes.map(Note::read).collect();
-    let notes = notes.ok_or_else(|| Error::Statement {
-        part: "the captured rows are in an unknown format".to_owned(),
-        advice: "do not change settings whose names start with accede".to_owned(),
-    })?;
+    let notes = Note::read_all(&report.images)?;
     if notes.len() > 2 * limits::MAX_ROWS_PER_BRANCH {
         return Err(Error::TooLarge {
             what: format!("the branch's number of changed rows ({})", notes.len()),
             limit: limits::MAX_ROWS_PER_BRANCH,
         });
     }
-    let mut by_table: BTreeMap<u32, Vec<&Note>> = BTreeMap::new();
-    for note in &notes {
-        by_table.entry(note.table).or_default().push(note);
-    }
     let mut tables = HashMap::new();
-    for (oid, notes) in by_table {
-        let info = planner.captured_table(oid, connection).await?;
+    for (oid, notes) in by_table(&notes) {
+        let info = planner
+            .captured_table(report.table(oid), connection)
+            .await?;
         if branch.xid.is_some() {
             check_undoer(planner, &info.table, &notes).await?;
         }
-        let records: Vec<&Vec<u8>> = notes.iter().flat_map(|note| &note.rows).flatten().collect();
-        let images = read_images(connection, &info, &records).await;
-        let images = images.map_err(Error::own_or_database("reading the captured rows"))?;
+        let images = read_images(connection, &info, &notes).await?;
         tables.insert(oid, (Arc::clone(&info.table), images.into_iter()));
     }
     let mut rows = Rows::default();
@@ -127,6 +153,16 @@ async fn check_undoer(planner: &Planner, table: &Table, notes: &[&Note]) -> Resu
 
 /// The same images as a rewritten statement returns, so that both give the same lock keys.
 async fn read_images(
+    connection: &mut PgConnection,
+    info: &TableInfo,
+    notes: &[&Note],
+) -> Result<Vec<RowImage>, Error> {
+    let records: Vec<&Vec<u8>> = notes.iter().flat_map(|note| &note.rows).flatten().collect();
+    let images = decode_all(connection, info, &records).await;
+    images.map_err(Error::own_or_database("reading the captured rows"))
+}
+
+async fn decode_all(
     connection: &mut PgConnection,
     info: &TableInfo,
     records: &[&Vec<u8>],

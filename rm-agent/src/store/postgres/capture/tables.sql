@@ -8,9 +8,10 @@ CREATE OR REPLACE VIEW accede_capture.triggers AS
 SELECT t.oid AS id, t.tgrelid AS table_id, t.tgname AS name, t.tgenabled = 'A' AS is_enabled,
   t.tgparentid <> 0 AS is_inherited
 FROM pg_catalog.pg_trigger t
-WHERE t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete',
-                   'accede_capture_attempt', 'accede_capture_kept')
-  AND t.tgqual IS NOT NULL AND t.tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc;
+WHERE t.tgqual IS NOT NULL AND CASE
+  WHEN t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete', 'accede_capture_kept')
+    THEN t.tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc
+  WHEN t.tgname = 'zz_accede_capture_attempt' THEN t.tgfoid::regprocedure::text LIKE '%accede\_capture_record()' END;
 GRANT SELECT ON accede_capture.triggers TO PUBLIC;
 
 -- Tables whose rows stay after a rollback, such as logs. A schema dump has no rows, so each table
@@ -44,10 +45,11 @@ END $$;
 CREATE OR REPLACE FUNCTION accede_capture.recorder(name regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
 BEGIN
   RETURN (
-    SELECT CASE WHEN CASE
-        WHEN p.oid IS NULL THEN has_schema_privilege(c.relnamespace, 'CREATE')
-        -- The wrapper's owner can run code as any writer of the table, which only the table's owner may.
-        ELSE pg_has_role(p.proowner, c.relowner, 'MEMBER') AND p.prosrc LIKE '%accede_capture.record(%' END
+    SELECT CASE WHEN (p.oid IS NOT NULL OR has_schema_privilege(c.relnamespace, 'CREATE'))
+      -- A wrapper's owner can run code as any writer of the table, which only the table's owner may.
+      AND NOT EXISTS (
+        SELECT FROM pg_catalog.pg_proc w WHERE w.proname = 'accede_capture_record' AND w.pronamespace = c.relnamespace
+          AND NOT (pg_has_role(w.proowner, c.relowner, 'MEMBER') AND w.prosrc LIKE '%accede_capture.record(%'))
       THEN format('%s.accede_capture_record', c.relnamespace::regnamespace)
       ELSE 'accede_capture.record' END
     FROM pg_catalog.pg_class c
@@ -86,8 +88,16 @@ BEGIN
     EXECUTE format($sql$
       CREATE FUNCTION %1$s(regclass, bytea, bytea) RETURNS boolean LANGUAGE plpgsql
       AS 'BEGIN RETURN accede_capture.record($1, $2, $3); END';
-      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea) TO PUBLIC $sql$, recorder);
+      CREATE FUNCTION %1$s() RETURNS trigger LANGUAGE plpgsql
+      AS 'BEGIN PERFORM accede_capture.record(TG_RELID, NEW::text); RETURN NEW; END';
+      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s() TO PUBLIC $sql$, recorder);
   END IF;
+  -- Triggers fire in the order of their names, and this one must see what the others have assigned.
+  -- It needs a function, because a condition cannot see the whole row if it has generated columns.
+  PERFORM accede_capture.claim(name, 'zz_accede_capture_attempt');
+  EXECUTE format($sql$
+    CREATE OR REPLACE TRIGGER zz_accede_capture_attempt BEFORE INSERT ON %s FOR EACH ROW
+    WHEN (current_setting('accede.started', true) NOT IN ('', 'library')) EXECUTE FUNCTION %s() $sql$, name, recorder);
   FOR event, images IN VALUES
     ('insert', 'NULL, record_send(NEW.*)'),
     ('update', 'record_send(OLD.*), record_send(NEW.*)'),
@@ -98,7 +108,8 @@ BEGIN
     -- never runs; it is one that older agents accept.
     EXECUTE format($sql$
       CREATE OR REPLACE TRIGGER accede_capture_%2$s AFTER %2$s ON %1$s FOR EACH ROW
-      WHEN (current_setting('accede.xid', true) <> '' AND %4$s(%1$L::regclass, %3$s))
+      WHEN ((current_setting('accede.xid', true) <> '' OR current_setting('accede.started', true) <> '')
+            AND %4$s(%1$L::regclass, %3$s))
       EXECUTE FUNCTION suppress_redundant_updates_trigger();
       ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_%2$s $sql$, name, event, images, recorder);
   END LOOP;

@@ -19,7 +19,10 @@ CROSS JOIN LATERAL (SELECT CASE
   WHEN accede_capture.is_kept(c.oid) THEN 'kept'
   WHEN NOT EXISTS (
     SELECT FROM (SELECT c.oid UNION SELECT relid FROM pg_partition_tree(c.oid)) p(id)
-    WHERE NOT accede_capture.has_triggers(p.id)) THEN 'captured'
+    WHERE NOT accede_capture.has_triggers(p.id))
+    -- An earlier capture lacks it, and the conditions of its other triggers are outdated.
+    AND EXISTS (SELECT FROM accede_capture.triggers t
+                WHERE t.table_id = c.oid AND t.name = 'zz_accede_capture_attempt') THEN 'captured'
   WHEN NOT pg_has_role(c.relowner, 'USAGE') THEN 'not owned'
   ELSE 'missing' END OFFSET 0) s (state)
 WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND NOT c.relispartition

@@ -17,6 +17,7 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
         WHERE (t.tgrelid = c.oid OR t.tgparentid = 0 AND t.tgrelid IN (
                  SELECT relid FROM pg_catalog.pg_partition_tree(c.oid)))
           AND NOT t.tgisinternal AND t.tgenabled IN ('O', 'A')
+          AND NOT (t.tgname = 'zz_accede_capture_attempt' AND p.prosrc LIKE '%accede_capture.record(%')
           -- They look at nothing but the row.
           AND NOT (p.pronamespace = 'pg_catalog'::regnamespace AND p.proname IN (
             'suppress_redundant_updates_trigger', 'tsvector_update_trigger',

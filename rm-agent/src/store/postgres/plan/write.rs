@@ -6,7 +6,10 @@ use super::{INSTALL_CAPTURE, Plan, Planning, check_capturable, check_obstacle};
 use crate::{
     at::{
         cascade::{Cascade, Effect, Walk},
-        postgres::rewrite::{Rewritten, TwoStepDelete, rewrite},
+        postgres::{
+            rewrite::{Rewritten, TwoStepDelete, rewrite},
+            skim::has_word,
+        },
         statement::{WriteKind, WriteStatement},
         table::Table,
     },
@@ -32,6 +35,10 @@ pub(in crate::store) struct WritePlan {
     pub(in crate::store::postgres) captured: bool,
     /// It only adds to columns in escrow.
     pub(in crate::store::postgres) adds_only: bool,
+    /// It may read rows that it does not write.
+    pub(in crate::store::postgres) reads: bool,
+    /// It deletes rows or overwrites their values, instead of only inserting rows or adding to values.
+    pub(in crate::store::postgres) assigns: bool,
     /// It assigns no column of the primary key.
     pub(in crate::store::postgres) keeps_key: bool,
     /// Whether the user's statement returns rows.
@@ -75,6 +82,7 @@ impl Planning<'_> {
         } else if !write.assigned.is_empty() {
             referenced = self.update_cascade(write, table).await?;
         }
+        let reads = write.from.is_some() || has_word(sql, &["select"]);
         let Rewritten {
             sql,
             has_before,
@@ -88,6 +96,12 @@ impl Planning<'_> {
             has_after,
             captured,
             adds_only: adds_only(write, table),
+            reads,
+            assigns: match write.kind {
+                WriteKind::Insert => write.updates_on_conflict,
+                WriteKind::Update => write.deltas.is_empty(),
+                WriteKind::Delete => true,
+            },
             keeps_key,
             returns: write.returning.is_some(),
             misses: Misses::new(write.expected),

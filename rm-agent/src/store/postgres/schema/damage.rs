@@ -39,11 +39,13 @@ SELECT coalesce(json_agg(json_build_object(
     FROM pg_catalog.pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND i.indpred IS NULL),
   'checks', ARRAY(SELECT conname FROM pg_catalog.pg_constraint WHERE conrelid = c.oid AND contype = 'c'),
   'triggers', ARRAY(SELECT tgname FROM pg_catalog.pg_trigger
-                    WHERE tgrelid = c.oid AND tgenabled IN ('O', 'A')))), '[]')::text
+                    WHERE tgrelid = c.oid AND (tgenabled = 'A' OR tgenabled = 'O' AND own.name <> 'undo_log')))), '[]')::text
 FROM own JOIN pg_catalog.pg_class c ON c.oid = own.id WHERE pg_table_is_visible(c.oid)"
 );
 
 const ORDERING_TRIGGER: &str = "accede_outbox_order";
+
+const UNDO_TRIGGER: &str = "accede_note_undone";
 
 #[derive(Debug, Deserialize)]
 struct FoundTable {
@@ -53,7 +55,7 @@ struct FoundTable {
     columns: Vec<FoundColumn>,
     unique: Vec<FoundIndex>,
     checks: Vec<String>,
-    /// Only the enabled ones.
+    /// Only the enabled ones. Those of `undo_log` must fire in an undo without triggers too.
     triggers: Vec<String>,
 }
 
@@ -96,6 +98,11 @@ pub(super) async fn check(pool: &PgPool) -> Result<(), Error> {
     let found = describe(pool).await.map_err(failed())?;
     let damage = find(&found).into_iter();
     let mut problems: Vec<String> = damage.filter_map(|damage| damage.problem).collect();
+    if found.iter().any(has_lost_undo_trigger) {
+        problems.push(format!(
+            "the trigger {UNDO_TRIGGER} of undo_log is missing or not ENABLE ALWAYS"
+        ));
+    }
     if found.iter().any(|t| t.name == "accede_relay" && t.may_read) {
         let row = sqlx::raw_sql("SELECT FROM accede_relay").fetch_all(pool);
         if row.await.map_err(failed())?.is_empty() {
@@ -107,6 +114,16 @@ pub(super) async fn check(pool: &PgPool) -> Result<(), Error> {
     }
     let reason = problems.join(", and ");
     Err(Error::Schema { reason })
+}
+
+/// Its migration restores it. A table without that migration's columns has only not been upgraded.
+fn has_lost_undo_trigger(table: &FoundTable) -> bool {
+    table.name == "undo_log"
+        && table
+            .columns
+            .iter()
+            .any(|column| column.name == "undone_by")
+        && !table.triggers.iter().any(|name| name == UNDO_TRIGGER)
 }
 
 /// The statements that must run ahead of the migrations, in the same transaction.

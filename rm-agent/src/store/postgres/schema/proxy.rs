@@ -167,7 +167,10 @@ async fn describe(pool: &AtPool, listed: &Listed) -> Result<Arc<Table>, Error> {
     // Behind a pooler, only a transaction keeps its session.
     let begin = begin_plainly(&mut held, pool, true, Modes::default());
     begin.await.map_err(failed())?;
-    let info = pool.planner().captured_table(listed.oid, held.get()).await;
+    let info = pool
+        .planner()
+        .captured_table((listed.oid, 0), held.get())
+        .await;
     held.roll_back().await.map_err(failed())?;
     Ok(Arc::clone(&info?.table))
 }

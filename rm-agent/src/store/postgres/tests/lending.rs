@@ -38,7 +38,7 @@ async fn what_the_application_does_to_its_session_is_noticed() {
     for number in 1..=4 {
         branch(&pool, number, "SELECT 1").await.expect("commit");
         let mut tx = pool.begin_plain().await.expect("begin");
-        sqlx::query("DEALLOCATE accede_undo")
+        sqlx::query("DEALLOCATE accede_undo_record")
             .execute(&mut tx)
             .await
             .expect("untouched");
@@ -55,7 +55,7 @@ async fn what_a_handler_does_to_its_session_is_noticed() {
     for number in 1..=3 {
         branch(&pool, number, "SELECT 1").await.expect("commit");
         let mut tx = Fences::begin(&pool, SOON).await.expect("begin");
-        sqlx::query("DEALLOCATE accede_undo")
+        sqlx::query("DEALLOCATE accede_undo_record")
             .execute(&mut tx)
             .await
             .expect("untouched");
@@ -70,7 +70,7 @@ async fn a_session_that_changed_unseen_is_a_passing_failure_once() {
     let f = Fixture::new(STOCK).await;
     f.execute(
         "CREATE FUNCTION forget() RETURNS void LANGUAGE plpgsql AS \
-         $$ BEGIN EXECUTE 'DEALLOCATE accede_undo'; END $$",
+         $$ BEGIN EXECUTE 'DEALLOCATE accede_undo_record'; END $$",
     )
     .await;
     let pool = pool(&f, &f.url);

@@ -109,7 +109,7 @@ const BRANCHES: [&str; 4] = [
     "UPDATE t SET v = 6, m = '5', ms = '{6}', a = 2",
     "DELETE FROM t WHERE id = 2",
     // With the capture, the database reads the captured rows to compute their locks.
-    "WITH gone AS (DELETE FROM t WHERE id = 1 RETURNING id) SELECT id FROM gone",
+    "WITH gone AS (DELETE FROM t WHERE id = 1 RETURNING 1) TABLE gone",
 ];
 
 #[tokio::test]

@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use sqlx::AssertSqlSafe;
-
 use super::prepare::{after, write_fence};
 use crate::{
     clock, limits,
     store::{
         phase_two::finish::BranchKey,
-        postgres::{AtPool, branch::not_committed, connection::PooledConnection},
+        postgres::{
+            AtPool,
+            commit::{self, ID},
+            connection::PooledConnection,
+        },
         transaction::watch::Watch,
         xa::{
             name::of_branch,
@@ -83,25 +85,24 @@ impl Local {
         };
         let session = self.held.session().xa;
         let fence = write_fence(fence, key, pool.resource(), session, left);
-        Ok(format!("{fence}; {last}"))
+        Ok(format!("{fence}; SELECT {ID}; {last}"))
     }
 
     async fn send_message(&mut self, pool: &AtPool, key: BranchKey, message: String) -> Vote {
         // What a failed message leaves in the session is asked for the next time.
         let session = std::mem::take(self.held.session());
-        let sent = sqlx::raw_sql(AssertSqlSafe(message)).execute(self.held.get());
+        let sent = commit::send(self.held.get(), key.xid, message);
         let answer = Watch::new(pool, Some(key.xid), self.backend)
             .over(sent)
             .await;
         pool.learn_from(&answer);
-        let Err(error) = answer else {
+        let Err(failed) = answer else {
             self.held.clean();
             if pool.sessions_stay() {
                 *self.held.session() = after(session);
             }
             return Vote::Yes;
         };
-        let failed = not_committed(key.xid, error);
         let why = failed.error.to_string();
         if !failed.certain {
             self.held.close().await;

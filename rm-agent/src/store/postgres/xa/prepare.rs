@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use accede_proto::Xid;
 use bytes::Bytes;
-use sqlx::{AssertSqlSafe, Postgres, Row as _};
+use sqlx::{Postgres, Row as _};
 
 use super::{super::codes, open::Local, prepared_off};
 use crate::{
@@ -14,7 +14,8 @@ use crate::{
         phase_two::finish::BranchKey,
         postgres::{
             AtPool, Branch,
-            branch::{FENCE_STATEMENT, in_time, not_committed, prepare_fence},
+            branch::{FENCE_STATEMENT, in_time, prepare_fence},
+            commit::{self, ID},
             connection::{PooledConnection, Session, XaSession},
         },
         tables::own_tables::OwnTables as _,
@@ -71,19 +72,16 @@ pub(in crate::store::postgres) async fn prepare(
     // What a failed message leaves in the session is asked for the next time.
     let session = std::mem::take(held.session());
     let message = format!(
-        "{}; PREPARE TRANSACTION '{}'",
+        "{}; SELECT {ID}; PREPARE TRANSACTION '{}'",
         write_fence(fence, key, resource, session.xa, left),
         of_branch(prefix, key),
     );
     outcome.sent = true;
-    let prepare = sqlx::raw_sql(AssertSqlSafe(message)).execute(held.get());
+    let prepare = commit::send(held.get(), xid, message);
     let prepared = Watch::new(pool, Some(xid), branch.backend)
         .over(prepare)
         .await;
     pool.learn_from(&prepared);
-    let prepared = prepared
-        .map(drop)
-        .map_err(|error| not_committed(xid, error));
     let settled = outcome.settle(held, prepared).await;
     settled.map_err(|error| explain(error, resource))?;
     if pool.sessions_stay() {

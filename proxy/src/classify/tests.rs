@@ -1,0 +1,168 @@
+use super::*;
+
+fn kind(sql: &str, mode: Mode) -> String {
+    let kind = format!("{:?}", classify(sql.as_bytes(), mode));
+    let is_refusal = kind.contains("ErrorResponse") || kind.starts_with("Search");
+    kind.split(|c| is_refusal && c == '(')
+        .next()
+        .expect("a name")
+        .to_owned()
+}
+
+#[test]
+fn texts_are_classified_by_their_first_words() {
+    let cases: &[(&str, &[&str])] = &[
+        (
+            "Work",
+            &[
+                "select 1",
+                "(SELECT 1)",
+                "/* COMMIT; */ INSERT INTO t VALUES (';COMMIT');",
+                "DO $$ BEGIN COMMIT; END $$",
+                "SAVEPOINT a; SELECT 1",
+                "INSERT INTO \"public\".\"lo_items\" (a) VALUES (1)",
+                "SELECT set_config('app.tenant', $1, true)",
+                "DO $$ BEGIN UPDATE t SET notify = true; END $$",
+                "CREATE TEMP TABLE t ()",
+                "INSERT INTO lo_items (a) VALUES (1)",
+                "SELECT 'open",
+                "SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *; RESET ALL;",
+                "SELECT U&\"a\";",
+            ],
+        ),
+        (
+            "Search",
+            &[
+                "UPDATE t SET a = 1",
+                "SAVEPOINT a; DELETE FROM t",
+                "SELECT FROM t FOR NO KEY UPDATE",
+                "INSERT INTO t SELECT 1 WHERE NOT EXISTS (SELECT FROM t WHERE a = 1)",
+                "WITH new AS (INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING RETURNING a) TABLE new",
+            ],
+        ),
+        (
+            "Isolated(\"REPEATABLE READ\", Work)",
+            &["SET TRANSACTION READ ONLY, ISOLATION LEVEL REPEATABLE READ; SET a = 1; SELECT 1"],
+        ),
+        (
+            "Lock([\"lock\", \"a\", \"B\"])",
+            &["LOCK A, \"B\"", "SET a = 1; lock a.\"B\""],
+        ),
+        (
+            "Copy",
+            &["COPY t (a) FROM STDIN", "SELECT 1; copy t from stdin"],
+        ),
+        (
+            "Neutral",
+            &[
+                "",
+                " ; -- ping",
+                "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+                "SHOW accede.xid",
+                "RESET ALL",
+            ],
+        ),
+        (
+            "Begin",
+            &[
+                "begin",
+                "START TRANSACTION READ ONLY",
+                "BEGIN; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+            ],
+        ),
+        (
+            "Commit",
+            &[
+                "COMMIT;",
+                "end work",
+                "COMMIT AND NO CHAIN",
+                "-- now\ncommit",
+            ],
+        ),
+        ("Rollback", &["ROLLBACK", "abort transaction"]),
+        (
+            "RollbackTo",
+            &["ROLLBACK TO a", "ROLLBACK WORK TO SAVEPOINT a; RELEASE a"],
+        ),
+        (
+            "Deallocate(None)",
+            &["DEALLOCATE ALL", "deallocate prepare all", "DISCARD ALL"],
+        ),
+        (
+            "Deallocate(Some([115]))",
+            &["DEALLOCATE S", "DEALLOCATE PREPARE \"s\""],
+        ),
+        (
+            "SetXid(None)",
+            &[
+                "SET accede.xid = ''",
+                "RESET accede.xid",
+                "set accede.xid to default",
+            ],
+        ),
+        (
+            "SetXid(Some(Xid(000c1f40a2e00001)))",
+            &[
+                "SET accede.xid = '000c1f40a2e00001'",
+                "/* app */ set session \"accede.xid\" to '000C1F40A2E00001'; /* trace */",
+            ],
+        ),
+        (
+            "Invalid",
+            &[
+                "SET accede.xid = 'abc'",
+                "SET accede.xid = $1",
+                "SET accede.xid = ''; SELECT 1",
+                "SET accede.xid",
+                "SET LOCAL accede.xid = '000c1f40a2e00001'",
+                "SELECT set_config('accede.xid', '000c1f40a2e00001', false)",
+            ],
+        ),
+        (
+            "HiddenEnd",
+            &[
+                "COMMIT AND CHAIN",
+                "ROLLBACK WORK AND CHAIN",
+                "PREPARE TRANSACTION 'a'",
+                "COMMIT PREPARED 'a'",
+                "BEGIN; DELETE FROM t",
+                "DELETE FROM t; COMMIT",
+                "ROLLBACK TO a; DELETE FROM t",
+                "SELECT U&\"a\"; COMMIT",
+            ],
+        ),
+        (
+            "Irreversible",
+            &[
+                "TRUNCATE t",
+                "SELECT 1; CREATE TABLE t ()",
+                "NOTIFY a",
+                "SET LOCAL accede.xid = ''",
+                "SET accede.xid = required",
+                "SELECT pg_catalog.set_config('accede.xid', $1, false)",
+                "SELECT \"lo_unlink\"(1)",
+                "SELECT dblink_exec('a', 'DELETE FROM t')",
+                "DO $x$ BEGIN PERFORM 1; NOTIFY a; END $x$",
+                "DO LANGUAGE plpgsql 'BEGIN PERFORM setval(1, 1); END'",
+                "SELECT pg_catalog.SETVAL ('s', 1)",
+            ],
+        ),
+    ];
+    for (expected, texts) in cases {
+        for sql in *texts {
+            assert_eq!(kind(sql, Mode::At), *expected, "{sql}");
+        }
+    }
+}
+
+#[test]
+fn xa_takes_everything_but_notifications() {
+    for (sql, expected) in [
+        ("TRUNCATE t", "Work"),
+        ("SELECT lo_create(0)", "Work"),
+        ("NOTIFY a", "Irreversible"),
+        ("SELECT pg_notify('a', '')", "Irreversible"),
+    ] {
+        assert_eq!(kind(sql, Mode::Xa), expected, "{sql}");
+    }
+}

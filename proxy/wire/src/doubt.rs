@@ -1,0 +1,88 @@
+//! Answers that may be true only because of another transaction's undecided change.
+
+use bytes::Bytes;
+
+use crate::{ErrorResponse, message::string};
+
+/// An answer that the caller must confirm before the client relies on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// The statement affected this many rows, which may be fewer than it names.
+    Missed(Search, u64),
+    /// An INSERT inserted nothing.
+    Skipped,
+    /// A statement failed with this unique violation.
+    Duplicate(ErrorResponse),
+}
+
+/// A statement that names rows which it may not find, as the client sent it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Search {
+    /// It may have missed a row even if it has affected one.
+    is_plural: bool,
+    sql: Bytes,
+    /// The parameter types, as Parse and ParameterDescription list them.
+    pub(crate) types: Bytes,
+    /// The parameter formats and values, as Bind lists them.
+    pub(crate) values: Bytes,
+}
+
+/// An empty list, which has only its count.
+pub(crate) const NONE: &[u8] = b"\0\0";
+
+impl Search {
+    /// `is_plural`: it may name several rows. The session adds the text and the parameters.
+    #[must_use]
+    pub fn new(is_plural: bool) -> Self {
+        Self {
+            is_plural,
+            ..Self::default()
+        }
+    }
+
+    /// The statement's text.
+    #[must_use]
+    pub fn sql(&self) -> &[u8] {
+        &self.sql
+    }
+
+    /// Adds the text and the types from the rest of a Query or Parse. `None` if that was cut off.
+    pub(crate) fn parsed(self, body: &[u8]) -> Option<Self> {
+        let (sql, types) = string(body);
+        let types = if types.is_empty() { NONE } else { types };
+        let count = usize::from(u16::from_be_bytes(*types.first_chunk()?));
+        (sql.len() < body.len() && types.len() == 2 + 4 * count).then(|| Self {
+            sql: Bytes::copy_from_slice(sql),
+            types: Bytes::copy_from_slice(types),
+            values: Bytes::from_static(b"\0\0\0\0"),
+            ..self
+        })
+    }
+
+    /// Adds the parameters from the rest of a Bind. `None` if that was cut off.
+    pub(crate) fn bound(self, body: &[u8]) -> Option<Self> {
+        let (formats, rest) = body.split_first_chunk()?;
+        let rest = rest.get(2 * usize::from(u16::from_be_bytes(*formats))..)?;
+        let (count, mut rest) = rest.split_first_chunk()?;
+        for _ in 0..u16::from_be_bytes(*count) {
+            let (length, value) = rest.split_first_chunk()?;
+            rest = value.get(usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0)..)?;
+        }
+        let values = Bytes::copy_from_slice(&body[..body.len() - rest.len()]);
+        Some(Self { values, ..self })
+    }
+}
+
+impl Doubt {
+    /// The doubt, if any, about a statement that has completed with this command tag.
+    pub(crate) fn of(search: Option<&Search>, tag: &[u8]) -> Option<Self> {
+        let tag = std::str::from_utf8(string(tag).0).ok()?;
+        let rows = tag.rsplit(' ').next().and_then(|rows| rows.parse().ok());
+        match (search, rows.unwrap_or(0)) {
+            (Some(search), rows) if rows == 0 || search.is_plural => {
+                Some(Self::Missed(search.clone(), rows))
+            }
+            _ => (tag == "INSERT 0 0").then_some(Self::Skipped),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Holds answers back while they may still have to become an error.
+//!
+//! In autocommit mode the commit comes after the statement's answer, and many drivers return as soon
+//! as they see a row or a command tag. The same goes for an answer that is in doubt.
+
+use accede_proto::Xid;
+use bytes::BytesMut;
+
+use super::Session;
+use crate::{
+    limits,
+    message::{HEADER_BYTES, backend, frontend},
+    queue::Owner,
+};
+
+/// The answers from the first result that the client must not see yet.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// While it is not empty, all further answers are appended, to keep their order.
+    pub(super) bytes: BytesMut,
+    /// The client has sent a Flush and no Sync since, so it goes on only after it has read them.
+    pub(super) is_awaited: bool,
+    /// The client's XID before the first of them.
+    xid: Option<Xid>,
+    /// The statements whose ParseComplete is among them.
+    pub(super) parsed: Vec<Box<[u8]>>,
+}
+
+impl Held {
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+}
+
+impl<R> Session<R> {
+    /// Where an answer with this type and length of its body goes.
+    pub(super) fn output_for(&mut self, tag: u8, length: usize) -> &mut BytesMut {
+        use backend::*;
+        let transaction = &self.transaction;
+        let is_result = matches!(
+            tag,
+            DATA_ROW | COMMAND_COMPLETE | PORTAL_SUSPENDED | ERROR_RESPONSE
+        );
+        let is_uncertain = transaction.is_wrapped || !transaction.doubts.is_empty();
+        let room = match transaction.has_changes {
+            true => limits::HELD_BYTES,
+            false => limits::BUFFERED_BYTES,
+        };
+        let size = HEADER_BYTES + length;
+        if tag == COPY_IN_RESPONSE || self.held.bytes.len() + size > room {
+            self.release_held();
+        }
+        if self.held.is_empty() {
+            if !is_result || !is_uncertain || size > room {
+                return &mut self.io.to_client;
+            }
+            self.held.xid = self.xid;
+        }
+        &mut self.held.bytes
+    }
+
+    pub(super) fn release_held(&mut self) {
+        if !self.held.is_empty() {
+            let held = std::mem::take(&mut self.held.bytes);
+            self.io.to_client.extend_from_slice(&held);
+            self.held.parsed.clear();
+        }
+    }
+
+    /// An error takes their place. The client then believes that the server has skipped the messages
+    /// after it, so what those did outside the transaction is taken back.
+    pub(super) fn discard_held(&mut self) {
+        if !std::mem::take(&mut self.held.bytes).is_empty() {
+            self.xid = self.held.xid;
+        }
+        for name in std::mem::take(&mut self.held.parsed) {
+            self.names.deallocate(Some(&name));
+            let owner = Owner::Ahead { of_query: false };
+            self.request(frontend::CLOSE, &[b"S", &name, b"\0"], &owner);
+        }
+    }
+}

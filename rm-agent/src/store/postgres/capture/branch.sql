@@ -1,0 +1,156 @@
+-- Agents call these functions to begin and to end a branch.
+
+-- Returns the rows that INSERTs have skipped since the last call, as notes, each after its table.
+CREATE OR REPLACE FUNCTION accede_capture.skipped() RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+DECLARE
+  batch record;
+  root oid;
+  columns text;
+BEGIN
+  PERFORM accede_capture.record(NULL, NULL);
+  FOR batch IN
+    SELECT split_part(note, ',', 1)::oid AS id, array_agg(substr(note, strpos(note, ',') + 1)) AS rows
+    FROM generate_series(1, nullif(current_setting('accede.skips', true), '')::integer) n,
+      string_to_table(rtrim(current_setting('accede.skip' || n), ';'), ';') hex,
+      convert_from(decode(hex, 'hex'), getdatabaseencoding()) note
+    GROUP BY 1
+  LOOP
+    kind := 'table';
+    content := accede_capture.identify(batch.id);
+    RETURN NEXT;
+    IF accede_capture.is_locked(batch.id) THEN
+      kind := 'locked';
+      RETURN NEXT;
+    END IF;
+    -- A partition may order its columns differently, and generated columns have no value yet.
+    root := split_part(content, ' ', 1);
+    SELECT string_agg(CASE a.attgenerated WHEN '' THEN quote_ident(a.attname)
+        ELSE format('(%s)::%s', pg_get_expr(d.adbin, d.adrelid), format_type(a.atttypid, a.atttypmod)) END,
+      ', ' ORDER BY a.attnum) INTO columns
+    FROM pg_catalog.pg_attribute a LEFT JOIN pg_catalog.pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+    WHERE a.attrelid = root AND a.attnum > 0 AND NOT a.attisdropped;
+    RETURN QUERY EXECUTE format(
+      $sql$ SELECT 'skipped', string_agg(%L || encode(record_send(ROW(%s)), 'hex') || ';', '')
+            FROM unnest($1::%s[]) $sql$, root || ',,', columns, batch.id::regclass) USING batch.rows;
+  END LOOP;
+  columns := set_config('accede.skips', '', true);
+END $$;
+
+-- Returns the images in the order of the changes, after any sign of a write that they do not show.
+-- A caller that has used start() also gets the tables that were written, and those of which this
+-- transaction cannot tell: it may see an old catalog, and does not see what it has dropped.
+DROP FUNCTION IF EXISTS accede_capture.take(boolean);
+DROP FUNCTION IF EXISTS accede_capture.take(text, boolean);
+CREATE OR REPLACE FUNCTION accede_capture.take(branch text, publishes boolean, has_started boolean DEFAULT false)
+RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+DECLARE
+  written record;
+BEGIN
+  FOR written IN SELECT * FROM accede_capture.written() LOOP
+    kind := CASE
+      WHEN written.kind IN ('kept', 'locked') THEN written.kind
+      WHEN accede_capture.branch() IS DISTINCT FROM branch
+        OR has_started AND current_setting('accede.started', true) IS DISTINCT FROM branch THEN 'off'
+      -- The images hold text in the client's encoding.
+      WHEN pg_client_encoding() <> 'UTF8' THEN 'encoding'
+      ELSE written.kind END;
+    CONTINUE WHEN kind = 'own' OR kind = 'outbox' AND publishes OR kind IN ('captured', 'kept', 'locked') AND NOT has_started;
+    IF NOT has_started OR kind NOT IN ('captured', 'kept', 'locked', 'unknown', 'dropped') THEN
+      content := written.id::regclass;
+    ELSE
+      content := accede_capture.identify(written.id);
+      IF kind IN ('captured', 'kept') AND current_setting('transaction_isolation') NOT LIKE 'read %' OR kind = 'unknown' THEN
+        content := written.id || ' ' || content;
+        kind := 'unsure';
+      ELSIF kind = 'captured' THEN
+        kind := 'table';
+      END IF;
+    END IF;
+    RETURN NEXT;
+  END LOOP;
+  IF concat(current_setting('accede.attempt', true), current_setting('accede.skips', true)) <> '' THEN
+    RETURN QUERY SELECT * FROM accede_capture.skipped();
+  END IF;
+  kind := 'images';
+  FOR n IN 1 .. coalesce(nullif(current_setting('accede.chunks', true), ''), '0')::integer LOOP
+    content := current_setting('accede.chunk' || n);
+    RETURN NEXT;
+  END LOOP;
+END $$;
+
+-- Makes the transaction a branch of the global transaction xid, or of none if that is NULL. Returns
+-- the current snapshot. is_late: the transaction may have written already.
+CREATE OR REPLACE FUNCTION accede_capture.start(xid text, lock_timeout_ms integer, is_late boolean)
+RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  unused text;
+BEGIN
+  IF accede_capture.branch() IS DISTINCT FROM xid
+    OR NOT is_late AND current_setting('accede.started', true) IS DISTINCT FROM xid
+  THEN
+    IF is_late AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
+      IF EXISTS (SELECT FROM accede_capture.written() WHERE kind NOT IN ('kept', 'locked')) THEN
+        RAISE feature_not_supported USING
+          MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s; '
+            'begin and commit it inside the global transaction',
+            coalesce('in global transaction ' || accede_capture.branch(), 'outside a global transaction'),
+            coalesce('in global transaction ' || xid, 'outside of it'));
+      END IF;
+    END IF;
+    unused := concat(set_config('accede.xid', xid, true), set_config('accede.started', xid, true),
+      set_config('accede.counters', accede_capture.counters()::text, true));
+  END IF;
+  IF current_setting('lock_timeout')::interval NOT BETWEEN '1 ms' AND lock_timeout_ms * interval '1 ms'
+    AND lock_timeout_ms IS NOT NULL
+  THEN
+    unused := set_config('lock_timeout', lock_timeout_ms::text, true);
+  END IF;
+  RETURN pg_current_snapshot();
+END $$;
+
+-- What earlier proxies call instead of start().
+CREATE OR REPLACE FUNCTION accede_capture.join(xid text, lock_timeout_ms integer)
+RETURNS integer LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM accede_capture.start(xid, lock_timeout_ms, true), set_config('accede.started', '', true);
+  RETURN pg_backend_pid();
+END $$;
+
+-- The proxy's take(), which first runs the deferred triggers. If the proxy has seen no change, its
+-- COMMIT is already on the way, so anything to report is raised as an error.
+DROP FUNCTION IF EXISTS accede_capture.collect(text, boolean);
+CREATE OR REPLACE FUNCTION accede_capture.collect(xid text, has_changes boolean, has_started boolean DEFAULT false)
+RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+BEGIN
+  -- Even without a write: the value could outlast the transaction, and belie the proxy's XID.
+  IF current_setting('accede.started', true) NOT IN ('', current_setting('accede.xid', true)) THEN
+    RAISE feature_not_supported USING
+      MESSAGE = 'accede: accede.xid was changed inside a global transaction, which the proxy does not follow',
+      HINT = 'Send SET accede.xid as a statement of its own.';
+  END IF;
+  IF pg_current_xact_id_if_assigned() IS NOT NULL THEN
+    SET CONSTRAINTS ALL IMMEDIATE;
+  END IF;
+  FOR kind, content IN SELECT * FROM accede_capture.take(xid, false, has_started) LOOP
+    IF NOT has_changes AND kind NOT IN ('table', 'kept', 'locked') THEN
+      RAISE USING ERRCODE = 'AC001', TABLE = left(content, 200), MESSAGE = kind;
+    END IF;
+    RETURN NEXT;
+  END LOOP;
+  content := set_config('accede.collected', 'on', true);
+END $$;
+
+-- Lets a branch of the proxy commit.
+CREATE OR REPLACE FUNCTION accede_capture.release() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  guard refcursor := 'accede_guard';
+  unused text := set_config('accede.chunks', '', true);
+BEGIN
+  CLOSE guard;
+EXCEPTION WHEN invalid_cursor_name THEN
+  -- The application has run CLOSE ALL.
+  NULL;
+END $$;
+
+GRANT EXECUTE ON FUNCTION accede_capture.skipped, accede_capture.take, accede_capture.start,
+  accede_capture.join, accede_capture.collect, accede_capture.release TO PUBLIC;

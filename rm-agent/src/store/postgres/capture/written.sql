@@ -1,0 +1,114 @@
+-- These functions find out what a transaction has written, whether or not it was captured.
+CREATE OR REPLACE FUNCTION accede_capture.has_triggers(id oid) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  RETURN 3 = (SELECT count(*) FROM accede_capture.triggers t WHERE t.table_id = has_triggers.id AND t.is_enabled
+              AND t.name IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete'));
+END $$;
+
+-- What a write to a relation means for a branch, in the catalog that this transaction sees.
+CREATE OR REPLACE FUNCTION accede_capture.state(id oid) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  c record;
+BEGIN
+  IF accede_capture.has_triggers(id) THEN
+    RETURN 'captured';
+  END IF;
+  SELECT relkind, relpersistence, relname, relnamespace INTO c FROM pg_catalog.pg_class WHERE oid = id;
+  RETURN CASE
+    WHEN NOT FOUND THEN 'unknown'
+    WHEN c.relpersistence = 't' OR c.relnamespace = 'pg_toast'::regnamespace THEN 'ignored'
+    WHEN c.relkind IN ('i', 'I') THEN CASE
+      WHEN accede_capture.is_kept((SELECT indrelid FROM pg_catalog.pg_index WHERE indexrelid = id))
+      THEN 'ignored' ELSE 'rowless' END
+    WHEN c.relkind NOT IN ('r', 'p', 'f', 'm') THEN 'rowless'
+    -- Only the foreign keys of a kept table matter to a branch.
+    WHEN accede_capture.is_kept(id) THEN CASE
+      WHEN EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = id AND tgisinternal)
+      THEN 'kept' ELSE 'ignored' END
+    WHEN accede_capture.is_own(id) THEN CASE c.relname WHEN 'accede_outbox' THEN 'outbox' ELSE 'own' END
+    WHEN c.relkind = 'f' OR c.relnamespace = 'pg_catalog'::regnamespace THEN 'uncapturable'
+    ELSE 'uncaptured' END;
+END $$;
+
+-- Names the table under which a relation's rows are recorded, as "oid fingerprint". The fingerprint
+-- changes with the table's name, columns and triggers.
+CREATE OR REPLACE FUNCTION accede_capture.identify(id oid) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  root oid := coalesce(pg_partition_root(id), id);
+BEGIN
+  RETURN root || ' ' || (
+    SELECT coalesce(sum(xmin::text::bigint), 0) FROM (
+      SELECT xmin FROM pg_catalog.pg_class WHERE oid = root
+      UNION ALL SELECT xmin FROM pg_catalog.pg_attribute WHERE attrelid = root AND attnum > 0
+      UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE tgrelid = root) rows);
+END $$;
+
+-- Whether this session keeps all others from even reading a table.
+CREATE OR REPLACE FUNCTION accede_capture.is_locked(id oid) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN EXISTS (SELECT FROM pg_lock_status() l
+                 WHERE l.pid = pg_backend_pid() AND l.relation = id AND l.mode = 'AccessExclusiveLock');
+END $$;
+
+CREATE OR REPLACE FUNCTION accede_capture.rows_written(catalog regclass) RETURNS bigint LANGUAGE sql
+RETURN pg_stat_get_xact_tuples_inserted(catalog) + pg_stat_get_xact_tuples_updated(catalog)
+  + pg_stat_get_xact_tuples_deleted(catalog);
+
+-- How many catalog rows the session has written lately: of large objects, of functions and triggers,
+-- and of tables. Such writes release their locks early, or take ones that do not tell them apart.
+CREATE OR REPLACE FUNCTION accede_capture.counters() RETURNS bigint[] LANGUAGE sql
+RETURN ARRAY[
+  accede_capture.rows_written('pg_catalog.pg_largeobject_metadata'),
+  accede_capture.rows_written('pg_catalog.pg_proc') + accede_capture.rows_written('pg_catalog.pg_trigger'),
+  accede_capture.rows_written('pg_catalog.pg_class') + accede_capture.rows_written('pg_catalog.pg_attribute')
+    + accede_capture.rows_written('pg_catalog.pg_depend') + accede_capture.rows_written('pg_catalog.pg_constraint')];
+
+-- What the transaction may have written, as its own locks and the counters reveal it.
+CREATE OR REPLACE FUNCTION accede_capture.written()
+RETURNS TABLE (id oid, kind text) LANGUAGE plpgsql AS $$
+DECLARE
+  counters bigint[];
+  earlier bigint[];
+  has_altered boolean := false;
+  is_exclusive boolean;
+BEGIN
+  -- Only a write to a foreign table needs no transaction id.
+  IF pg_current_xact_id_if_assigned() IS NULL THEN
+    IF NOT EXISTS (SELECT FROM pg_catalog.pg_foreign_table) THEN
+      RETURN;
+    END IF;
+  END IF;
+  counters := accede_capture.counters();
+  earlier := nullif(current_setting('accede.counters', true), '');
+  IF counters IS DISTINCT FROM earlier OR NOT current_setting('track_counts')::boolean THEN
+    has_altered := counters[3] <> coalesce(earlier[3], 0) OR NOT current_setting('track_counts')::boolean;
+    id := 'pg_catalog.pg_largeobject_metadata'::regclass;
+    kind := CASE
+      WHEN counters[1] <> earlier[1] THEN 'large object'
+      WHEN counters[2] <> earlier[2] THEN 'definition'
+      WHEN NOT current_setting('track_counts')::boolean
+        AND EXISTS (SELECT FROM pg_catalog.pg_largeobject_metadata) THEN 'uncounted' END;
+    IF kind IS NOT NULL THEN
+      RETURN NEXT;
+    END IF;
+  END IF;
+  FOR id, is_exclusive IN
+    SELECT l.relation, l.mode = 'AccessExclusiveLock' FROM pg_lock_status() l
+    WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation'
+      AND l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
+  LOOP
+    -- Most locks are those of indexes.
+    CONTINUE WHEN NOT is_exclusive AND pg_index_has_property(id, 'clusterable') IS NOT NULL;
+    kind := accede_capture.state(id);
+    CONTINUE WHEN kind = 'ignored' OR kind = 'rowless' AND NOT is_exclusive;
+    kind := CASE
+      WHEN kind = 'unknown' AND has_altered THEN 'dropped'
+      WHEN NOT is_exclusive THEN kind
+      WHEN has_altered AND kind <> 'kept' THEN 'altered'
+      ELSE 'locked' END;
+    RETURN NEXT;
+  END LOOP;
+END $$;
+
+GRANT EXECUTE ON FUNCTION accede_capture.has_triggers, accede_capture.state, accede_capture.identify,
+  accede_capture.is_locked, accede_capture.rows_written, accede_capture.counters, accede_capture.written TO PUBLIC;

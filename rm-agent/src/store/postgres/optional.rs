@@ -1,0 +1,55 @@
+//! Finds out whether a database has a function that an earlier version did not install.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use sqlx::{AssertSqlSafe, PgConnection, Row as _};
+
+use crate::{clock, store::planning::remembered::Remembered};
+
+/// A function without which the library works as it did before.
+#[derive(Debug)]
+pub(super) struct Optional {
+    name: &'static str,
+    /// What the log says, once, if it is missing.
+    warning: &'static str,
+    is_installed: AtomicBool,
+    has_warned: AtomicBool,
+    missing: Remembered<(), ()>,
+}
+
+impl Optional {
+    pub(super) fn new(name: &'static str, warning: &'static str) -> Self {
+        Self {
+            name,
+            warning,
+            is_installed: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
+            missing: Remembered::new(1),
+        }
+    }
+
+    /// Asks until it is there.
+    pub(super) async fn is_installed(
+        &self,
+        connection: &mut PgConnection,
+    ) -> Result<bool, sqlx::Error> {
+        if self.is_installed.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+        if self.missing.peek(&()).is_some() {
+            return Ok(false);
+        }
+        let ask = format!("SELECT to_regproc('{}') IS NOT NULL", self.name);
+        let row = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_one(connection);
+        let is_installed = row.await?.try_get(0)?;
+        if is_installed {
+            self.is_installed.store(true, Ordering::Relaxed);
+        } else {
+            self.missing.insert((), (), clock::now());
+            if !self.has_warned.swap(true, Ordering::Relaxed) {
+                tracing::warn!("{}", self.warning);
+            }
+        }
+        Ok(is_installed)
+    }
+}

@@ -1,0 +1,252 @@
+//! Ends a client's local transaction as a branch.
+
+use std::time::{Duration, Instant};
+
+use super::{Connection, HAS_WRITTEN, Local, Mode, Request, Rows, kinds, request, unless, within};
+use crate::{
+    at::statement::Wait,
+    clock,
+    error::{Error, sql_state},
+    registrar::RowLocks,
+    store::{
+        dialect::Written,
+        phase_two::finish::BranchKey,
+        postgres::{
+            branch::insert_undo_record,
+            capture::{
+                Capture, kept, notes,
+                report::{Report, unknown_format},
+            },
+            commit::{ID, Inquiry},
+            connection::XaSession,
+            undone, xa,
+        },
+        tables::own_tables::hex,
+        transaction::{lock_check::LockCheck, outcome::Outcome},
+        xa::name::of_branch,
+    },
+};
+
+/// The age of the transaction in milliseconds, from which its deadline is counted.
+const AGE: &str = "floor(1000 * date_part('epoch', clock_timestamp() - transaction_timestamp()))";
+
+/// What `accede_capture.collect` raises if there is something to report after all.
+const UNANNOUNCED: &str = "AC001";
+
+fn committing(error: sqlx::Error) -> Error {
+    Error::database("committing the branch")(error)
+}
+
+impl Local<'_> {
+    /// Ends the transaction. `has_changes` says whether the capture has announced one.
+    ///
+    /// # Errors
+    /// The caller must roll back. After [`Error::CommitUnknown`] it must close the connection.
+    pub async fn commit(
+        &mut self,
+        connection: &mut impl Connection,
+        has_changes: bool,
+    ) -> Result<(), Error> {
+        if self.proxied.mode == Mode::Xa {
+            let prepared = self.prepare(connection).await;
+            return prepared.map_err(|error| xa::explain(error, self.proxied.pool.resource()));
+        }
+        let mut look = vec![self.collect(true)];
+        if !has_changes {
+            // Most such transactions have only read, and commit in this one round trip.
+            let commit = [
+                request("SAVEPOINT accede"),
+                self.collect(false),
+                request("COMMIT"),
+            ];
+            match connection.ask(&commit).await {
+                Err(error) if sql_state(&error).as_deref() == Some(UNANNOUNCED) => {
+                    look.insert(0, request("ROLLBACK TO accede"));
+                }
+                ended => return ended.map(drop).map_err(committing),
+            }
+        }
+        let mut rows = connection.ask(&look).await.map_err(committing)?;
+        // The age comes with each row, so that it needs no statement of its own.
+        let age = rows.iter_mut().filter_map(Vec::pop).last();
+        self.branch.begun = age.as_deref().map(began).transpose()?;
+        self.record(connection, &rows).await
+    }
+
+    fn collect(&self, has_changes: bool) -> Request {
+        let sql = format!("SELECT kind, content, {AGE} FROM accede_capture.collect($1, $2, true)");
+        (sql, vec![self.xid.to_string(), has_changes.to_string()])
+    }
+
+    /// Registers an AT branch if there is something to undo, and commits.
+    async fn record(&mut self, connection: &mut impl Connection, rows: &Rows) -> Result<(), Error> {
+        let (pool, xid) = (&self.proxied.pool, self.xid);
+        let report = Report::read(pool, &kinds(rows)?, false).await?;
+        let Written { locks, record } = self.describe(connection, &report).await?;
+        self.confirm_reported(&report, &locks.exclusive).await?;
+        let Some(record) = record else {
+            // The rows are as before, but the client has seen them, so no one may undo them.
+            let (branch, wait) = (&self.branch, Wait::Block);
+            unless(
+                &mut self.canceled,
+                LockCheck { pool, branch, wait }.all(locks),
+            )
+            .await?;
+            let commit = ["SELECT accede_capture.release()", "COMMIT"].map(request);
+            return connection.ask(&commit).await.map(drop).map_err(committing);
+        };
+        let schema = &within(self.branch.remaining(), self.proxied.facts())
+            .await?
+            .schema;
+        let since = self.branch.basis.since(pool.first_reads(), Some(xid));
+        let (Some(since), Some(keys)) = (since, self.branch.own.keys.take()) else {
+            return Err(unknown_format());
+        };
+        // Dropping a registration withdraws it.
+        let register = async { Ok(self.branch.register(pool, xid, locks, record).await?) };
+        let (joined, outcome) = unless(&mut self.canceled, register).await?;
+        let left = self.branch.left(joined.sent, joined.registered.give_up);
+        let insert = format!(
+            "{}, {schema}.{}($6, $7, $8), accede_capture.release()",
+            insert_undo_record(&format!("{schema}.undo_log")),
+            undone::CHECK
+        );
+        let mut values = vec![
+            xid.as_u64().to_string(),
+            joined.registered.branch.to_string(),
+            format!("\\x{}", hex(&joined.record)),
+            format!("{} ms", left.as_millis()),
+            keys.recorded,
+        ];
+        values.extend(undone::arguments(&since, &keys.checked));
+        self.end(connection, &[(insert, values), request("COMMIT")], outcome)
+            .await
+    }
+
+    /// Turns the captured images into row locks and an undo record.
+    async fn describe(
+        &mut self,
+        connection: &mut impl Connection,
+        report: &Report<'_>,
+    ) -> Result<Written, Error> {
+        if report.images.is_empty() {
+            return Written::new(RowLocks::default(), None);
+        }
+        self.proxied.use_locked(report)?;
+        let (proxied, branch) = (self.proxied, &mut self.branch);
+        let (planner, patience) = (proxied.pool.planner(), branch.remaining());
+        let describe = async {
+            let mut catalog = proxied.catalog().await?;
+            branch.own.capture = Some(Capture::default());
+            notes::record(planner, catalog.get(), report, branch).await?;
+            let probes = kept::probes(planner, catalog.get(), report, &branch.changes).await?;
+            proxied.release(catalog).await?;
+            Ok((branch.written(planner).await?, probes))
+        };
+        let (written, probes) = within(patience, describe).await?;
+        for (probe, refusal) in probes {
+            if !connection
+                .ask(&[request(probe)])
+                .await
+                .map_err(committing)?
+                .is_empty()
+            {
+                return Err(refusal);
+            }
+        }
+        Ok(written)
+    }
+
+    /// Registers an XA branch if it has written, and prepares it.
+    async fn prepare(&mut self, connection: &mut impl Connection) -> Result<(), Error> {
+        let look = format!(
+            "SELECT {AGE}, {HAS_WRITTEN}, current_user, nullif(current_setting('accede.xid', true), 'required')"
+        );
+        let state = connection
+            .ask(&[request(look)])
+            .await
+            .map_err(committing)?
+            .concat();
+        let [age, has_written, role, other_xid] = &state[..] else {
+            return Err(unknown_format());
+        };
+        if !other_xid.is_empty() {
+            return Err(Error::Statement {
+                part: "accede.xid was changed in a way that the proxy does not follow".to_owned(),
+                advice: "send SET accede.xid as a statement of its own".to_owned(),
+            });
+        }
+        if has_written == "f" {
+            return connection
+                .ask(&[request("COMMIT")])
+                .await
+                .map(drop)
+                .map_err(committing);
+        }
+        self.branch.begun = Some(began(age)?);
+        let (proxied, branch, xid) = (self.proxied, &self.branch, self.xid);
+        let register = async {
+            if let Some(own) = proxied
+                .facts()
+                .await?
+                .role
+                .as_ref()
+                .filter(|own| *own != role)
+            {
+                return Err(Error::Configuration(format!(
+                    "the proxy connects as {own}, so it could not finish a transaction that {role} has \
+                     prepared; in XA mode, use the service's role in the proxy's URL"
+                )));
+            }
+            let (pool, known) = (&proxied.pool, proxied.pool.xa_known());
+            let (joined, outcome) = branch
+                .register(pool, xid, RowLocks::default(), Vec::new())
+                .await?;
+            let (fence, prefix) = (known.fence(pool).await?, known.prefix(pool).await?);
+            let key = BranchKey {
+                xid,
+                branch: joined.registered.branch,
+            };
+            let left = branch.left(joined.sent, joined.registered.give_up);
+            let fence = xa::write_fence(fence, key, pool.resource(), XaSession::Unknown, left);
+            let requests = [
+                format!("{fence} RETURNING {ID}"),
+                format!("PREPARE TRANSACTION '{}'", of_branch(prefix, key)),
+            ];
+            Ok((requests.map(request), outcome))
+        };
+        let (requests, outcome) = unless(&mut self.canceled, register).await?;
+        self.end(connection, &requests, outcome).await
+    }
+
+    /// Sends a statement that returns the transaction's id, then the one that ends phase one. Tells
+    /// the coordinator what came of it.
+    async fn end(
+        &mut self,
+        connection: &mut impl Connection,
+        requests: &[Request; 2],
+        mut outcome: Outcome,
+    ) -> Result<(), Error> {
+        outcome.sent = true;
+        let Err(error) = connection.ask(requests).await else {
+            return outcome.report(Ok(()));
+        };
+        let returned = connection.rows_before_error().concat();
+        let mut inquiry = Inquiry::new(self.xid, error, returned.first().map(String::as_str));
+        while let Some(question) = inquiry.question() {
+            let status = connection.ask(&[request(question)]).await;
+            let status = status.map(|rows| rows.concat().concat());
+            inquiry.answer(status.as_deref());
+        }
+        outcome.report(inquiry.conclude())
+    }
+}
+
+/// When the transaction began at the latest, from its [`AGE`].
+fn began(age: &str) -> Result<Instant, Error> {
+    let age: i64 = age.parse().map_err(|_| unknown_format())?;
+    // The server's clock may have been set back.
+    let age = Duration::from_millis(age.try_into().unwrap_or(0));
+    let now = clock::now();
+    Ok(now.checked_sub(age).unwrap_or(now))
+}

@@ -1,0 +1,167 @@
+//! What a client is told about a commit is true.
+
+use accede_proto::v1::Status;
+use accede_proxy_wire::message::{backend, frontend::*};
+use accede_test_servers::postgres::Postgres;
+use anyhow::Result;
+
+use crate::{
+    fixture::{Fixture, TAKE},
+    route::{Route, Routes},
+};
+
+/// A commit takes 100 ms, and is followed by a log line.
+const SLOW_COMMITS: &str = "-c log_min_duration_statement=0 -c max_prepared_transactions=5 -c fsync=on \
+                           -c commit_delay=100000 -c commit_siblings=0";
+
+/// Cancels the application's commits while their WAL is flushed, when they can no longer fail.
+async fn cancel_commits(f: &Fixture) -> Result<std::convert::Infallible> {
+    loop {
+        f.number(
+            "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity
+             WHERE pid <> pg_backend_pid() AND state = 'active' AND backend_xid IS NOT NULL
+               AND query ~ '(COMMIT|PREPARE TRANSACTION .*)$' AND query_start < now() - interval '30 ms'",
+        )
+        .await?;
+    }
+}
+
+async fn take(
+    f: &Fixture,
+    work: impl AsyncFnOnce(accede_proto::Xid) -> Result<bool>,
+) -> Result<()> {
+    let (before, xid) = (f.count().await?, f.begin().await?);
+    let has_succeeded = tokio::select! {
+        result = work(xid) => result?,
+        failed = cancel_commits(f) => match failed? {},
+    };
+    // A branch that has reported an error must not commit with its transaction either.
+    assert_eq!(f.commit(xid).await?, Status::Committed);
+    assert_eq!(f.count().await?, before - i64::from(has_succeeded));
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_error_after_a_successful_commit_does_not_withdraw_the_branch() -> Result<()> {
+    let server = Postgres::start_with(SLOW_COMMITS);
+    let f = Fixture::on(server.url("postgres")).await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        take(&f, async |xid| Ok(route.run(xid, TAKE).await.is_ok())).await?;
+    }
+    let Route::Library(pool) = &routes.both[1] else {
+        unreachable!("the second route is the library");
+    };
+    take(&f, async |xid| {
+        let mut transaction = pool.xa().begin_in(xid).await?;
+        sqlx::query(TAKE).execute(&mut *transaction).await?;
+        Ok(transaction.commit().await.is_ok())
+    })
+    .await?;
+    let proxy = f.proxy(&["--mode", "xa"]).await?;
+    take(&f, async |xid| {
+        Ok(proxy.client_in(xid).await?.run(TAKE).await? == "UPDATE 1, idle")
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_error_of_the_commit_itself_withdraws_the_branch() -> Result<()> {
+    let f = Fixture::new().await?;
+    let deferred =
+        "CREATE TABLE pair (id int PRIMARY KEY, a int UNIQUE DEFERRABLE INITIALLY DEFERRED)";
+    f.client().await?.ok(&[deferred]).await?;
+    accede_rm_agent::schema::capture(&f.url, &[]).await?;
+    for route in &Routes::new(&f).await?.both {
+        let xid = f.begin().await?;
+        let error = route
+            .run(xid, "INSERT INTO pair VALUES (1, 1), (2, 1)")
+            .await
+            .expect_err("a duplicate");
+        assert!(
+            error
+                .as_database_error()
+                .is_some_and(|error| error.is_unique_violation()),
+            "{error}"
+        );
+        assert_eq!(f.commit(xid).await?, Status::Committed);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_autocommit_statement_whose_commit_fails_shows_only_the_error() -> Result<()> {
+    let f = Fixture::new().await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    f.roll_back(xid).await?;
+    let mut client = proxy.client_in(xid).await?;
+    let returning = "UPDATE stock SET count = 0 RETURNING repeat('x', 100000)";
+    for statements in [&[TAKE][..], &[returning], &["SELECT 1", TAKE, TAKE]] {
+        assert_eq!(
+            client.pipeline(statements).answer().await?,
+            "error 40000, idle"
+        );
+        assert_eq!(
+            client.run(&statements.join(";")).await?,
+            "error 40000, idle"
+        );
+    }
+    client
+        .parse("", TAKE)
+        .execute("")
+        .message(FLUSH, "")
+        .message(SYNC, "");
+    assert_eq!(client.answer().await?, "error 40000, idle");
+
+    // Beyond the limit, rows arrive, but the command tag does not.
+    let huge = "UPDATE stock SET count = 0 RETURNING repeat('x', 3000000)";
+    let answer = client.pipeline(&[huge]).answer().await?;
+    assert!(answer.ends_with("x, error 40000, idle"));
+
+    // The client has not heard of the second statement, so its name is free.
+    client
+        .parse("a", TAKE)
+        .execute("a")
+        .parse("b", TAKE)
+        .execute("b");
+    assert_eq!(
+        client.message(SYNC, "").answer().await?,
+        "error 40000, idle"
+    );
+    assert_eq!(
+        client.parse("b", TAKE).message(SYNC, "").answer().await?,
+        "idle"
+    );
+    assert_eq!(
+        client.parse("a", TAKE).message(SYNC, "").answer().await?,
+        "error 42P05, idle"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_client_that_waits_before_its_sync_gets_its_answers() -> Result<()> {
+    let f = Fixture::new().await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let mut client = proxy.client_in(xid).await?;
+    client
+        .parse("", TAKE)
+        .execute("")
+        .message(FLUSH, "")
+        .send()
+        .await?;
+    let completes = async {
+        while client
+            .next()
+            .await
+            .is_some_and(|(tag, _)| tag != backend::COMMAND_COMPLETE)
+        {}
+    };
+    tokio::time::timeout(crate::fixture::SOON, completes).await?;
+    assert_eq!(client.message(SYNC, "").answer().await?, "idle");
+    assert_eq!(
+        (f.commit(xid).await?, f.count().await?),
+        (Status::Committed, 99)
+    );
+    Ok(())
+}

@@ -1,0 +1,233 @@
+//! A statement that did nothing because of an undecided row waits for the decision.
+
+use accede_proto::v1::Status;
+use accede_proxy_wire::message::frontend::{BIND, EXECUTE, SYNC};
+use accede_rm_agent::schema;
+use anyhow::Result;
+
+use crate::{client::Client, fixture::Fixture};
+
+const TABLES: &str = "
+CREATE TABLE request (id serial PRIMARY KEY, key text UNIQUE, day date, UNIQUE (day, key));
+CREATE TABLE login (id serial PRIMARY KEY, name text, folded text GENERATED ALWAYS AS (lower(name)) STORED UNIQUE);
+CREATE TABLE pair (a text, b text, PRIMARY KEY (a, b));
+CREATE TABLE event_3 (month int NOT NULL, id int NOT NULL);
+ALTER TABLE event ATTACH PARTITION event_3 FOR VALUES IN (3);
+CREATE FUNCTION claim(text) RETURNS void LANGUAGE sql AS 'INSERT INTO request (key) VALUES ($1) ON CONFLICT DO NOTHING'";
+
+const REQUEST: &str = "INSERT INTO request (key) VALUES ('a')";
+const DELETE: &str = "DELETE FROM stock WHERE product = 1";
+
+/// What the first transaction does, and then the second, with its answer if the first commits.
+const CASES: &[(&str, &str, &str)] = &[
+    (
+        REQUEST,
+        "INSERT INTO request (key) VALUES ('a') ON CONFLICT DO NOTHING",
+        "INSERT 0 0",
+    ),
+    (
+        REQUEST,
+        "INSERT INTO request (key) VALUES ('b'), (lower('A')) ON CONFLICT (key) DO NOTHING",
+        "INSERT 0 1",
+    ),
+    (
+        REQUEST,
+        "INSERT INTO request (key) VALUES ('a') ON CONFLICT (key) DO UPDATE SET day = NULL WHERE false",
+        "INSERT 0 0",
+    ),
+    (
+        REQUEST,
+        "WITH new AS (INSERT INTO request (key) VALUES ('a') ON CONFLICT DO NOTHING RETURNING id) TABLE new",
+        "SELECT 0",
+    ),
+    (
+        REQUEST,
+        "INSERT INTO request (key) SELECT 'a' WHERE NOT EXISTS (SELECT FROM request WHERE key = 'a')",
+        "INSERT 0 0",
+    ),
+    (REQUEST, "DO $$ BEGIN PERFORM claim('a'); END $$", "DO"),
+    (REQUEST, REQUEST, "error 23505"),
+    (
+        "INSERT INTO login (name) VALUES ('Ann')",
+        "INSERT INTO login (name) VALUES ('ANN') ON CONFLICT DO NOTHING",
+        "INSERT 0 0",
+    ),
+    (
+        "INSERT INTO event VALUES (7, 3)",
+        "INSERT INTO event VALUES (7, 3) ON CONFLICT DO NOTHING",
+        "INSERT 0 0",
+    ),
+    (
+        "INSERT INTO event VALUES (7, 3)",
+        "INSERT INTO event VALUES (7, 3)",
+        "error 23505",
+    ),
+    (
+        "INSERT INTO pair VALUES ('a, ''b', 'c)')",
+        "INSERT INTO pair VALUES ('a, ''b', 'c)')",
+        "error 23505",
+    ),
+    (
+        "INSERT INTO customer (email) VALUES ('New')",
+        "INSERT INTO customer (email) VALUES ('NEW')",
+        "error 23505",
+    ),
+    (DELETE, DELETE, "DELETE 0"),
+    (
+        DELETE,
+        "DELETE FROM stock WHERE product IN (1, 2)",
+        "DELETE 1",
+    ),
+    (
+        DELETE,
+        "UPDATE stock s SET count = 0 WHERE s.product = 1",
+        "UPDATE 0",
+    ),
+    (
+        DELETE,
+        "SELECT FROM stock WHERE product = 1 FOR UPDATE",
+        "SELECT 0",
+    ),
+    (
+        DELETE,
+        "SET application_name = a; DELETE FROM stock WHERE product = 1",
+        "SET, DELETE 0",
+    ),
+];
+
+const RESET: &str =
+    "TRUNCATE request, login, pair, event; DELETE FROM customer WHERE email = 'New';
+                     INSERT INTO stock VALUES (1, 100), (2, 100) ON CONFLICT DO NOTHING";
+
+async fn fixture() -> Result<Fixture> {
+    let f = Fixture::new().await?;
+    f.client().await?.ok(&[TABLES]).await?;
+    schema::capture(&f.url, &[]).await?;
+    Ok(f)
+}
+
+/// Sends what the client has queued, and decides the first transaction once that waits for it.
+async fn answer_after(
+    f: &Fixture,
+    client: &mut Client,
+    first: accede_proto::Xid,
+    commits: bool,
+) -> Result<String> {
+    let mut answer = Box::pin(client.answer());
+    tokio::select! {
+        answer = &mut answer => anyhow::bail!("it did not wait: {answer:?}"),
+        waits = f.somebody_waits() => waits?,
+    }
+    let (decided, answer) = tokio::join!(f.decide(first, commits), answer);
+    decided?;
+    f.ended(first).await?;
+    answer
+}
+
+#[tokio::test]
+async fn it_fails_if_the_other_rolls_back_and_stands_if_that_commits() -> Result<()> {
+    let f = fixture().await?;
+    let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
+    for (first_sql, sql, if_committed) in CASES {
+        for commits in [false, true] {
+            let (first, second) = (f.begin().await?, f.begin().await?);
+            proxy.client_in(first).await?.ok(&[first_sql]).await?;
+            let mut client = proxy.client_in(second).await?;
+            let answer = answer_after(&f, client.query(sql), first, commits).await;
+            let expected = if commits { if_committed } else { "error 40001" };
+            assert_eq!(
+                answer.map_err(|error| error.context(*sql))?,
+                format!("{expected}, idle"),
+                "{sql}: {}",
+                client.error
+            );
+            assert_eq!(f.commit(second).await?, Status::Committed);
+            f.client().await?.ok(&[RESET]).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The application may roll such a local transaction back, and answer "already done".
+#[tokio::test]
+async fn in_a_transaction_the_statement_itself_fails() -> Result<()> {
+    let f = fixture().await?;
+    let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
+    for (first_sql, sql, _) in [CASES[0], CASES[3], CASES[6], CASES[12]] {
+        let first = f.begin().await?;
+        proxy.client_in(first).await?.ok(&[first_sql]).await?;
+        let mut client = proxy.client_in(f.begin().await?).await?;
+        client.ok(&["BEGIN", "SAVEPOINT a"]).await?;
+        let answer = answer_after(&f, client.pipeline(&[sql]), first, false).await?;
+        assert_eq!(answer, "error 40001, failed", "{sql}");
+        client.ok(&["ROLLBACK", "BEGIN", sql, "ROLLBACK"]).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn parameters_of_a_statement_that_was_prepared_earlier_name_the_rows() -> Result<()> {
+    let f = fixture().await?;
+    let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
+    let statements = [
+        // Two parameters, of which the first names no row and the second is binary.
+        (
+            "UPDATE stock SET count = $1 WHERE product = $2",
+            "\0\x02\0\0\0\x01\0\x02\0\0\0\x015\0\0\0\x04\0\0\0\x01",
+        ),
+        (
+            "DELETE FROM stock WHERE product = ANY ($1)",
+            "\0\0\0\x01\0\0\0\x05{1,2}",
+        ),
+    ];
+    for (sql, parameters) in statements {
+        let (first, mut client) = (f.begin().await?, proxy.client().await?);
+        client.parse("s", sql).message(SYNC, "").answer().await?;
+        proxy.client_in(first).await?.ok(&[DELETE]).await?;
+        client.set(f.begin().await?).await?;
+        client.message(BIND, &format!("\0s\0{parameters}\0\0"));
+        client.message(EXECUTE, "\0\0\0\0\0").message(SYNC, "");
+        assert_eq!(
+            answer_after(&f, &mut client, first, false).await?,
+            "error 40001, idle",
+            "{sql}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn what_depends_on_no_undecided_row_does_not_wait() -> Result<()> {
+    let f = fixture().await?;
+    f.client().await?.ok(&[REQUEST]).await?;
+    let proxy = f.proxy(&["--lock-wait", "10m"]).await?;
+    let others = [
+        DELETE,
+        "UPDATE request SET day = NULL",
+        "INSERT INTO request (key) VALUES ('x')",
+    ];
+    proxy.client_in(f.begin().await?).await?.ok(&others).await?;
+    let mut client = proxy.client_in(f.begin().await?).await?;
+    client
+        .ok(&["BEGIN", "CREATE TEMP TABLE t (id int PRIMARY KEY)"])
+        .await?;
+    for (sql, expected) in [
+        ("DELETE FROM stock WHERE product = 99", "DELETE 0, open"),
+        (
+            "DELETE FROM stock WHERE product = 99999999999",
+            "DELETE 0, open",
+        ),
+        ("DELETE FROM stock WHERE count = 7", "DELETE 0, open"),
+        ("DELETE FROM t WHERE id = 1", "DELETE 0, open"),
+        ("DELETE FROM keyless WHERE what = 'a'", "DELETE 0, open"),
+        (
+            "SELECT FROM stock WHERE product = 1 FOR UPDATE SKIP LOCKED",
+            "SELECT 0, open",
+        ),
+        (CASES[0].1, "INSERT 0 0, open"),
+        (REQUEST, "error 23505, failed"),
+    ] {
+        assert_eq!(client.run(sql).await?, expected, "{sql}: {}", client.error);
+    }
+    Ok(())
+}

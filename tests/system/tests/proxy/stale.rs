@@ -1,0 +1,167 @@
+//! No write builds on a value that was undone, through the proxy or with the library.
+
+use accede_proto::v1::Status;
+use accede_rm_agent::{Error, is_retryable};
+use anyhow::Result;
+
+use crate::{
+    fixture::{Fixture, TAKE},
+    route::{Route, Routes},
+};
+
+const READ: &str = "SELECT count FROM stock WHERE product = 1";
+const SET_600: &str = "UPDATE stock SET count = 600 WHERE product = 1";
+const SET_599: &str = "UPDATE stock SET count = 599 WHERE product = 1";
+
+fn assert_stale<T: std::fmt::Debug>(result: sqlx::Result<T>, route: &Route) {
+    let error = result.expect_err("it built on an undone value");
+    assert!(is_retryable(&error), "{route:?}: {error}");
+    assert!(
+        error.to_string().contains("read again"),
+        "{route:?}: {error}"
+    );
+}
+
+#[tokio::test]
+async fn a_write_after_the_undo_of_what_it_read_fails_and_its_retry_succeeds() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    let writes = [
+        SET_599,
+        "DELETE FROM stock WHERE product = 1",
+        "INSERT INTO stock VALUES (1, 599) ON CONFLICT (product) DO UPDATE SET count = 599",
+    ];
+    for (route, write) in routes
+        .both
+        .iter()
+        .flat_map(|route| writes.map(|write| (route, write)))
+    {
+        let (first, second) = (f.begin().await?, f.begin().await?);
+        route.run(first, SET_600).await?;
+        let mut local = route.begin(second).await?;
+        local
+            .run("SELECT id::int FROM customer WHERE id = 1 FOR UPDATE")
+            .await?;
+        assert_eq!(local.run(READ).await?.numbers, [600]);
+        f.roll_back(first).await?;
+        local.run(write).await?;
+        assert_stale(local.commit().await, route);
+        assert_eq!(f.count().await?, 100);
+
+        let mut local = route.begin(second).await?;
+        assert_eq!(local.run(READ).await?.numbers, [100]);
+        local.run(write).await?;
+        local.commit().await?;
+        f.roll_back(second).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_version_that_comes_back_does_not_pass_for_the_one_that_was_read() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    let checked = "UPDATE stock SET count = 0 WHERE product = 1 AND count = 99";
+    for route in &routes.both {
+        let (first, reader, third) = (f.begin().await?, f.begin().await?, f.begin().await?);
+        route.run(first, TAKE).await?;
+        assert_eq!(route.run(reader, READ).await?.numbers, [99]);
+        // The write then gets another connection than the read.
+        let _taken = route.begin(f.begin().await?).await?;
+        f.roll_back(first).await?;
+        route.run(third, TAKE).await?;
+        assert_eq!(f.commit(third).await?, Status::Committed);
+        assert_stale(route.run(reader, checked).await, route);
+        f.client()
+            .await?
+            .ok(&["UPDATE stock SET count = 100"])
+            .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn other_rows_and_later_reads_are_not_affected() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        let (first, early, late) = (f.begin().await?, f.begin().await?, f.begin().await?);
+        route.run(first, SET_600).await?;
+        route.run(early, READ).await?;
+        route
+            .run(late, "UPDATE stock SET count = 1 WHERE product = 3")
+            .await?;
+        f.roll_back(first).await?;
+        route
+            .run(early, "UPDATE stock SET count = 1 WHERE product = 2")
+            .await?;
+        route.run(late, READ).await?;
+        route.run(late, SET_599).await?;
+        f.roll_back(early).await?;
+        f.roll_back(late).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_library_repeats_only_what_reads_again() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    let route @ Route::Library(pool) = &routes.both[1] else {
+        unreachable!("the second route is the library");
+    };
+    // Its statements, and whether it succeeds after an earlier read of an undone value.
+    let closures: [(&[&str], bool); 3] = [
+        (&[TAKE], true),
+        (&[READ, SET_599], true),
+        (&[SET_599], false),
+    ];
+    for (statements, succeeds) in closures {
+        let (first, second) = (f.begin().await?, f.begin().await?);
+        route.run(first, SET_600).await?;
+        route.run(second, READ).await?;
+        f.roll_back(first).await?;
+        let run = pool.run(|transaction| {
+            Box::pin(async move {
+                for sql in statements {
+                    sqlx::query(*sql).execute(&mut *transaction).await?;
+                }
+                Ok::<_, sqlx::Error>(())
+            })
+        });
+        let context = accede_link::context::TransactionContext::new(second);
+        let result = accede_link::context::scope(Some(context), run).await;
+        let error = result.as_ref().err().and_then(Error::from_sqlx);
+        let names_first =
+            matches!(error, Some(Error::StaleRead { undone, .. }) if *undone == first);
+        assert_eq!(
+            (result.is_ok(), names_first),
+            (succeeds, !succeeds),
+            "{statements:?}: {result:?}"
+        );
+        f.roll_back(second).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_service_needs_only_to_insert_into_undo_log() -> Result<()> {
+    let f = Fixture::new().await?;
+    let role = format!("service_{}", crate::fixture::place(&f.url)?.1);
+    let grants = format!(
+        "CREATE ROLE {role}; GRANT INSERT ON undo_log TO {role}; GRANT ALL ON stock TO {role}"
+    );
+    f.client().await?.ok(&[&grants]).await?;
+    let (proxy, first, second) = (f.proxy(&[]).await?, f.begin().await?, f.begin().await?);
+    proxy.client_in(first).await?.ok(&[SET_600]).await?;
+    let mut client = proxy.client_in(second).await?;
+    client.ok(&[&format!("SET ROLE {role}"), READ]).await?;
+    f.roll_back(first).await?;
+    assert_eq!(client.run(SET_599).await?, "error 40001, idle");
+    assert!(
+        client.error.contains(&first.to_string()),
+        "{}",
+        client.error
+    );
+    client.ok(&[READ, TAKE]).await
+}
