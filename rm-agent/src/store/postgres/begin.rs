@@ -44,6 +44,7 @@ impl AtConnection {
         &mut self,
         statement: &Statement,
     ) -> Result<Arc<Plan>, Error> {
+        self.pool.renew_metadata();
         let own = self.own_planner().await?;
         let planner = own.as_deref().unwrap_or(self.pool.planner());
         planner.plan(statement.sql.as_str(), self.held.get()).await

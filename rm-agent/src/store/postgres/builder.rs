@@ -2,7 +2,11 @@
 
 use sqlx::{Postgres, postgres::PgConnectOptions};
 
-use super::{AtPoolBuilder, plan::Planner, pool};
+use super::{
+    AtPoolBuilder,
+    plan::{Planner, Renewed},
+    pool,
+};
 use crate::{
     error::Error,
     store::pool::{
@@ -89,10 +93,14 @@ pub(super) fn connect(
     let options = adapted(options);
     let sees_all = undoer.as_ref().unwrap_or(&phase_two).clone();
     let planner = Planner::new(std::mem::take(&mut settings.allowed), sees_all);
+    let metadata = Renewed {
+        planner,
+        connections: phase_two.clone(),
+    };
     Ok(Connections {
         application: settings.application(options.clone()),
         steps: settings.steps(options),
         phase_two,
-        own: pool::PgPoolState::new(undoer, planner, behind_pooler),
+        own: pool::PgPoolState::new(undoer, metadata, behind_pooler),
     })
 }

@@ -39,6 +39,8 @@ pub(super) struct Obstacle {
 pub(super) struct TableInfo {
     pub(super) table: Arc<Table>,
     pub(super) obstacle: Option<Obstacle>,
+    /// The oid of the role that asked.
+    pub(super) reader: u32,
     /// Row-level security hides rows from the role that asked.
     pub(super) row_security: bool,
     /// That role may run SELECT … FOR UPDATE on it.
@@ -134,6 +136,7 @@ pub(super) async fn read_table(
     Ok(Some(TableInfo {
         table: Arc::new(table),
         obstacle,
+        reader: read_oid(&row, row.len() - 1)?,
         row_security: row.try_get(5)?,
         may_lock: row.try_get(15)?,
         has_capture: row.try_get(16)?,

@@ -4,6 +4,7 @@
 mod functions;
 mod names;
 mod reached;
+mod renewal;
 mod restorable;
 mod undo;
 mod write;
@@ -43,6 +44,7 @@ use crate::{
 
 pub(super) use names::Sets;
 use reached::Reached;
+pub(super) use renewal::Renewed;
 pub(super) use restorable::rejected;
 pub(super) use write::WritePlan;
 

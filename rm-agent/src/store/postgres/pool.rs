@@ -1,12 +1,18 @@
 //! The PostgreSQL-specific state of a connection pool.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use sqlx::{Connection as _, Either, PgPool, Postgres};
 
 use super::{
-    AtPool, Statement, codes::is_of_other_session, optional::Optional, plan::Planner, pooler,
-    start_check, undone,
+    AtPool, Statement,
+    codes::is_of_other_session,
+    optional::Optional,
+    plan::{Planner, Renewed},
+    pooler, start_check, undone,
 };
 use crate::{
     at::postgres::analysis,
@@ -14,6 +20,7 @@ use crate::{
     error::Error,
     store::{
         dialect::{Dialect as _, Steps},
+        planning::renewal::Renewal,
         pool::start_check::in_time,
         transaction::outcome::NotCommitted,
         xa::pool::XaState,
@@ -25,7 +32,8 @@ pub(in crate::store) struct PgPoolState {
     /// The connections that undo rows, if they are not those that finish branches.
     undoer: Option<PgPool>,
     xa: XaState<Postgres>,
-    planner: Planner,
+    metadata: Arc<Renewed>,
+    renewal: Renewal,
     /// A connection is the same session of the database from one transaction to the next. It is
     /// not behind a pooler that lends sessions by the transaction.
     sessions_stay: AtomicBool,
@@ -42,11 +50,12 @@ const OLD_CAPTURE: &str = "the capture is that of an earlier version, which over
     that cannot be undone; run `accede schema capture URL`";
 
 impl PgPoolState {
-    pub(super) fn new(undoer: Option<PgPool>, planner: Planner, behind_pooler: bool) -> Self {
+    pub(super) fn new(undoer: Option<PgPool>, metadata: Renewed, behind_pooler: bool) -> Self {
         Self {
             undoer,
             xa: XaState::default(),
-            planner,
+            metadata: metadata.into(),
+            renewal: Renewal::default(),
             sessions_stay: AtomicBool::new(!behind_pooler),
             behind_pooler,
             undo_tracking: Optional::new(undone::CHECK, NO_UNDO_TRACKING),
@@ -66,7 +75,14 @@ impl AtPool {
     }
 
     pub(super) fn planner(&self) -> &Planner {
-        &self.own().planner
+        &self.own().metadata.planner
+    }
+
+    /// Keeps the metadata that is in use fresh in the background.
+    pub(super) fn renew_metadata(&self) {
+        if self.sessions_stay() {
+            self.own().renewal.start(&self.own().metadata);
+        }
     }
 
     pub(super) fn undo_tracking(&self) -> &Optional {

@@ -255,6 +255,7 @@ impl Proxied {
 
     /// A connection for reading the catalog. Behind a pooler, only a transaction keeps its session.
     async fn catalog(&self) -> Result<PooledConnection, Error> {
+        self.pool.renew_metadata();
         let mut held = self.pool.lend().await?;
         if !self.sessions_stay() {
             let begun = begin_plainly(&mut held, &self.pool, true, Default::default()).await;

@@ -6,6 +6,7 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use parking_lot::Mutex;
+use sqlx::PgConnection;
 
 use super::{Planning, catalog_error};
 use crate::{
@@ -41,6 +42,29 @@ impl Reached {
     pub(super) fn forget(&self) {
         *self.0.lock() = None;
     }
+
+    /// Extends the cache's life if the catalog is as it was.
+    pub(super) async fn renew(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        if self.0.lock().is_none() {
+            return Ok(());
+        }
+        let now = clock::now();
+        let version = read_version(connection).await?;
+        if let Some(cache) = self
+            .0
+            .lock()
+            .as_mut()
+            .filter(|cache| cache.version == version)
+        {
+            cache.checked = cache.checked.max(now);
+        }
+        Ok(())
+    }
+}
+
+async fn read_version(connection: &mut PgConnection) -> Result<String, Error> {
+    let version = sqlx::query_scalar(VERSION_SQL).fetch_one(connection);
+    version.await.map_err(catalog_error)
 }
 
 impl Planning<'_> {
@@ -73,8 +97,7 @@ impl Planning<'_> {
             self.since = self.since.min(cache.checked);
             return Ok(cache.version.clone());
         }
-        let version = sqlx::query_scalar(VERSION_SQL).fetch_one(&mut *self.connection);
-        let version: String = version.await.map_err(catalog_error)?;
+        let version = read_version(self.connection).await?;
         let mut cache = cache.lock();
         let unchanged = cache.take().filter(|cache| cache.version == version);
         let tables = if let Some(unchanged) = unchanged {

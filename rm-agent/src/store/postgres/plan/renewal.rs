@@ -1,0 +1,128 @@
+//! Reads the metadata that is in use again before it expires, on a connection that finishes branches.
+
+use std::sync::Arc;
+
+use sqlx::{AssertSqlSafe, PgConnection, PgPool};
+
+use super::{Planner, catalog_error};
+use crate::{
+    at::statement::TableName,
+    clock,
+    error::Error,
+    limits,
+    store::{
+        planning::renewal::Renews,
+        postgres::{capture::Setup, catalog::TableInfo, connection::PooledConnection},
+    },
+};
+
+/// A pool's planner, and the connections on which its caches are renewed.
+#[derive(Debug)]
+pub(in crate::store::postgres) struct Renewed {
+    pub(in crate::store::postgres) planner: Planner,
+    pub(in crate::store::postgres) connections: PgPool,
+}
+
+impl Renews for Renewed {
+    async fn renew(&self) -> bool {
+        let Planner { tables, shared, .. } = &self.planner;
+        if tables.in_use().is_empty() && shared.written.in_use().is_empty() {
+            return false;
+        }
+        if let Err(error) = self.renew_on_a_connection().await {
+            tracing::debug!(%error, "could not renew the metadata of tables in the background");
+        }
+        true
+    }
+}
+
+impl Renewed {
+    async fn renew_on_a_connection(&self) -> Result<(), Error> {
+        let mut held =
+            PooledConnection::new(self.connections.acquire().await.map_err(catalog_error)?);
+        held.soil();
+        // A table that a migration has locked must not keep the connection from phase two.
+        let begin = format!(
+            "BEGIN; SET LOCAL lock_timeout = {}",
+            limits::MIN_LOCK_TIMEOUT.as_millis()
+        );
+        let begin = sqlx::raw_sql(AssertSqlSafe(begin)).execute(held.get());
+        begin.await.map_err(catalog_error)?;
+        let renewed = self.planner.renew(held.get()).await;
+        held.roll_back().await.map_err(catalog_error)?;
+        renewed
+    }
+}
+
+impl Planner {
+    async fn renew(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        let read = clock::now();
+        let setup = Setup::read(connection).await.map_err(catalog_error)?;
+        self.shared.setup.renew(&(), Arc::new(setup), read);
+        self.reached.renew(connection).await?;
+        for name in self.tables.in_use() {
+            let known = self.tables.peek(&name);
+            if let Some(info) = self.read_again(known, &name, connection).await? {
+                self.tables.renew(&name, info, read);
+            }
+        }
+        for id in self.shared.written.in_use() {
+            let Some(known) = self.shared.written.peek(&id) else {
+                continue;
+            };
+            let name = TableName::of(&known.table);
+            if let Some(info) = self.read_again(Some(known), &name, connection).await? {
+                self.shared.written.renew(&id, info, read);
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` if the name means something else here. The application's sessions may have another
+    /// search path or role, so they then have to read it themselves.
+    async fn read_again(
+        &self,
+        known: Option<Arc<TableInfo>>,
+        name: &TableName,
+        connection: &mut PgConnection,
+    ) -> Result<Option<Arc<TableInfo>>, Error> {
+        let Some(known) = known else { return Ok(None) };
+        let info = match self.planning(connection).read_table(name).await {
+            Err(Error::Statement { .. }) => return Ok(None),
+            info => info?,
+        };
+        let view = |info: &TableInfo| (info.table.oid, info.reader);
+        Ok((view(&info) == view(&known)).then_some(info))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::store::tests::{Fixture, xid};
+
+    #[tokio::test]
+    async fn a_table_in_use_is_read_again_without_a_statement() {
+        let f = Fixture::<sqlx::Postgres>::new("CREATE TABLE t (id int PRIMARY KEY, a int)").await;
+        let planner = f.pool.planner();
+        let renewed = async {
+            loop {
+                let name = planner.tables.in_use().pop();
+                match name.and_then(|name| planner.tables.peek(&name)) {
+                    Some(info) if !info.table.unique.is_empty() => return,
+                    Some(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                    // At first, and if the machine is so slow that the answer has expired.
+                    None => {
+                        f.execute("DROP INDEX IF EXISTS later").await;
+                        planner.forget();
+                        f.branch(xid(1), &["DELETE FROM t"]).await.expect("commits");
+                        f.execute("CREATE UNIQUE INDEX later ON t (a)").await;
+                    }
+                }
+            }
+        };
+        let renewed = tokio::time::timeout(Duration::from_secs(120), renewed).await;
+        renewed.expect("the new index becomes known");
+    }
+}
