@@ -151,7 +151,7 @@ fn refusal(kind: &str, table: &str) -> Error {
             OUTSIDE,
         ),
         "large object" => of_statement(
-            "it, or a trigger such as lo_manage, has created or removed a large object, which cannot \
+            "it, or a trigger such as lo_manage, has changed or removed a large object, which cannot \
              be undone",
             "store the data in a bytea or text column, or use XA mode",
         ),

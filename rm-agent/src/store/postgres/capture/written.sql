@@ -58,7 +58,8 @@ RETURN pg_stat_get_xact_tuples_inserted(catalog) + pg_stat_get_xact_tuples_updat
 -- and of tables. Such writes release their locks early, or take ones that do not tell them apart.
 CREATE OR REPLACE FUNCTION accede_capture.counters() RETURNS bigint[] LANGUAGE sql
 RETURN ARRAY[
-  accede_capture.rows_written('pg_catalog.pg_largeobject_metadata'),
+  accede_capture.rows_written('pg_catalog.pg_largeobject_metadata')
+    + accede_capture.rows_written('pg_catalog.pg_largeobject'),
   accede_capture.rows_written('pg_catalog.pg_proc') + accede_capture.rows_written('pg_catalog.pg_trigger'),
   accede_capture.rows_written('pg_catalog.pg_class') + accede_capture.rows_written('pg_catalog.pg_attribute')
     + accede_capture.rows_written('pg_catalog.pg_depend') + accede_capture.rows_written('pg_catalog.pg_constraint')];
@@ -99,6 +100,8 @@ BEGIN
   LOOP
     -- Most locks are those of indexes.
     CONTINUE WHEN NOT is_exclusive AND pg_index_has_property(id, 'clusterable') IS NOT NULL;
+    -- Reading a large object takes this lock too.
+    CONTINUE WHEN id = 'pg_catalog.pg_largeobject'::regclass AND earlier IS NOT NULL;
     kind := accede_capture.state(id);
     CONTINUE WHEN kind = 'ignored' OR kind = 'rowless' AND NOT is_exclusive;
     kind := CASE

@@ -95,20 +95,16 @@ fn read_key(row: &PgRow) -> Result<KeptKey, sqlx::Error> {
     let has_action = reaches_child[1] || reaches_child[2];
     let consequence = match (child_is_kept, has_action) {
         (true, false) => format!(
-            "{child} is kept, so a branch that inserts into {parent} and also writes {child} is \
-             refused"
+            "{child} is kept, so a branch is refused if it inserts a row into {parent} that {child} \
+             references"
         ),
         (true, true) => format!(
-            "{child} is kept, so a branch is refused if it inserts into {parent} and also writes \
-             {child}, or if the key passes a change of {parent} on to it"
+            "{child} is kept, so a branch is refused if it inserts a row into {parent} that {child} \
+             references, or if the key passes a change of {parent} on to it"
         ),
-        (false, false) => format!(
-            "{parent} is kept, so a branch that removes a reference from {child} and also writes \
-             {parent} is refused"
-        ),
-        (false, true) => format!(
-            "{parent} is kept, so a branch is refused if it removes a reference from {child} and \
-             also writes {parent}, or if the key passes a change of {parent} on to {child}"
+        (false, _) => format!(
+            "{parent} is kept, so a branch is refused if it removes both a row of {parent} and a \
+             reference to it from {child}"
         ),
     };
     Ok(KeptKey {
