@@ -5,6 +5,18 @@ use std::{path::Path, process::Command};
 use accede_test_servers::{postgres::Postgres, until};
 use accede_tests::daemon::binary;
 use anyhow::{Context as _, Result, ensure};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{
+        ClientConfig, RootCertStore,
+        crypto::ring,
+        pki_types::{CertificateDer, pem::PemObject as _},
+    },
+};
 
 use crate::fixture::{Fixture, place};
 
@@ -133,4 +145,34 @@ async fn scram_passes_through_with_and_without_tls() -> Result<()> {
         Ok(())
     });
     refused.await.with_context(|| impostor.process.output())
+}
+
+/// libpq does this from version 17, with `sslnegotiation=direct`.
+#[tokio::test]
+async fn a_client_may_begin_with_the_tls_handshake() -> Result<()> {
+    let f = Fixture::new().await?;
+    let [ca, certificate, key] = certificates(&f.home.path().join("proxy"))?;
+    let proxy = f
+        .proxy(&["--tls-certificate", &certificate, "--tls-key", &key])
+        .await?;
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(ca)?)?;
+    let mut config = ClientConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
+    let stream = TcpStream::connect(("127.0.0.1", proxy.port)).await?;
+    let connector = TlsConnector::from(std::sync::Arc::new(config));
+    let mut stream = connector.connect("localhost".try_into()?, stream).await?;
+    assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"postgresql"[..]));
+    stream
+        .write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0")
+        .await?;
+    assert_eq!(
+        stream.read_u8().await?,
+        b'R',
+        "the server accepts the login"
+    );
+    Ok(())
 }

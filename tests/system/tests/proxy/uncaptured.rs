@@ -49,7 +49,10 @@ async fn hidden_effects_are_refused_with_their_reason() -> Result<()> {
     let triggers = "ALTER TABLE stock ENABLE ALWAYS TRIGGER accede_capture_update";
     let cases: &[(&[&str], &str)] = &[
         (&["DELETE FROM document"], "large object"),
-        (&["SELECT lo_put(body, 0, 'x') FROM document"], "large object"),
+        (
+            &["SELECT lo_put(body, 0, 'x') FROM document"],
+            "large object",
+        ),
         (&["SELECT lo_unlink(body) FROM document"], "large object"),
         (
             &[keep, "SET LOCAL accede.xid = ''", TAKE, restore],

@@ -31,7 +31,7 @@ BEGIN
 END $$;
 
 -- Names the table under which a relation's rows are recorded, as "oid fingerprint". The fingerprint
--- changes with the table's name, columns and triggers.
+-- changes with the table's name, columns, partitions and triggers.
 CREATE OR REPLACE FUNCTION accede_capture.identify(id oid) RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
   root oid := coalesce(pg_partition_root(id), id);
@@ -40,7 +40,11 @@ BEGIN
     SELECT coalesce(sum(xmin::text::bigint), 0) FROM (
       SELECT xmin FROM pg_catalog.pg_class WHERE oid = root
       UNION ALL SELECT xmin FROM pg_catalog.pg_attribute WHERE attrelid = root AND attnum > 0
-      UNION ALL SELECT xmin FROM pg_catalog.pg_trigger WHERE tgrelid = root) rows);
+      UNION ALL SELECT xmin FROM pg_catalog.pg_inherits WHERE inhparent = root
+      UNION ALL SELECT unnest(ARRAY[t.xmin, (
+          SELECT p.xmin FROM pg_catalog.pg_proc p
+          WHERE p.oid = t.tgfoid AND NOT t.tgisinternal AND t.tgname NOT LIKE '%accede_capture_%')])
+        FROM pg_catalog.pg_trigger t WHERE t.tgrelid = root) rows);
 END $$;
 
 -- Whether this session keeps all others from even reading a table.

@@ -31,7 +31,11 @@ fn succeeds(words: &[&str]) -> Result<String> {
 fn fails(words: &[&str], parts: &[&str]) -> Result<()> {
     let (code, printed) = schema(words)?;
     let says_all = parts.iter().all(|part| printed.contains(part));
-    ensure!(code == Some(1) && says_all, "{words:?}: {printed}");
+    let names_rust = words.contains(&"--proxy") && printed.contains("AtPool");
+    ensure!(
+        code == Some(1) && says_all && !names_rust,
+        "{words:?}: {printed}"
+    );
     Ok(())
 }
 
