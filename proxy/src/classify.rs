@@ -126,6 +126,9 @@ impl<'a> Start<'a> {
             Statement::Search(search)
         } else if let Some(level) = self.isolation_level() {
             Statement::Isolated(level, Statement::Neutral.into())
+        } else if self.is(0, &["show"]) && is_name(self.tokens[1], "accede") {
+            // The server learns the XID with the join.
+            Statement::Work
         } else if self.is(0, &["lock"]) {
             Statement::Lock(self.names.clone())
         } else if self.is(0, &["discard"]) && self.is(1, &["all"]) {

@@ -159,11 +159,21 @@ impl<'a> Relay<'a> {
         let snapshot = self.session.snapshot();
         let mut local = shared.branches.local(xid, snapshot, canceled);
         let commits = !self.session.only_checks();
-        let mut result = self.confirm_answers(&mut local).await;
+        let doubts = self.session.take_doubts();
+        let mut result = self.confirm(&mut local, doubts).await;
         if commits && result.is_ok() {
             result = local.commit(self, branch.has_changes).await;
+            // A deferred constraint fails only now.
+            if let Some(error) = result.as_ref().err().and_then(sqlstate::duplicate) {
+                let doubts = vec![Doubt::Duplicate(error.clone())];
+                result = self.confirm(&mut local, doubts).await.and(result);
+            }
         }
-        let result = result.map_err(|error| sqlstate::for_client(&local.failed(error)));
+        let mut result = result.map_err(|error| sqlstate::for_client(&local.failed(error)));
+        if let (Err(error), true) = (&mut result, branch.is_reported) {
+            *error = sqlstate::overlooked(error);
+            local.doom(error.message().to_owned()).await;
+        }
         if commits || result.is_err() {
             shared.metrics.count_commit(&result);
         }
@@ -181,13 +191,21 @@ impl<'a> Relay<'a> {
     }
 
     /// Waits until no rollback can make the answers wrong that the session has held back.
-    async fn confirm_answers(&mut self, local: &mut Local<'_>) -> Result<(), Error> {
-        for doubt in self.session.take_doubts() {
+    async fn confirm(&mut self, local: &mut Local<'_>, doubts: Vec<Doubt>) -> Result<(), Error> {
+        let (mut last, mut has_skipped): (Option<(Search, u64)>, _) = (None, false);
+        for doubt in doubts {
             match doubt {
-                Doubt::Skipped => local.confirm_skipped(self).await?,
+                // The first call finds all of them.
+                Doubt::Skipped if std::mem::replace(&mut has_skipped, true) => {}
+                Doubt::Skipped => local.doubt_skipped(self).await?,
                 Doubt::Missed(search, rows) => {
                     let sql = String::from_utf8_lossy(search.sql());
-                    local.confirm_missed(self, (&search, &sql), rows).await?;
+                    let is_repeated =
+                        last.is_some_and(|last| last.0.is_like(&search) && last.1 == rows);
+                    local
+                        .doubt_missed(self, (&search, &sql), rows, is_repeated)
+                        .await?;
+                    last = Some((search, rows));
                 }
                 Doubt::Duplicate(error) => {
                     let [schema, index, detail] =
@@ -197,11 +215,11 @@ impl<'a> Relay<'a> {
                         index,
                         detail,
                     };
-                    local.confirm_duplicate(duplicate).await?;
+                    local.doubt_duplicate(duplicate).await?;
                 }
             }
         }
-        Ok(())
+        local.confirm().await
     }
 
     async fn rows(&mut self) -> Result<Rows, sqlx::Error> {

@@ -87,6 +87,27 @@ fn relayed(error: &sqlx::Error) -> Option<&ErrorResponse> {
     }
 }
 
+/// The server's error, if a commit has failed on a unique constraint.
+pub(crate) fn duplicate(error: &Error) -> Option<&ErrorResponse> {
+    let Error::Database { source, .. } = error else {
+        return None;
+    };
+    relayed(source).filter(|error| error.code() == codes::UNIQUE_VIOLATION)
+}
+
+/// The error for a client that has already seen the statement succeed.
+pub(crate) fn overlooked(error: &ErrorResponse) -> ErrorResponse {
+    let message = format!(
+        "the statement's results were sent before its commit failed, so the global transaction \
+         rolls back; to retry such a statement, run it in a local transaction. The failure: {}",
+        error.message().trim_start_matches("accede: ")
+    );
+    match error.is_fatal() {
+        true => ErrorResponse::fatal(error.code(), &message),
+        false => ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message),
+    }
+}
+
 /// What the client is told about a commit that has failed.
 pub(crate) fn for_client(error: &Error) -> ErrorResponse {
     if let Error::Database { source, .. } = error

@@ -188,7 +188,7 @@ pub enum Error {
     /// read from the database, so the branch may have built on an undone value. It is rolled back.
     ///
     /// Remedy: Read the rows again, and repeat the work with the new values. `AtPool::run` does this
-    /// automatically if its closure runs a query.
+    /// automatically if its closure queries the tables that it overwrites.
     #[error(
         "the rollback of transaction {undone} restored a row after this transaction may have read \
          it; read again, and retry the local transaction with the new values"

@@ -30,7 +30,7 @@ impl<'a> Signs<'a> {
         match token {
             Token::Word(word) => self.word(word),
             Token::Other("(") => self.call(mode),
-            Token::Other(value) => self.argument(value),
+            Token::Other(value) => self.argument(value, mode),
             Token::End => {}
         }
         self.previous.rotate_right(1);
@@ -110,17 +110,15 @@ impl<'a> Signs<'a> {
         self.follows(distance, &["into", "copy"])
     }
 
-    fn argument(&mut self, value: &'a str) {
+    fn argument(&mut self, value: &'a str, mode: Mode) {
         let [Some(Token::Other(",")), Some(Token::Other(name)), ..] = self.previous else {
             return;
         };
         if self.follows(3, &["set_config"]) && name.eq_ignore_ascii_case("'accede.xid'") {
-            // A parameter may be empty, which is allowed without an XID.
-            let is_constant = value.starts_with('\'');
-            self.sets_xid = Some(if is_constant {
-                value.trim_matches('\'')
-            } else {
-                ""
+            self.sets_xid = Some(match value.starts_with('\'') {
+                // A parameter may be empty. If it is not, only the capture would refuse the writes.
+                false if mode == Mode::At => "",
+                _ => value.trim_matches('\''),
             });
         }
     }

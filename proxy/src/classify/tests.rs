@@ -17,6 +17,7 @@ fn texts_are_classified_by_their_first_words() {
             &[
                 "select 1",
                 "(SELECT 1)",
+                "SHOW accede.xid",
                 "/* COMMIT; */ INSERT INTO t VALUES (';COMMIT');",
                 "DO $$ BEGIN COMMIT; END $$",
                 "SAVEPOINT a; SELECT 1",
@@ -58,7 +59,7 @@ fn texts_are_classified_by_their_first_words() {
                 "",
                 " ; -- ping",
                 "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
-                "SHOW accede.xid",
+                "SHOW search_path",
                 "RESET ALL",
             ],
         ),
@@ -159,6 +160,7 @@ fn texts_are_classified_by_their_first_words() {
 fn xa_takes_everything_but_notifications() {
     for (sql, expected) in [
         ("TRUNCATE t", "Work"),
+        ("SELECT set_config('accede.xid', $1, false)", "Invalid"),
         ("SELECT lo_create(0)", "Work"),
         ("NOTIFY a", "Irreversible"),
         ("SELECT pg_notify('a', '')", "Irreversible"),

@@ -46,6 +46,12 @@ impl Search {
         &self.sql
     }
 
+    /// Whether the other differs only in its parameters' values.
+    #[must_use]
+    pub fn is_like(&self, other: &Self) -> bool {
+        (&self.sql, &self.types) == (&other.sql, &other.types)
+    }
+
     /// Adds the text and the types from the rest of a Query or Parse. `None` if that was cut off.
     pub(crate) fn parsed(self, body: &[u8]) -> Option<Self> {
         let (sql, types) = string(body);
@@ -74,6 +80,17 @@ impl Search {
 }
 
 impl Doubt {
+    /// The doubt, if any, about a statement that has returned only its first rows.
+    pub(crate) fn of_suspended(search: &Search) -> Option<Self> {
+        search.is_plural.then(|| Self::Missed(search.clone(), 0))
+    }
+
+    /// Whether it can be confirmed now. In a failed transaction no statement can run, so the others
+    /// wait for a rollback to a savepoint.
+    pub(crate) fn is_due(&self, has_failed: bool) -> bool {
+        !has_failed || matches!(self, Self::Duplicate(_))
+    }
+
     /// The doubt, if any, about a statement that has completed with this command tag.
     pub(crate) fn of(search: Option<&Search>, tag: &[u8]) -> Option<Self> {
         let tag = std::str::from_utf8(string(tag).0).ok()?;

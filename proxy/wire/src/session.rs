@@ -37,6 +37,8 @@ pub struct Branch {
     pub backend: Option<i64>,
     /// The capture has announced a change, which a savepoint may have taken back since.
     pub has_changes: bool,
+    /// It runs in autocommit mode, and the client has seen results of it, so it may overlook an error.
+    pub is_reported: bool,
 }
 
 /// The transaction status of ReadyForQuery, kept current between two of them.
@@ -68,6 +70,10 @@ struct Transaction {
     /// What its first join has returned.
     snapshot: Option<String>,
     has_changes: bool,
+    /// The server has sent rows for the client since they were last noted.
+    has_rows: bool,
+    /// The client has got results while it was wrapped.
+    has_released: bool,
     /// The answers that the caller has not confirmed yet.
     doubts: Vec<Doubt>,
 }
@@ -268,6 +274,7 @@ impl<R: Rules> Session<R> {
             xid: self.transaction.joined?,
             backend: self.transaction.backend,
             has_changes: self.transaction.has_changes,
+            is_reported: self.transaction.is_wrapped && self.transaction.has_released,
         })
     }
 

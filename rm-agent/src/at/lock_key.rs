@@ -71,6 +71,13 @@ impl LockKeys {
         }
     }
 
+    /// The keys that the branch which inserted this row holds exclusively.
+    pub(crate) fn of_row(table: &Table, image: &RowImage) -> BTreeSet<Vec<u8>> {
+        let mut keys = Self::default();
+        keys.add(table, None, Some(image));
+        keys.exclusive
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.exclusive.len() + self.shared.len()
     }
@@ -124,7 +131,11 @@ pub(crate) fn named_keys(table: &Table, image: &RowImage) -> LockKeys {
     let is_given = |column: &usize| image.values[*column].is_some();
     let indexes = table.unique.iter();
     let values = indexes
-        .filter(|index| !index.columns.is_empty() && index.columns.iter().all(is_given))
+        .filter(|index| match index.nulls_are_equal {
+            // A NULL may be the value that was given.
+            true => index.columns.iter().any(is_given),
+            false => !index.columns.is_empty() && index.columns.iter().all(is_given),
+        })
         .filter_map(|index| unique_key(table, index, &index.columns, image));
     let of_row = table.key.iter().all(is_given);
     let references = table.outgoing.iter();

@@ -356,7 +356,7 @@ pub(super) trait Dialect: Lendable + Driver {
     fn only_reads(plan: &Self::Plan) -> bool;
 
     /// Notes in the branch's basis what the next statement may build on.
-    fn note_statement(_: &mut AtConnection<Self>, _: &Self::Plan) {}
+    fn note_statement(_: &mut AtConnection<Self>, _: &Statement<Self>, _: &Self::Plan) {}
 
     /// Takes the snapshot that the basis needs, ahead of that statement.
     fn take_snapshot(_: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {

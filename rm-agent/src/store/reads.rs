@@ -4,10 +4,14 @@
 //! row lock in its way, and would overwrite the restored row with a value computed from the undone
 //! one. So a branch fails if one of its rows was undone after its transaction first read.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 use accede_proto::Xid;
 use parking_lot::Mutex;
+use sqlx::SqlStr;
 
 use crate::limits;
 
@@ -42,16 +46,46 @@ impl Snapshot {
     }
 }
 
-/// The first reads of the global transactions that have used a pool most recently. The agent is not
-/// told when one ends, so the older of two generations is dropped when the newer is full.
+/// The hashes of row locks that must not have been undone after a snapshot.
+pub(super) type Check = (Snapshot, Vec<i64>);
+
+/// What is known of one global transaction.
+#[derive(Debug)]
+struct Reader {
+    /// From before its first read.
+    first: Snapshot,
+    /// The rows of its local transactions that have failed retryably. It reads these again, but may
+    /// still hold old values of all others.
+    retried: HashSet<i64>,
+    /// From before its first read after the last such failure.
+    again: Option<Snapshot>,
+}
+
+/// The reads of the global transactions that have used a pool most recently. The agent is not told
+/// when one ends, so the older of two generations is dropped when the newer is full.
 #[derive(Debug, Default)]
-pub(crate) struct Reads(Mutex<[HashMap<Xid, Snapshot>; 2]>);
+pub(crate) struct Reads(Mutex<[HashMap<Xid, Reader>; 2]>);
 
 impl Reads {
+    fn with<T>(&self, xid: Xid, look: impl FnOnce(&mut Reader) -> T) -> Option<T> {
+        let [newer, older] = &mut *self.0.lock();
+        newer
+            .get_mut(&xid)
+            .or_else(|| older.get_mut(&xid))
+            .map(look)
+    }
+
     /// The snapshot from before the transaction's first read.
     pub(super) fn first(&self, xid: Xid) -> Option<Snapshot> {
-        let [newer, older] = &*self.0.lock();
-        newer.get(&xid).or_else(|| older.get(&xid)).cloned()
+        self.with(xid, |reader| reader.first.clone())
+    }
+
+    /// The snapshot that covers a further read, unless that needs a new one.
+    pub(super) fn current(&self, xid: Xid) -> Option<Snapshot> {
+        self.with(xid, |reader| match reader.retried.is_empty() {
+            true => Some(reader.first.clone()),
+            false => reader.again.clone(),
+        })?
     }
 
     pub(super) fn note(&self, xid: Xid, snapshot: Snapshot) {
@@ -60,16 +94,65 @@ impl Reads {
         if newer.len() >= limits::MAX_REMEMBERED_READERS {
             *older = std::mem::take(newer);
         }
-        newer.insert(xid, known.into_iter().fold(snapshot, Snapshot::earlier));
+        let reader = match known {
+            None => Reader {
+                first: snapshot,
+                retried: HashSet::new(),
+                again: None,
+            },
+            Some(mut reader) => {
+                if !reader.retried.is_empty() {
+                    let again = reader.again.into_iter();
+                    reader.again = Some(again.fold(snapshot.clone(), Snapshot::earlier));
+                }
+                reader.first = reader.first.earlier(snapshot);
+                reader
+            }
+        };
+        newer.insert(xid, reader);
     }
 
-    /// The application will read again.
-    pub(super) fn forget(&self, xid: Xid) {
-        for generation in &mut *self.0.lock() {
-            generation.remove(&xid);
+    /// A local transaction has failed, and the application will read its rows again.
+    pub(super) fn note_retry(&self, xid: Xid, basis: &Basis) {
+        if !basis.follows_reads {
+            for generation in &mut *self.0.lock() {
+                generation.remove(&xid);
+            }
+        } else if !basis.keys.is_empty() {
+            self.with(xid, |reader| {
+                reader.retried.extend(&basis.keys);
+                reader.again = None;
+            });
         }
     }
+
+    /// What must hold for a local transaction with this basis to commit.
+    pub(super) fn checks(&self, xid: Option<Xid>, basis: &Basis) -> Vec<Check> {
+        let split = |reader: &mut Reader| {
+            let (retried, others) = basis
+                .keys
+                .iter()
+                .partition(|key| reader.retried.contains(key));
+            vec![
+                (Some(reader.first.clone()), others),
+                (reader.again.clone(), retried),
+            ]
+        };
+        let groups = xid
+            .filter(|_| basis.builds_on_reads)
+            .and_then(|xid| self.with(xid, split));
+        let groups = groups.unwrap_or_else(|| vec![(None, basis.keys.clone())]);
+        let check = |(earlier, keys): (Option<Snapshot>, Vec<i64>)| {
+            let both = earlier.into_iter().chain(basis.snapshot.clone());
+            both.reduce(Snapshot::earlier)
+                .zip((!keys.is_empty()).then_some(keys))
+        };
+        groups.into_iter().filter_map(check).collect()
+    }
 }
+
+/// How many of a local transaction's queries are kept.
+const QUERIES: usize = 64;
 
 /// What the statements of one local transaction may have built on.
 #[derive(Debug, Default)]
@@ -80,12 +163,15 @@ pub(super) struct Basis {
     pub(super) reads: bool,
     /// The application gets such rows, and may use them in later local transactions.
     pub(super) returns: bool,
-    /// It has run a query, so running it again gives the application current values.
-    pub(super) has_queried: bool,
-    /// It writes values of the application over existing rows, unlike `SET n = n + 1`.
-    pub(super) assigns: bool,
+    /// It does more than insert rows and add to values, as `SET n = n + 1` does.
+    pub(super) builds_on_reads: bool,
     /// The global transaction had read before the local one began.
-    pub(super) follows_reads: Option<bool>,
+    pub(super) follows_reads: bool,
+    /// The hashes of the row locks that it has been checked for.
+    pub(super) keys: Vec<i64>,
+    /// The names of the tables whose values it overwrites. One that is not known is empty.
+    pub(super) assigned: BTreeSet<Arc<str>>,
+    queries: Vec<SqlStr>,
 }
 
 impl Basis {
@@ -93,18 +179,24 @@ impl Basis {
         self.reads && self.snapshot.is_none()
     }
 
-    /// An undo of its rows that this snapshot does not see makes it fail.
-    pub(super) fn since(&self, reads: &Reads, xid: Option<Xid>) -> Option<Snapshot> {
-        let earlier = xid
-            .filter(|_| self.assigns)
-            .and_then(|xid| reads.first(xid));
-        let both = earlier.into_iter().chain(self.snapshot.clone());
-        both.reduce(Snapshot::earlier)
+    pub(super) fn note_query(&mut self, sql: &SqlStr) {
+        if self.queries.len() < QUERIES {
+            self.queries.push(sql.clone());
+        }
     }
 
-    /// Whether running the local transaction again replaces what it has built on.
+    /// Whether running the local transaction again replaces what it has built on: it queries each
+    /// table that it overwrites, or nothing was read before it.
     pub(super) fn is_renewed_by_retry(&self) -> bool {
-        self.has_queried || self.follows_reads != Some(true)
+        let is_queried = |table: &Arc<str>| {
+            let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+            let mut words = self
+                .queries
+                .iter()
+                .flat_map(|sql| sql.as_str().split(is_separator));
+            !table.is_empty() && words.any(|word| word.eq_ignore_ascii_case(table))
+        };
+        !self.follows_reads || self.assigned.iter().all(is_queried)
     }
 }
 

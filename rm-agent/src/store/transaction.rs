@@ -234,7 +234,7 @@ impl<DB: Dialect> AtConnection<DB> {
         self.begin_if_needed_to_plan().await?;
         let was = self.usable()?;
         let plan = self.plan(&statement, &was).await?;
-        DB::note_statement(self, &plan);
+        DB::note_statement(self, &statement, &plan);
         if was == State::Idle {
             self.begin_branch().await?;
         }

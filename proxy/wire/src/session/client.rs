@@ -171,14 +171,10 @@ impl<R: Rules> Session<R> {
                     return Ok(Verdict::Drop);
                 }
             }
+            Statement::Lock(_) if matches!(self.lock, Lock::Announced) => self.lock = Lock::None,
             Statement::Lock(names) if self.xid.is_some() => {
-                if !matches!(
-                    std::mem::replace(&mut self.lock, Lock::None),
-                    Lock::Announced
-                ) {
-                    self.lock = Lock::Waiting(names.clone());
-                    return Ok(Verdict::Wait);
-                }
+                self.lock = Lock::Waiting(names.clone());
+                return Ok(Verdict::Wait);
             }
             Statement::Begin => self.transaction.is_opening = true,
             Statement::RollbackTo => self.transaction.must_rejoin = true,

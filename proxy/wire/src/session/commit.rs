@@ -61,13 +61,11 @@ impl<R: Rules> Session<R> {
         matches!(&self.commit, Some(commit) if commit.trigger == Trigger::Doubts)
     }
 
-    /// Returns the answers to confirm. In a failed transaction no statement can run, so only its
-    /// error is among them.
+    /// Returns the answers to confirm.
     pub fn take_doubts(&mut self) -> Vec<Doubt> {
-        let mut doubts = std::mem::take(&mut self.transaction.doubts);
         let has_failed = self.transaction.status == Status::Failed;
-        doubts.retain(|doubt| has_failed == matches!(doubt, Doubt::Duplicate(_)));
-        doubts
+        let is_due = |doubt: &mut Doubt| doubt.is_due(has_failed);
+        self.transaction.doubts.extract_if(.., is_due).collect()
     }
 
     /// During a commit, sends statements in one round trip. The first error skips the others.
@@ -131,7 +129,6 @@ impl<R: Rules> Session<R> {
         let Some(Commit { trigger, .. }) = self.commit.take() else {
             return;
         };
-        self.transaction.doubts.clear();
         let Err(error) = result else {
             self.release_held();
             match trigger {

@@ -52,6 +52,7 @@ impl<R> Session<R> {
         }
         if self.held.is_empty() {
             if !is_result || !is_uncertain || size > room {
+                self.transaction.has_released |= is_result && self.transaction.is_wrapped;
                 return &mut self.io.to_client;
             }
             self.held.xid = self.xid;
@@ -64,6 +65,7 @@ impl<R> Session<R> {
             let held = std::mem::take(&mut self.held.bytes);
             self.io.to_client.extend_from_slice(&held);
             self.held.parsed.clear();
+            self.transaction.has_released |= self.transaction.is_wrapped;
         }
     }
 

@@ -11,8 +11,8 @@ use crate::{
     queue::{Effect, Owner, Sent, ends_with_ready},
 };
 
-/// The command tags of statements that show the client rows which it has not written.
-const READS: [&[u8]; 4] = [b"SELECT", b"FETCH", b"COPY", b"CALL"];
+/// The command tags of statements that tell the client about rows even without a DataRow.
+const READS: [&[u8]; 3] = [b"SELECT", b"FETCH", b"COPY"];
 
 impl<R: Rules> Session<R> {
     /// Handles the next message. Returns false if it has not arrived.
@@ -52,6 +52,14 @@ impl<R: Rules> Session<R> {
                 return Ok(0);
             };
             is_dropped = self.is_first_change(head);
+        }
+        self.transaction.has_rows |= tag == DATA_ROW;
+        if tag == PORTAL_SUSPENDED && self.transaction.joined.is_some() {
+            self.note_read();
+            let search = self.unanswered.front().and_then(Sent::search);
+            self.transaction
+                .doubts
+                .extend(search.and_then(Doubt::of_suspended));
         }
         if !is_dropped {
             let output = self.output_for(tag, length);
@@ -153,7 +161,8 @@ impl<R: Rules> Session<R> {
         }
         let sent = self.unanswered.front();
         let doubt = if tag == COMMAND_COMPLETE {
-            if READS.iter().any(|read| body.starts_with(read)) {
+            let has_rows = std::mem::take(&mut self.transaction.has_rows);
+            if has_rows || READS.iter().any(|read| body.starts_with(read)) {
                 self.note_read();
             }
             Doubt::of(sent.and_then(Sent::search), body)
@@ -179,10 +188,18 @@ impl<R: Rules> Session<R> {
     /// Has doubts cleared up, and ends a wrapped transaction, before the client hears that the
     /// server is ready.
     pub(super) fn ready_for_client(&mut self) {
-        let is_wrapped = self.transaction.is_wrapped;
+        let (is_wrapped, has_failed) = (
+            self.transaction.is_wrapped,
+            self.transaction.status == Status::Failed,
+        );
+        let has_doubts = self
+            .transaction
+            .doubts
+            .iter()
+            .any(|doubt| doubt.is_due(has_failed));
         if is_wrapped && self.start_commit(Trigger::Autocommit) {
             self.transaction.is_wrapped = false;
-        } else if !self.transaction.doubts.is_empty() && self.start_commit(Trigger::Doubts) {
+        } else if has_doubts && self.start_commit(Trigger::Doubts) {
             // Its end leads here again.
         } else if is_wrapped {
             // It has failed, in which case this rolls it back, or it belongs to no XID any more.
@@ -203,7 +220,6 @@ impl<R: Rules> Session<R> {
             (READY_FOR_QUERY, b"T") => self.transaction.status = Status::Open,
             (READY_FOR_QUERY, _) => self.transaction.status = Status::Failed,
             (COPY_IN_RESPONSE, _) => self.is_copying = true,
-            (PORTAL_SUSPENDED, _) => self.note_read(),
             (ERROR_RESPONSE, _) => return self.fail(),
             _ => {}
         }

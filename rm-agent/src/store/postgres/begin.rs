@@ -69,6 +69,7 @@ impl AtConnection {
             Some(_) => format!("{begin}; SET LOCAL lock_timeout = {lock_timeout}{snapshot}"),
             None => format!(
                 "{begin}; SELECT pg_backend_pid(), {IS_PREPARED}, \
+                 current_setting('default_transaction_isolation') NOT LIKE 'read %', \
                  set_config('lock_timeout', '{lock_timeout}', true){snapshot}"
             ),
         };
@@ -78,12 +79,18 @@ impl AtConnection {
         if let Some(row) = answer.first().filter(|row| row.len() > 1) {
             session.backend = row.try_get::<i32, _>(0).ok().map(i64::from);
             session.undo_prepared = row.try_get(1)?;
+            session.keeps_snapshots = row.try_get(2)?;
         }
+        let level = self
+            .modes
+            .isolation
+            .map(|level| !level.ends_with("COMMITTED"));
+        let keeps_snapshot = level.unwrap_or(session.keeps_snapshots);
         let (backend, begun) = (session.backend, clock::now());
         let tracking = self.pool.undo_tracking().is_installed(self.held.get());
         let tracks_undos = tracking.await?;
         let branch = self.own_branch();
-        branch.own.tracks_undos = tracks_undos;
+        (branch.own.tracks_undos, branch.own.keeps_snapshot) = (tracks_undos, keeps_snapshot);
         branch.begun = Some(begun);
         branch.backend = backend;
         Ok(())

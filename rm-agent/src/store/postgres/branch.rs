@@ -11,13 +11,13 @@ use super::{
     connection::Session,
     plan::Planner,
     settings::Names,
-    undone::{self, RowKeys},
-    xa,
+    undone, xa,
 };
 use crate::{
     error::Error,
     store::{
         dialect::{Joined, Written},
+        reads::Check,
         tables::own_tables::hex,
         transaction::{
             outcome::{NotCommitted, Outcome},
@@ -90,8 +90,12 @@ pub(in crate::store) struct PgBranchState {
     pub(super) hides_writes: bool,
     /// The database has migration 0008.
     pub(super) tracks_undos: bool,
-    /// Set when the branch ends, if it has.
-    pub(super) keys: Option<RowKeys>,
+    /// It runs above READ COMMITTED, so it cannot see a later undo itself.
+    pub(super) keeps_snapshot: bool,
+    /// The keys for its undo record, once it has one.
+    pub(super) row_keys: Option<String>,
+    /// What the message that commits must check first.
+    pub(super) check: Option<Check>,
 }
 
 impl Branch {
@@ -102,33 +106,33 @@ impl Branch {
             return Written::new(locks, None);
         }
         let tables = self.changes.tables();
-        self.own.keys = self.own.tracks_undos.then(|| RowKeys::of(self, &locks));
+        self.own.row_keys = self
+            .own
+            .tracks_undos
+            .then(|| undone::row_keys(self, &locks));
         let mut record = self.changes.take_record();
         Box::pin(planner.check_restorable(&record, &tables)).await?;
         record.without_triggers = planner.needs_triggers_off(&record, self).await?;
         Written::new(locks, Some(&record))
     }
-}
 
-impl AtConnection {
     /// The check of the branch's rows, its undo record and COMMIT, as one message.
-    fn commit_message(&self, branch: &Branch, joined: &Joined, session: Session) -> String {
-        let left = branch.left(joined.sent, joined.registered.give_up);
-        let (back, xid, number) = (
-            branch.own.names.back(),
-            joined.xid,
-            joined.registered.branch,
-        );
+    fn commit_message(&self, joined: &Joined, session: Session) -> String {
+        let left = self.left(joined.sent, joined.registered.give_up);
+        let (back, xid, number) = (self.own.names.back(), joined.xid, joined.registered.branch);
         let record = format!("{}, {number}, '\\x{}'", xid.as_u64(), hex(&joined.record));
-        let Some(keys) = &branch.own.keys else {
+        let Some(keys) = &self.own.row_keys else {
             return format!(
                 "{back}INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created) \
                  VALUES ({record}, 0, {}) RETURNING {ID}; COMMIT",
                 in_time(left)
             );
         };
-        let since = branch.basis.since(self.pool.first_reads(), Some(xid));
-        let check = since.map(|since| undone::check(&since, &keys.checked) + "; ");
+        let check = self
+            .own
+            .check
+            .as_ref()
+            .map(|check| undone::statement(check) + "; ");
         let prepare = (!session.undo_prepared).then(|| {
             format!(
                 "PREPARE accede_undo_record AS {}; ",
@@ -136,14 +140,15 @@ impl AtConnection {
             )
         });
         format!(
-            "{back}{}{}EXECUTE accede_undo_record({record}, '{} ms', '{}'); COMMIT",
+            "{back}{}{}EXECUTE accede_undo_record({record}, '{} ms', '{keys}'); COMMIT",
             check.unwrap_or_default(),
             prepare.unwrap_or_default(),
-            left.as_millis(),
-            keys.recorded
+            left.as_millis()
         )
     }
+}
 
+impl AtConnection {
     /// Writes the undo record and commits.
     pub(super) async fn commit_recorded(
         &mut self,
@@ -153,7 +158,7 @@ impl AtConnection {
     ) -> Result<(), NotCommitted> {
         // What a failed message leaves in the session is asked for the next time.
         let session = std::mem::take(self.held.session());
-        let message = self.commit_message(branch, &joined, session);
+        let message = branch.commit_message(&joined, session);
         outcome.sent = true;
         let commit = commit::send(self.held.get(), joined.xid, message);
         let committed = Watch::new(&self.pool, Some(joined.xid), branch.backend)
@@ -166,7 +171,7 @@ impl AtConnection {
         })?;
         if self.pool.sessions_stay() {
             *self.held.session() = Session {
-                undo_prepared: session.undo_prepared || branch.own.keys.is_some(),
+                undo_prepared: session.undo_prepared || branch.own.row_keys.is_some(),
                 ..session
             };
         }

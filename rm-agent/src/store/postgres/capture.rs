@@ -105,7 +105,7 @@ impl AtConnection {
             }
             .into());
         }
-        self.note_statement(&Plan::Captured(Plan::Read.into()));
+        self.note_statement(None, &Plan::Captured(Plan::Read.into()));
         self.take_snapshot().await?;
         self.start_capture().await
     }

@@ -19,6 +19,8 @@ pub(in crate::store) struct Session {
     pub(super) undo_prepared: bool,
     /// So is the one that writes messages.
     pub(super) message_prepared: bool,
+    /// Its default isolation level is above READ COMMITTED.
+    pub(super) keeps_snapshots: bool,
     /// What XA knows of it.
     pub(super) xa: XaSession,
 }

@@ -129,8 +129,8 @@ impl Dialect for Postgres {
         matches!(plan, Plan::Read | Plan::Command)
     }
 
-    fn note_statement(connection: &mut AtConnection, plan: &Plan) {
-        connection.note_statement(plan);
+    fn note_statement(connection: &mut AtConnection, statement: &Statement, plan: &Plan) {
+        connection.note_statement(Some(&statement.sql), plan);
     }
 
     fn take_snapshot(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
@@ -158,11 +158,11 @@ impl Dialect for Postgres {
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
             connection.collect_captured(branch).await?;
-            match (branch.xid, branch.ending) {
-                // Its check goes with its undo record.
-                (Some(_), Ending::Recorded) => Ok(()),
-                _ => connection.check_undone(branch).await,
+            if branch.ending == Ending::Prepared {
+                let locks = branch.changes.locks();
+                branch.check_undone(&connection.pool, &locks, false).await?;
             }
+            Ok(())
         })
     }
 
@@ -170,7 +170,14 @@ impl Dialect for Postgres {
         connection: &'c mut AtConnection,
         branch: &'c mut Branch,
     ) -> BoxFuture<'c, Result<Written, Error>> {
-        Box::pin(branch.written(connection.pool.planner()))
+        Box::pin(async move {
+            let written = branch.written(connection.pool.planner()).await?;
+            let has_record = written.record.is_some();
+            branch
+                .check_undone(&connection.pool, &written.locks, has_record)
+                .await?;
+            Ok(written)
+        })
     }
 
     fn commit<'c>(

@@ -5,7 +5,9 @@
 
 mod answers;
 mod commit;
+mod duplicate;
 mod locked;
+mod searches;
 
 use std::{pin::Pin, time::Duration};
 
@@ -14,7 +16,7 @@ use accede_proto::Xid;
 use sqlx::FromRow as _;
 use tokio::{sync::OnceCell, time::timeout};
 
-pub use self::answers::Duplicate;
+pub use self::duplicate::Duplicate;
 use super::{
     AtPool, Branch, begin::begin_plainly, capture::report::unknown_format,
     connection::PooledConnection, undone,
@@ -89,6 +91,10 @@ pub struct Local<'a> {
     xid: Xid,
     branch: Branch,
     canceled: Canceled<'a>,
+    /// The row locks behind the answers that are still to be confirmed.
+    doubted: answers::Keys,
+    /// Those of the last statement that may have missed rows.
+    lookups: Vec<searches::Lookup>,
 }
 
 impl std::fmt::Debug for Local<'_> {
@@ -244,12 +250,16 @@ impl Proxied {
         let kind = Kind::Branch(TransactionContext::new(xid));
         let mut branch = Branch::new(kind, &self.pool, ending).expect("it has an XID");
         branch.basis.snapshot = snapshot.and_then(Snapshot::parse);
-        (branch.basis.assigns, branch.own.tracks_undos) = (true, true);
+        let first = self.pool.first_reads().first(xid);
+        branch.basis.follows_reads = first.is_some() && first != branch.basis.snapshot;
+        (branch.basis.builds_on_reads, branch.own.tracks_undos) = (true, true);
         Local {
             proxied: self,
             xid,
             branch,
             canceled,
+            doubted: answers::Keys::new(),
+            lookups: Vec::new(),
         }
     }
 
@@ -276,10 +286,13 @@ impl Proxied {
 impl Local<'_> {
     /// Returns what to tell the client of an error. After a retryable one it will read again.
     #[must_use]
-    pub fn failed(self, error: Error) -> Error {
+    pub fn failed(&self, error: Error) -> Error {
         let error = undone::explain(error, &self.branch.basis);
         if error.is_retryable() {
-            self.proxied.pool.first_reads().forget(self.xid);
+            self.proxied
+                .pool
+                .first_reads()
+                .note_retry(self.xid, &self.branch.basis);
         }
         error
     }

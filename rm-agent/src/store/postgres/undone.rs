@@ -5,14 +5,14 @@
 
 use accede_proto::Xid;
 use futures_util::TryStreamExt as _;
-use sqlx::{AssertSqlSafe, Either, Row as _, postgres::PgRow};
+use sqlx::{AssertSqlSafe, Either, Row as _, SqlStr, postgres::PgRow};
 
 use super::{AtConnection, AtPool, Branch, Statement, plan::Plan};
 use crate::{
     at::lock_key::{self, hash},
     error::{Error, sql_state},
-    registrar::{LockKey, RowLocks},
-    store::reads::{Basis, Snapshot},
+    registrar::RowLocks,
+    store::reads::{Basis, Check, Snapshot},
 };
 
 /// The function of migration 0008.
@@ -24,30 +24,15 @@ const WAS_UNDONE: &str = "AC002";
 pub(super) const SNAPSHOT: &str =
     "SELECT pg_catalog.pg_current_snapshot()::text AS accede_snapshot";
 
-/// The keys of a branch, as array literals.
-#[derive(Debug, Default)]
-pub(super) struct RowKeys {
-    /// The rows that its undo would restore, and their tables.
-    pub(super) recorded: String,
-    /// The rows that must not have been undone. Additions in escrow build on no value.
-    pub(super) checked: String,
-}
-
-impl RowKeys {
-    pub(super) fn of(branch: &Branch, locks: &RowLocks) -> Self {
-        let tables = branch.changes.tables();
-        let tables = tables.iter().map(|table| lock_key::of_table(table).into());
-        let tables: Vec<LockKey> = tables.collect();
-        let escrow = locks.escrow.iter().map(|lock| &lock.key);
-        Self {
-            recorded: hashes(locks.exclusive.iter().chain(escrow).chain(&tables)),
-            checked: hashes(locks.exclusive.iter().chain(&locks.shared)),
-        }
-    }
-}
-
-pub(super) fn hashes<'a>(keys: impl IntoIterator<Item = &'a LockKey>) -> String {
-    array(keys.into_iter().map(|key| hash(key)))
+/// What `undo_log.row_keys` gets: the rows that the branch's undo would restore, and their tables.
+pub(super) fn row_keys(branch: &Branch, locks: &RowLocks) -> String {
+    let tables = branch.changes.tables();
+    let tables = tables.iter().map(|table| hash(&lock_key::of_table(table)));
+    let rows = locks
+        .exclusive
+        .iter()
+        .chain(locks.escrow.iter().map(|lock| &lock.key));
+    array(rows.map(|key| hash(key)).chain(tables))
 }
 
 fn array(numbers: impl Iterator<Item = i64>) -> String {
@@ -56,14 +41,50 @@ fn array(numbers: impl Iterator<Item = i64>) -> String {
 }
 
 /// The arguments of [`CHECK`], in text format.
-pub(super) fn arguments(since: &Snapshot, keys: &str) -> [String; 3] {
-    let running = array(since.running.iter().copied());
-    [since.unassigned.to_string(), running, keys.to_owned()]
+pub(super) fn arguments((since, keys): &Check) -> [String; 3] {
+    let [running, keys] = [&since.running, keys].map(|list| array(list.iter().copied()));
+    [since.unassigned.to_string(), running, keys]
 }
 
-/// A statement that fails if one of these keys was undone.
-pub(super) fn check(since: &Snapshot, keys: &str) -> String {
-    format!("SELECT {CHECK}('{}')", arguments(since, keys).join("', '"))
+/// A statement that fails if one of the keys was undone.
+pub(super) fn statement(check: &Check) -> String {
+    format!("SELECT {CHECK}('{}')", arguments(check).join("', '"))
+}
+
+/// Runs a check on one of the pool's own connections, which has a new snapshot.
+pub(super) async fn check_aside(pool: &AtPool, check: &Check) -> Result<(), Error> {
+    let checked = sqlx::raw_sql(AssertSqlSafe(statement(check)))
+        .execute(pool.phase_two())
+        .await;
+    checked
+        .map(drop)
+        .map_err(Error::database("checking for undone rows"))
+}
+
+impl Branch {
+    /// Checks its rows, except additions in escrow, which build on no value. With an undo record, the
+    /// usual check is left to the message that commits, which saves a round trip.
+    pub(super) async fn check_undone(
+        &mut self,
+        pool: &AtPool,
+        locks: &RowLocks,
+        has_record: bool,
+    ) -> Result<(), Error> {
+        if !self.own.tracks_undos || !self.basis.builds_on_reads && self.basis.snapshot.is_none() {
+            return Ok(());
+        }
+        let keys = locks.exclusive.iter().chain(&locks.shared);
+        self.basis.keys = keys.map(|key| hash(key)).collect();
+        let mut checks = pool.first_reads().checks(self.xid, &self.basis);
+        if has_record && !self.own.keeps_snapshot {
+            self.own.check = checks.pop();
+        }
+        for check in &checks {
+            let checked = check_aside(pool, check).await;
+            checked.map_err(|error| explain(error, &self.basis))?;
+        }
+        Ok(())
+    }
 }
 
 /// Names the failure of [`CHECK`], and leaves other errors as they are.
@@ -85,26 +106,35 @@ fn snapshot_in(row: &PgRow) -> Option<Snapshot> {
     Snapshot::parse(row.try_get("accede_snapshot").ok()?)
 }
 
-fn note(basis: &mut Basis, plan: &Plan, is_captured: bool) {
+/// `query` is the statement's text, unless it may be a write in disguise.
+fn note(basis: &mut Basis, plan: &Plan, query: Option<&SqlStr>) {
     match plan {
         Plan::Command | Plan::Setting(_) => {}
-        Plan::Read => {
-            (basis.reads, basis.returns, basis.assigns) = (true, true, true);
-            // With the capture, it may be a write in disguise.
-            basis.has_queried |= !is_captured;
+        Plan::Read | Plan::Locking { .. } => {
+            let is_plain = matches!(plan, Plan::Read);
+            basis.reads |= is_plain;
+            basis.returns |= is_plain;
+            basis.builds_on_reads = true;
+            match query {
+                Some(sql) => basis.note_query(sql),
+                None => basis.assigned.extend(["".into()]),
+            }
         }
-        Plan::Locking { .. } => (basis.has_queried, basis.assigns) = (true, true),
         Plan::Write(plan) => {
             basis.reads |= plan.reads;
-            basis.assigns |= plan.assigns;
+            basis.returns |= plan.reads && plan.returns;
+            basis.builds_on_reads |= plan.assigns;
+            basis
+                .assigned
+                .extend(plan.assigns.then(|| plan.table.name.clone()));
         }
         Plan::Captured(plan) => {
             basis.reads = true;
-            note(basis, plan, true);
+            note(basis, plan, None);
         }
         Plan::Counted(plan, _) => {
             basis.reads = true;
-            note(basis, plan, is_captured);
+            note(basis, plan, query);
         }
     }
 }
@@ -112,8 +142,8 @@ fn note(basis: &mut Basis, plan: &Plan, is_captured: bool) {
 impl AtPool {
     /// Takes a snapshot ahead of a read that runs outside of any local transaction.
     pub(super) async fn note_read(&self, xid: Xid) -> Result<(), sqlx::Error> {
-        let snapshot = match self.first_reads().first(xid) {
-            Some(first) => Some(first),
+        let snapshot = match self.first_reads().current(xid) {
+            Some(current) => Some(current),
             None => {
                 let ask = Statement::own(SNAPSHOT.to_owned(), Default::default());
                 let steps: Vec<_> = self.fetch_straight(ask).try_collect().await?;
@@ -130,15 +160,13 @@ impl AtPool {
 
 impl AtConnection {
     /// Notes what the next statement may build on.
-    pub(super) fn note_statement(&mut self, plan: &Plan) {
-        let first = self
-            .xid()
-            .and_then(|xid| self.pool.first_reads().first(xid));
-        let basis = &mut self.own_branch().basis;
-        basis.follows_reads.get_or_insert(first.is_some());
-        note(basis, plan, false);
+    pub(super) fn note_statement(&mut self, sql: Option<&SqlStr>, plan: &Plan) {
+        let Some(Branch { basis, xid, .. }) = &mut self.branch else {
+            return;
+        };
+        note(basis, plan, sql);
         if basis.returns && basis.snapshot.is_none() {
-            basis.snapshot = first;
+            basis.snapshot = xid.and_then(|xid| self.pool.first_reads().current(xid));
         }
     }
 
@@ -164,23 +192,5 @@ impl AtConnection {
             self.pool.first_reads().note(xid, snapshot);
         }
         Ok(())
-    }
-
-    /// Checks a local transaction that ends without an undo record, in a round trip of its own.
-    pub(super) async fn check_undone(&mut self, branch: &Branch) -> Result<(), Error> {
-        let Some(since) = branch.basis.since(self.pool.first_reads(), branch.xid) else {
-            return Ok(());
-        };
-        let locks = branch.changes.locks();
-        if locks.is_empty() || !branch.own.tracks_undos {
-            return Ok(());
-        }
-        let check = check(&since, &RowKeys::of(branch, &locks).checked);
-        let check = AssertSqlSafe(format!("{}{check}", branch.own.names.back()));
-        let checked = sqlx::raw_sql(check).execute(self.held.get()).await;
-        let checked = checked.map_err(Error::database("committing the branch"));
-        checked
-            .map(drop)
-            .map_err(|error| explain(error, &branch.basis))
     }
 }

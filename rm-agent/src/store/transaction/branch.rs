@@ -59,6 +59,10 @@ impl<DB: Dialect> Branch<DB> {
                 }
             }
         };
+        let mut basis = Basis::default();
+        basis.follows_reads = kind
+            .xid()
+            .is_some_and(|xid| pool.first_reads().first(xid).is_some());
         Some(Self {
             xid: kind.xid(),
             ending,
@@ -67,7 +71,7 @@ impl<DB: Dialect> Branch<DB> {
             begun: None,
             backend: None,
             changes,
-            basis: Basis::default(),
+            basis,
             publishes: false,
             changed_referenced: false,
             own: DB::Branch::default(),
@@ -84,12 +88,12 @@ impl<DB: Dialect> Branch<DB> {
         self.remaining().saturating_sub(limits::LOCK_WAIT_MARGIN)
     }
 
-    /// After this error, the application may read again, and its earlier reads no longer count.
+    /// After this error, the application may read again, and its earlier reads of these rows no longer count.
     pub(in crate::store) fn note_failure(&self, pool: &AtPool<DB>, error: &sqlx::Error) {
         let was_told = matches!(Error::from_sqlx(error), Some(Error::StaleRead { .. }));
         let reads_again = is_retryable(error) && self.basis.is_renewed_by_retry();
         if let Some(xid) = self.xid.filter(|_| was_told || reads_again) {
-            pool.first_reads().forget(xid);
+            pool.first_reads().note_retry(xid, &self.basis);
         }
     }
 

@@ -139,29 +139,37 @@ async fn an_autocommit_statement_whose_commit_fails_shows_only_the_error() -> Re
     Ok(())
 }
 
+/// Cursors do this, and some never look at what follows their Sync.
 #[tokio::test]
-async fn a_client_that_waits_before_its_sync_gets_its_answers() -> Result<()> {
+async fn a_client_that_waits_before_its_sync_gets_its_answers_or_a_rollback() -> Result<()> {
     let f = Fixture::new().await?;
-    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
-    let mut client = proxy.client_in(xid).await?;
-    client
-        .parse("", TAKE)
-        .execute("")
-        .message(FLUSH, "")
-        .send()
-        .await?;
-    let completes = async {
-        while client
-            .next()
-            .await
-            .is_some_and(|(tag, _)| tag != backend::COMMAND_COMPLETE)
-        {}
-    };
-    tokio::time::timeout(crate::fixture::SOON, completes).await?;
-    assert_eq!(client.message(SYNC, "").answer().await?, "idle");
-    assert_eq!(
-        (f.commit(xid).await?, f.count().await?),
-        (Status::Committed, 99)
-    );
+    let proxy = f.proxy(&[]).await?;
+    for (sql, last, status) in [
+        (TAKE, "idle", Status::Committed),
+        (
+            "INSERT INTO keyless VALUES ('a')",
+            "error 40000, idle",
+            Status::RolledBack,
+        ),
+    ] {
+        let xid = f.begin().await?;
+        let mut client = proxy.client_in(xid).await?;
+        client
+            .parse("", sql)
+            .execute("")
+            .message(FLUSH, "")
+            .send()
+            .await?;
+        let completes = async {
+            while client
+                .next()
+                .await
+                .is_some_and(|(tag, _)| tag != backend::COMMAND_COMPLETE)
+            {}
+        };
+        tokio::time::timeout(crate::fixture::SOON, completes).await?;
+        assert_eq!(client.message(SYNC, "").answer().await?, last);
+        assert_eq!((f.commit(xid).await?, f.count().await?), (status, 99));
+    }
     Ok(())
 }

@@ -11,6 +11,9 @@ const TABLES: &str = "
 CREATE TABLE request (id serial PRIMARY KEY, key text UNIQUE, day date, UNIQUE (day, key));
 CREATE TABLE login (id serial PRIMARY KEY, name text, folded text GENERATED ALWAYS AS (lower(name)) STORED UNIQUE);
 CREATE TABLE pair (a text, b text, PRIMARY KEY (a, b));
+CREATE TABLE point (id serial PRIMARY KEY, a int, b int, UNIQUE NULLS NOT DISTINCT (a, b));
+CREATE TABLE seat (id serial PRIMARY KEY, a int UNIQUE DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE path (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * id) STORED);
 CREATE TABLE event_3 (month int NOT NULL, id int NOT NULL);
 ALTER TABLE event ATTACH PARTITION event_3 FOR VALUES IN (3);
 CREATE FUNCTION claim(text) RETURNS void LANGUAGE sql AS 'INSERT INTO request (key) VALUES ($1) ON CONFLICT DO NOTHING'";
@@ -93,10 +96,35 @@ const CASES: &[(&str, &str, &str)] = &[
         "SET application_name = a; DELETE FROM stock WHERE product = 1",
         "SET, DELETE 0",
     ),
+    (
+        DELETE,
+        "WITH d AS (DELETE FROM stock WHERE product = 1 RETURNING 1) SELECT count(*) FROM d",
+        "row 0, SELECT 1",
+    ),
+    (
+        "INSERT INTO point (a) VALUES (1)",
+        "INSERT INTO point (a) VALUES (1) ON CONFLICT DO NOTHING",
+        "INSERT 0 0",
+    ),
+    (
+        "INSERT INTO point (a) VALUES (1)",
+        "INSERT INTO point (a) VALUES (1)",
+        "error 23505",
+    ),
+    (
+        "INSERT INTO seat (a) VALUES (1)",
+        "INSERT INTO seat (a) VALUES (1)",
+        "error 23505",
+    ),
+    (
+        "INSERT INTO path VALUES (1)",
+        "INSERT INTO path VALUES (1) ON CONFLICT DO NOTHING",
+        "INSERT 0 0",
+    ),
 ];
 
 const RESET: &str =
-    "TRUNCATE request, login, pair, event; DELETE FROM customer WHERE email = 'New';
+    "TRUNCATE request, point, seat, path, login, pair, event; DELETE FROM customer WHERE email = 'New';
                      INSERT INTO stock VALUES (1, 100), (2, 100) ON CONFLICT DO NOTHING";
 
 async fn fixture() -> Result<Fixture> {
@@ -228,6 +256,33 @@ async fn what_depends_on_no_undecided_row_does_not_wait() -> Result<()> {
         (REQUEST, "error 23505, failed"),
     ] {
         assert_eq!(client.run(sql).await?, expected, "{sql}: {}", client.error);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_later_error_or_a_limit_on_rows_does_not_hide_a_miss() -> Result<()> {
+    let f = fixture().await?;
+    let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
+    for has_limit in [false, true] {
+        let first = f.begin().await?;
+        proxy.client_in(first).await?.ok(&[DELETE]).await?;
+        let mut client = proxy.client_in(f.begin().await?).await?;
+        if has_limit {
+            client.parse("", "DELETE FROM stock WHERE product IN (1, 2) RETURNING 1");
+            client
+                .message(BIND, "\0\0\0\0\0\0\0\0")
+                .message(EXECUTE, "\0\0\0\0\x01")
+                .message(SYNC, "");
+        } else {
+            client.ok(&["BEGIN"]).await?;
+            client
+                .run(&format!("{DELETE}; SAVEPOINT s; SELECT 1 / 0"))
+                .await?;
+            client.query("ROLLBACK TO s");
+        }
+        let answer = answer_after(&f, &mut client, first, false).await?;
+        assert!(answer.starts_with("error 40001"), "{answer}");
     }
     Ok(())
 }

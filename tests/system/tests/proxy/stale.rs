@@ -28,6 +28,7 @@ async fn a_write_after_the_undo_of_what_it_read_fails_and_its_retry_succeeds() -
     let routes = Routes::new(&f).await?;
     let writes = [
         SET_599,
+        "UPDATE stock SET count = 100 WHERE product = 1",
         "DELETE FROM stock WHERE product = 1",
         "INSERT INTO stock VALUES (1, 599) ON CONFLICT (product) DO UPDATE SET count = 599",
     ];
@@ -111,7 +112,8 @@ async fn the_library_repeats_only_what_reads_again() -> Result<()> {
         unreachable!("the second route is the library");
     };
     // Its statements, and whether it succeeds after an earlier read of an undone value.
-    let closures: [(&[&str], bool); 3] = [
+    let closures: [(&[&str], bool); 4] = [
+        (&["SELECT id FROM customer FOR UPDATE", SET_599], false),
         (&[TAKE], true),
         (&[READ, SET_599], true),
         (&[SET_599], false),
@@ -164,4 +166,55 @@ async fn a_service_needs_only_to_insert_into_undo_log() -> Result<()> {
         client.error
     );
     client.ok(&[READ, TAKE]).await
+}
+
+#[tokio::test]
+async fn the_retry_of_one_row_does_not_excuse_another() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    let other = "UPDATE stock SET count = 599 WHERE product = 2";
+    // A write can return the rows of others too.
+    let read =
+        "UPDATE customer SET email = email WHERE id = 1 RETURNING (SELECT max(count) FROM stock)";
+    for route in &routes.both {
+        let (first, second) = (f.begin().await?, f.begin().await?);
+        route.run(first, "UPDATE stock SET count = 600").await?;
+        assert_eq!(route.run(second, read).await?.numbers, [600]);
+        f.roll_back(first).await?;
+        for write in [SET_599, other] {
+            assert_stale(route.run(second, write).await, route);
+            route.run(second, READ).await?;
+            route.run(second, write).await?;
+        }
+        f.roll_back(second).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_old_snapshot_does_not_hide_the_undo() -> Result<()> {
+    let f = Fixture::new().await?;
+    let database = crate::fixture::place(&f.url)?.1;
+    let level =
+        format!("ALTER DATABASE {database} SET default_transaction_isolation = 'repeatable read'");
+    f.client().await?.ok(&[&level]).await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        let (first, second) = (f.begin().await?, f.begin().await?);
+        route
+            .run(first, "INSERT INTO stock VALUES (9, 600)")
+            .await?;
+        let mut local = route.begin(second).await?;
+        local
+            .run("SELECT count FROM stock WHERE product = 9")
+            .await?;
+        f.roll_back(first).await?;
+        local
+            .run(
+                "INSERT INTO stock VALUES (9, 599) ON CONFLICT (product) DO UPDATE SET count = 599",
+            )
+            .await?;
+        assert_stale(local.commit().await, route);
+    }
+    Ok(())
 }

@@ -64,9 +64,10 @@ async fn hidden_effects_are_refused_with_their_reason() -> Result<()> {
                 TAKE,
                 triggers,
             ],
-            "a trigger",
+            "altered",
         ),
         (&["DROP TABLE keyless"], ""),
+        (&["ALTER SEQUENCE orders_id_seq RESTART 77"], "altered"),
         (&["CREATE VIEW v AS SELECT 1"], "was created"),
         (&["DELETE FROM session WHERE id = 1"], "cart_session_fkey"),
         (
@@ -122,6 +123,12 @@ async fn ordinary_work_in_functions_is_undone() -> Result<()> {
             "DROP TABLE t",
         ],
         &[&long],
+        &[
+            "CREATE TEMP TABLE p (id int PRIMARY KEY)",
+            "CREATE TEMP TABLE q (id int REFERENCES p)",
+            TAKE,
+            "DROP TABLE p, q",
+        ],
         &[TAKE, "SELECT lo_get(body) FROM document"],
         &[
             "INSERT INTO stock VALUES (9, 1)",

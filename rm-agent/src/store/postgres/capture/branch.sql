@@ -5,6 +5,8 @@ CREATE OR REPLACE FUNCTION accede_capture.skipped() RETURNS TABLE (kind text, co
 DECLARE
   batch record;
   root oid;
+  row_type oid;
+  is_visible boolean;
   columns text;
 BEGIN
   PERFORM accede_capture.record(NULL, NULL);
@@ -22,8 +24,20 @@ BEGIN
       kind := 'locked';
       RETURN NEXT;
     END IF;
-    -- A partition may order its columns differently, and generated columns have no value yet.
     root := split_part(content, ' ', 1);
+    SELECT c.reltype, has_schema_privilege(c.relnamespace, 'USAGE') INTO row_type, is_visible
+    FROM pg_catalog.pg_class c WHERE c.oid = batch.id;
+    IF root = batch.id AND NOT (is_visible AND EXISTS (
+      SELECT FROM pg_catalog.pg_attribute a WHERE a.attrelid = root AND a.attgenerated <> ''))
+    THEN
+      RETURN QUERY SELECT 'skipped',
+        string_agg(root || ',,' || encode(record_send(record_in(r::cstring, row_type, -1)), 'hex') || ';', '')
+      FROM unnest(batch.rows) r;
+      CONTINUE;
+    END IF;
+    -- A trigger with SECURITY DEFINER may write where this role cannot even name the type.
+    CONTINUE WHEN NOT is_visible;
+    -- A partition may order its columns differently, and generated columns have no value yet.
     SELECT string_agg(CASE a.attgenerated WHEN '' THEN quote_ident(a.attname)
         ELSE format('(%s)::%s', pg_get_expr(d.adbin, d.adrelid), format_type(a.atttypid, a.atttypmod)) END,
       ', ' ORDER BY a.attnum) INTO columns
@@ -31,7 +45,7 @@ BEGIN
     WHERE a.attrelid = root AND a.attnum > 0 AND NOT a.attisdropped;
     RETURN QUERY EXECUTE format(
       $sql$ SELECT 'skipped', string_agg(%L || encode(record_send(ROW(%s)), 'hex') || ';', '')
-            FROM unnest($1::%s[]) $sql$, root || ',,', columns, batch.id::regclass) USING batch.rows;
+            FROM unnest($1::%s[]) $sql$, root || ',,', columns, format_type(row_type, NULL)) USING batch.rows;
   END LOOP;
   columns := set_config('accede.skips', '', true);
 END $$;

@@ -12,7 +12,7 @@ use super::report::{Report, unknown_format};
 use crate::{
     at::{
         image::RowImage,
-        lock_key::named_keys,
+        lock_key::LockKeys,
         postgres::rewrite::{from_hex, image_of},
         table::Table,
         undo::{RowChange, identity},
@@ -80,7 +80,7 @@ pub(in crate::store::postgres) async fn skipped_keys(
             info => info?,
         };
         for image in read_images(connection, &info, &notes).await? {
-            keys.extend(named_keys(&info.table, &image).exclusive);
+            keys.extend(LockKeys::of_row(&info.table, &image));
         }
     }
     Ok(keys)

@@ -23,6 +23,8 @@ pub(in crate::store::postgres) struct Report<'a> {
     pub(super) kept: Vec<TableId>,
     /// The tables that it has locked against all other sessions, with LOCK TABLE.
     locked: Vec<TableId>,
+    /// The transaction may see an old state of the database.
+    pub(in crate::store::postgres) has_old_snapshot: bool,
     fingerprints: HashMap<u32, i64>,
 }
 
@@ -63,6 +65,7 @@ impl<'a> Report<'a> {
                 "unsure" => {
                     let (oid, seen) = content.split_once(' ').ok_or_else(unknown_format)?;
                     let oid = oid.parse().map_err(|_| unknown_format())?;
+                    report.has_old_snapshot = true;
                     unsure.push((oid, Some(table_id(seen)?)));
                 }
                 _ => return Err(refusal(kind, content)),
@@ -146,7 +149,7 @@ fn refusal(kind: &str, table: &str) -> Error {
         ),
         "outbox" => of_table("it is one of Accede's own tables", HOW_TO_PUBLISH),
         "altered" => of_table(
-            "it was created, altered, truncated or dropped, or locked exclusively beside other DDL, \
+            "it was created, altered, truncated or dropped, or locked beside other DDL, \
              which cannot be undone",
             OUTSIDE,
         ),
@@ -156,7 +159,7 @@ fn refusal(kind: &str, table: &str) -> Error {
             "store the data in a bytea or text column, or use XA mode",
         ),
         "definition" => of_statement(
-            "it has created, changed or dropped a function or a trigger, which cannot be undone",
+            "it has created, changed or dropped a function, which cannot be undone",
             OUTSIDE,
         ),
         "uncounted" => of_statement(

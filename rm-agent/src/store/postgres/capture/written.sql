@@ -58,15 +58,16 @@ CREATE OR REPLACE FUNCTION accede_capture.rows_written(catalog regclass) RETURNS
 RETURN pg_stat_get_xact_tuples_inserted(catalog) + pg_stat_get_xact_tuples_updated(catalog)
   + pg_stat_get_xact_tuples_deleted(catalog);
 
--- How many catalog rows the session has written lately: of large objects, of functions and triggers,
+-- How many catalog rows the session has written lately: of large objects, of functions,
 -- and of tables. Such writes release their locks early, or take ones that do not tell them apart.
 CREATE OR REPLACE FUNCTION accede_capture.counters() RETURNS bigint[] LANGUAGE sql
 RETURN ARRAY[
   accede_capture.rows_written('pg_catalog.pg_largeobject_metadata')
     + accede_capture.rows_written('pg_catalog.pg_largeobject'),
-  accede_capture.rows_written('pg_catalog.pg_proc') + accede_capture.rows_written('pg_catalog.pg_trigger'),
+  accede_capture.rows_written('pg_catalog.pg_proc'),
   accede_capture.rows_written('pg_catalog.pg_class') + accede_capture.rows_written('pg_catalog.pg_attribute')
-    + accede_capture.rows_written('pg_catalog.pg_depend') + accede_capture.rows_written('pg_catalog.pg_constraint')];
+    + accede_capture.rows_written('pg_catalog.pg_depend') + accede_capture.rows_written('pg_catalog.pg_constraint')
+    + accede_capture.rows_written('pg_catalog.pg_trigger')];
 
 -- What the transaction may have written, as its own locks and the counters reveal it.
 CREATE OR REPLACE FUNCTION accede_capture.written()
@@ -75,7 +76,7 @@ DECLARE
   counters bigint[];
   earlier bigint[];
   has_altered boolean := false;
-  is_exclusive boolean;
+  is_for_ddl boolean;
 BEGIN
   -- Only a write to a foreign table needs no transaction id.
   IF pg_current_xact_id_if_assigned() IS NULL THEN
@@ -97,20 +98,20 @@ BEGIN
       RETURN NEXT;
     END IF;
   END IF;
-  FOR id, is_exclusive IN
-    SELECT l.relation, l.mode = 'AccessExclusiveLock' FROM pg_lock_status() l
+  FOR id, is_for_ddl IN
+    SELECT l.relation, l.mode <> 'RowExclusiveLock' FROM pg_lock_status() l
     WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation'
-      AND l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
+      AND (l.mode IN ('RowExclusiveLock', 'AccessExclusiveLock') OR has_altered AND l.mode LIKE 'Share%')
   LOOP
     -- Most locks are those of indexes.
-    CONTINUE WHEN NOT is_exclusive AND pg_index_has_property(id, 'clusterable') IS NOT NULL;
+    CONTINUE WHEN NOT is_for_ddl AND pg_index_has_property(id, 'clusterable') IS NOT NULL;
     -- Reading a large object takes this lock too.
     CONTINUE WHEN id = 'pg_catalog.pg_largeobject'::regclass AND earlier IS NOT NULL;
     kind := accede_capture.state(id);
-    CONTINUE WHEN kind = 'ignored' OR kind = 'rowless' AND NOT is_exclusive;
+    CONTINUE WHEN kind = 'ignored' OR kind = 'rowless' AND NOT is_for_ddl;
     kind := CASE
       WHEN kind = 'unknown' AND has_altered THEN 'dropped'
-      WHEN NOT is_exclusive THEN kind
+      WHEN NOT is_for_ddl THEN kind
       WHEN has_altered AND kind <> 'kept' THEN 'altered'
       ELSE 'locked' END;
     RETURN NEXT;

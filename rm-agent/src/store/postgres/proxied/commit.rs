@@ -2,16 +2,20 @@
 
 use std::time::{Duration, Instant};
 
+use accede_link::context::TransactionContext;
+
 use super::{Connection, HAS_WRITTEN, Local, Mode, Request, Rows, kinds, request, unless, within};
 use crate::{
     at::statement::Wait,
     clock,
+    context::Kind,
     error::{Error, sql_state},
     registrar::RowLocks,
     store::{
         dialect::Written,
         phase_two::finish::BranchKey,
         postgres::{
+            Branch,
             branch::insert_undo_record,
             capture::{
                 Capture, kept, notes,
@@ -73,6 +77,24 @@ impl Local<'_> {
         self.record(connection, &rows).await
     }
 
+    /// Makes the global transaction roll back, by way of a branch whose outcome is unknown.
+    pub async fn doom(&mut self, detail: String) {
+        let (pool, xid) = (&self.proxied.pool, self.xid);
+        let fresh = Branch::new(
+            Kind::Branch(TransactionContext::new(xid)),
+            pool,
+            self.branch.ending,
+        );
+        let fresh = fresh.expect("it has an XID");
+        match fresh
+            .register(pool, xid, RowLocks::default(), Vec::new())
+            .await
+        {
+            Ok((_, outcome)) => outcome.doomed(detail),
+            Err(error) => tracing::info!(%xid, %error, "could not make the transaction roll back"),
+        }
+    }
+
     fn collect(&self, has_changes: bool) -> Request {
         let sql = format!("SELECT kind, content, {AGE} FROM accede_capture.collect($1, $2, true)");
         (sql, vec![self.xid.to_string(), has_changes.to_string()])
@@ -83,7 +105,12 @@ impl Local<'_> {
         let (pool, xid) = (&self.proxied.pool, self.xid);
         let report = Report::read(pool, &kinds(rows)?, false).await?;
         let Written { locks, record } = self.describe(connection, &report).await?;
-        self.confirm_reported(&report, &locks.exclusive).await?;
+        self.doubt_reported(&report, &locks.exclusive).await?;
+        self.confirm().await?;
+        self.branch.own.keeps_snapshot = report.has_old_snapshot;
+        self.branch
+            .check_undone(pool, &locks, record.is_some())
+            .await?;
         let Some(record) = record else {
             // The rows are as before, but the client has seen them, so no one may undo them.
             let (branch, wait) = (&self.branch, Wait::Block);
@@ -98,10 +125,7 @@ impl Local<'_> {
         let schema = &within(self.branch.remaining(), self.proxied.facts())
             .await?
             .schema;
-        let since = self.branch.basis.since(pool.first_reads(), Some(xid));
-        let (Some(since), Some(keys)) = (since, self.branch.own.keys.take()) else {
-            return Err(unknown_format());
-        };
+        let keys = self.branch.own.row_keys.take().ok_or_else(unknown_format)?;
         // Dropping a registration withdraws it.
         let register = async { Ok(self.branch.register(pool, xid, locks, record).await?) };
         let (joined, outcome) = unless(&mut self.canceled, register).await?;
@@ -116,9 +140,10 @@ impl Local<'_> {
             joined.registered.branch.to_string(),
             format!("\\x{}", hex(&joined.record)),
             format!("{} ms", left.as_millis()),
-            keys.recorded,
+            keys,
         ];
-        values.extend(undone::arguments(&since, &keys.checked));
+        let check = self.branch.own.check.as_ref();
+        values.extend(check.map_or(["0", "{}", "{}"].map(String::from), undone::arguments));
         self.end(connection, &[(insert, values), request("COMMIT")], outcome)
             .await
     }

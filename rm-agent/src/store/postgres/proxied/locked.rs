@@ -20,7 +20,11 @@ use crate::{
 
 /// The definitions from before the last LOCK TABLE of each table, by its oid.
 #[derive(Debug, Default)]
-pub(super) struct Locked(Mutex<HashMap<u32, (TableId, Arc<TableInfo>)>>);
+pub(super) struct Locked {
+    known: Mutex<HashMap<u32, (TableId, Arc<TableInfo>)>>,
+    /// One read at a time, since each may wait for a lock whose holder needs the pool to commit.
+    reading: tokio::sync::Mutex<()>,
+}
 
 impl Proxied {
     /// Reads the definitions of the tables with these names, in any schema. If that fails, the commit
@@ -41,6 +45,7 @@ impl Proxied {
             names.join(", ")
         );
         let failed = || Error::database("reading the catalog");
+        let _turn = self.locked.reading.lock().await;
         let mut catalog = self.catalog().await?;
         let rows = sqlx::raw_sql(AssertSqlSafe(ask))
             .fetch_all(catalog.get())
@@ -48,7 +53,7 @@ impl Proxied {
         for row in rows.map_err(failed())? {
             let id = table_id(row.try_get(0).map_err(failed())?)?;
             let info = self.pool.planner().written_table(id, catalog.get()).await?;
-            self.locked.0.lock().insert(id.0, (id, info));
+            self.locked.known.lock().insert(id.0, (id, info));
         }
         self.release(catalog).await
     }
@@ -59,7 +64,7 @@ impl Proxied {
     }
 
     pub(super) fn use_definition(&self, id: TableId) -> Result<(), Error> {
-        let known = self.locked.0.lock().get(&id.0).cloned();
+        let known = self.locked.known.lock().get(&id.0).cloned();
         let what = match known.filter(|(known, _)| *known == id) {
             // Their row locks and undo take further queries on the table.
             Some((_, info)) if !info.table.computed.is_empty() || info.table.storage.len() > 1 => {

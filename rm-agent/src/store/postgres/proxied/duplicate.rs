@@ -1,0 +1,146 @@
+//! Finds the row that a failed statement has collided with, from the fields of its error.
+//!
+//! The client's transaction has failed, so the queries run on the pool, with nothing of the client's
+//! but quoted values.
+
+use sqlx::{AssertSqlSafe, FromRow, Row as _};
+
+use super::{
+    Local, Mode,
+    answers::{Keys, from_text, in_hex, is_unanswerable, looking_up},
+    within,
+};
+use crate::{
+    at::{
+        lock_key::{self, LockKeys},
+        postgres::rewrite::image_of,
+        table::quote_qualified,
+    },
+    error::{Error, sql_state},
+    store::postgres::{codes, settings::literal},
+};
+
+/// The fields of a unique violation.
+#[derive(Clone, Copy, Debug)]
+pub struct Duplicate<'a> {
+    /// The schema of the table.
+    pub schema: &'a str,
+    /// The name of the constraint, which is that of its index.
+    pub index: &'a str,
+    /// Has `(columns)=(values)` in any language. Empty if the client may not see them.
+    pub detail: &'a str,
+}
+
+/// A unique index of a captured table: the table, whether it is its primary key, its condition, and
+/// its columns or expressions.
+const INDEX: &str = "
+SELECT accede_capture.identify(i.indrelid), i.indisprimary, coalesce(pg_get_expr(i.indpred, i.indrelid), 'true'),
+       ARRAY(SELECT pg_get_indexdef(i.indexrelid, n, true) FROM generate_series(1, i.indnkeyatts) n)
+FROM pg_catalog.pg_index i WHERE i.indexrelid = to_regclass($1) AND accede_capture.has_triggers(i.indrelid)";
+
+/// The client itself may have locked the table against all other sessions.
+const IMPATIENTLY: &str = "SET LOCAL lock_timeout = 250";
+
+/// How many ways to split a list of values are tried.
+const READINGS: usize = 32;
+
+impl Local<'_> {
+    /// Notes the row in the way, for [`confirm`](Self::confirm).
+    ///
+    /// # Errors
+    /// If the database fails.
+    pub async fn doubt_duplicate(&mut self, duplicate: Duplicate<'_>) -> Result<(), Error> {
+        if self.proxied.mode == Mode::Xa || duplicate.index.is_empty() {
+            return Ok(());
+        }
+        match within(self.branch.remaining(), self.duplicate_keys(duplicate)).await {
+            Err(Error::Database { source, .. })
+                if is_unanswerable(&source)
+                    || sql_state(&source).as_deref() == Some(codes::LOCK_NOT_AVAILABLE) =>
+            {
+                tracing::debug!(error = %source, "cannot determine the row that a duplicate collides with");
+            }
+            keys => self.doubted.extend(keys?),
+        }
+        Ok(())
+    }
+
+    async fn duplicate_keys(&mut self, duplicate: Duplicate<'_>) -> Result<Keys, Error> {
+        let pool = self.proxied.pool.sqlx_pool();
+        let ask = |sql: String| {
+            sqlx::raw_sql(AssertSqlSafe(format!("{IMPATIENTLY}; {sql}"))).fetch_all(pool)
+        };
+        let index = literal(&quote_qualified(duplicate.schema, duplicate.index));
+        let index = ask(INDEX.replace("$1", &index)).await;
+        let Some(index) = index.map_err(looking_up)?.pop() else {
+            return Ok(Keys::new());
+        };
+        let (id, is_primary, condition, columns): (String, bool, String, Vec<String>) =
+            FromRow::from_row(&index).map_err(looking_up)?;
+        let values = values_in(duplicate.detail, &columns);
+        let (Some(info), Some(values)) = (self.lockable_table(&id).await?, values) else {
+            return Ok(Keys::new());
+        };
+        let (table, mut keys) = (&*info.table, Keys::new());
+        for same in conditions(&columns, values) {
+            let found = ask(in_hex(&format!(
+                "SELECT {} FROM {} accede_found WHERE ({condition}) AND {same}",
+                image_of(table, "accede_found", "accede_found.tableoid"),
+                quote_qualified(&table.schema, &table.name)
+            )));
+            let found = match found.await {
+                Err(error) if is_unanswerable(&error) => continue,
+                found => found.map_err(looking_up)?,
+            };
+            for row in found {
+                let image = from_text(table, row.try_get(0).map_err(looking_up)?)?;
+                let mut all = LockKeys::of_row(table, &image);
+                // Whoever merely updates the row holds its key, but leaves its unique values in place.
+                if !is_primary && all.len() > 1 {
+                    all.remove(&lock_key::primary_key(table, &image));
+                }
+                keys.extend(all);
+            }
+        }
+        // The row is the client's own, or was removed a moment ago, perhaps by an undo.
+        if keys.is_empty() {
+            keys.insert(lock_key::of_table(table));
+        }
+        Ok(keys)
+    }
+}
+
+/// The list of values in the detail of a unique violation.
+fn values_in<'a>(detail: &'a str, columns: &[String]) -> Option<&'a str> {
+    let named = format!("({})=(", columns.join(", "));
+    let (_, values) = detail.split_once(&named).or(detail.split_once(")=("))?;
+    Some(values.rsplit_once(')')?.0)
+}
+
+/// The conditions that a row has these values. With a comma in one of them, there are several.
+fn conditions(columns: &[String], values: &str) -> Vec<String> {
+    let equal = |column: &str, value: &str| match value {
+        "null" => format!("(({column}) IS NULL OR ({column})::text = 'null')"),
+        _ => format!("({column}) = {}", literal(value)),
+    };
+    let (first, others) = match columns {
+        [] => return Vec::new(),
+        [only] => return vec![equal(only, values)],
+        [first, others @ ..] => (first, others),
+    };
+    let mut all = Vec::new();
+    for (end, comma) in values.match_indices(", ").take(READINGS) {
+        let rest = &values[end + comma.len()..];
+        if all.len() >= READINGS || rest.matches(comma).count() + 1 < others.len() {
+            break;
+        }
+        let first = equal(first, &values[..end]);
+        all.extend(
+            conditions(others, rest)
+                .iter()
+                .map(|rest| format!("{first} AND {rest}")),
+        );
+    }
+    all.truncate(READINGS);
+    all
+}
