@@ -28,27 +28,27 @@ pub(super) fn of(table: &TableInfo) -> Arc<str> {
     parts.join(" ").into()
 }
 
-/// What has changed since the branch, if that would make its undo wrong.
-pub(super) fn change(catalog: &Catalog, undo: &UndoTable) -> Option<String> {
+/// The root page and the fingerprints that a branch has recorded.
+fn recorded(undo: &UndoTable) -> Option<(i64, Vec<&str>)> {
+    let mut parts = undo.columns.first()?.text_type.as_deref()?.split(' ');
+    Some((parts.next()?.parse().ok()?, parts.collect()))
+}
+
+/// Another table with the recorded root page and columns. The branch's table may have been renamed to it.
+pub(super) fn at_old_root<'c>(catalog: &'c Catalog, undo: &UndoTable) -> Option<&'c TableInfo> {
+    let (root, _) = recorded(undo)?;
+    let (now, old) = (catalog.by_name(&undo.name)?, catalog.by_root(root)?);
+    let has = |name: &Arc<str>| old.columns.iter().any(|column| column.name == *name);
+    let has_columns = undo.columns.iter().all(|column| has(&column.name));
+    (old.root == root && now.root != root && has_columns).then_some(&**old)
+}
+
+/// Which trigger has changed since the branch, if that would make its undo wrong.
+pub(super) fn changed_trigger(catalog: &Catalog, undo: &UndoTable) -> Option<String> {
     let now = catalog.by_name(&undo.name)?;
-    let mut recorded = undo.columns.first()?.text_type.as_deref()?.split(' ');
-    let root: i64 = recorded.next()?.parse().ok()?;
-    // VACUUM, or rebuilding the table, changes its root page too. Then the old page is free, or belongs
-    // to something else.
-    let has_columns = |table: &TableInfo| {
-        let has = |name: &Arc<str>| table.columns.iter().any(|column| column.name == *name);
-        undo.columns.iter().all(|column| has(&column.name))
-    };
-    if let Some(old) = catalog.by_root(root)
-        && old.root == root
-        && now.root != root
-        && has_columns(old)
-    {
-        return Some(format!("it seems to have been renamed to {}", old.name));
-    }
+    let (_, seen) = recorded(undo)?;
     // The undo suppresses AFTER triggers, because it reverts their writes itself. It knows nothing of
     // what a newer one maintains.
-    let seen: Vec<&str> = recorded.collect();
     let mut after = now.triggers.iter().filter(|trigger| !trigger.before);
     let new = after.find(|trigger| !seen.contains(&trigger.fingerprint.to_string().as_str()))?;
     Some(format!("its trigger {} was added or changed", new.name))

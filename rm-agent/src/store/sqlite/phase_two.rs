@@ -6,6 +6,7 @@
 
 mod apply;
 pub(super) mod references;
+mod renamed;
 mod report;
 mod rows;
 

@@ -16,7 +16,7 @@ use super::{
     apply::{apply_all, quiet},
     failure,
     references::References,
-    report,
+    renamed, report,
 };
 use crate::at::{
     codec::{UndoRecord, UndoRow, UndoTable},
@@ -65,8 +65,12 @@ pub(super) async fn undo(
     let mut steps = Vec::new();
     let mut mismatches = Vec::new();
     for undo in record.tables {
-        if !forced && let Some(what) = identity::change(&catalog, &undo) {
-            return Err(changed(&quote_qualified(SCHEMA, &undo.name), &what));
+        if !forced {
+            let renamed = renamed::find(connection, &catalog, &undo).await?;
+            let renamed = renamed.map(|name| format!("it seems to have been renamed to {name}"));
+            if let Some(what) = renamed.or_else(|| identity::changed_trigger(&catalog, &undo)) {
+                return Err(changed(&quote_qualified(SCHEMA, &undo.name), &what));
+            }
         }
         let now = catalog.by_name(&undo.name).map(|now| &**now);
         let mut table = CurrentTable::new(now, undo)?;
@@ -107,7 +111,7 @@ pub(super) async fn undo(
 }
 
 impl CurrentTable {
-    fn new(now: Option<&TableInfo>, mut undo: UndoTable) -> Result<Self, PhaseTwoError> {
+    pub(super) fn new(now: Option<&TableInfo>, mut undo: UndoTable) -> Result<Self, PhaseTwoError> {
         let name = quote_qualified(SCHEMA, &undo.name);
         let now = now.ok_or_else(|| changed(&name, "the table no longer exists"))?;
         if undo.columns.iter().any(|c| c.type_oid != value::TYPE) {

@@ -57,6 +57,34 @@ async fn a_table_that_was_rebuilt_is_undone() {
 }
 
 #[tokio::test]
+async fn a_similar_table_that_gets_the_root_page_is_no_rename() {
+    let rebuild = format!(
+        "{} INSERT INTO rebuilt SELECT * FROM account; DROP TABLE account;
+         ALTER TABLE rebuilt RENAME TO account; VACUUM",
+        TABLE.replace("account", "rebuilt")
+    );
+    let root = |name: &str| format!("SELECT rootpage FROM sqlite_schema WHERE name = '{name}'");
+    for migration in ["DROP TABLE scratch; VACUUM", &rebuild] {
+        for sql in WRITES {
+            let f = Fixture::new(&format!(
+                "CREATE TABLE scratch (id INT); {TABLE} {}
+                 INSERT INTO account VALUES (1, 100), (2, 200);
+                 INSERT INTO archive VALUES (1, 99), (3, 7); VACUUM",
+                TABLE.replace("account", "archive")
+            ))
+            .await;
+            let before = f.dumps(&["account", "archive"]).await;
+            let page = f.number(&root("account")).await;
+            f.branch(xid(1), &[sql]).await.expect(sql);
+            f.execute(migration).await;
+            assert_eq!(f.number(&root("archive")).await, page, "{migration}");
+            f.roll_back(xid(1), 1).await.expect(sql);
+            assert_eq!(f.dumps(&["account", "archive"]).await, before, "{sql}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_trigger_that_came_or_changed_later_is_not_skipped() {
     const COPY: &str = "CREATE TRIGGER widen AFTER UPDATE OF balance ON account
         BEGIN UPDATE account SET wide = NEW.balance WHERE id = NEW.id; END";
