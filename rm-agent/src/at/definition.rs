@@ -38,7 +38,8 @@ pub(crate) struct Storage {
 pub(crate) struct ColumnDefinition {
     /// `pg_attribute.attnum`, which a rename keeps.
     pub(crate) number: u32,
-    /// A hash of its type's name and modifier; 0 for a built-in type without a modifier.
+    /// A hash of its type's name and modifier; 0 for a built-in type without a modifier. If the type
+    /// contains a composite type, a hash of the attributes instead.
     pub(crate) type_hash: u32,
     /// The low bits of the transaction that last altered it.
     pub(crate) version: u32,

@@ -3,6 +3,7 @@
 mod functions;
 #[macro_use]
 mod queries;
+mod composites;
 mod constraints;
 mod described;
 mod not_valid;
@@ -22,7 +23,7 @@ use crate::{
 
 use super::triggers::Trigger;
 use constraints::{ValueKind, read_incoming, read_indexes, read_outgoing};
-pub(super) use described::{Described, DescribedColumn, describe, stamp_of};
+pub(super) use described::{Described, DescribedColumn, describe};
 pub(super) use functions::{HARMLESS_BUILT_INS, Writes, functions_behind, what_they_write};
 pub(super) use queries::key_join;
 use queries::{COLUMNS_SQL, TABLE_SQL};

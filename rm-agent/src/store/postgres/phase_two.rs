@@ -60,9 +60,17 @@ fn is_outage(code: &str) -> bool {
         || matches!(code, codes::READ_ONLY_SQL_TRANSACTION | codes::IO_ERROR)
 }
 
+/// The database's message alone. sqlx appends a line number of PostgreSQL's source code.
+fn message(error: &sqlx::Error) -> String {
+    match error.as_database_error() {
+        Some(database) => database.message().to_owned(),
+        None => error.to_string(),
+    }
+}
+
 /// What the database said, as phase two takes it.
 pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
-    let reason = error.to_string();
+    let reason = message(error);
     let Some(state) = sql_state(error) else {
         return PhaseTwoError::of_driver(error);
     };

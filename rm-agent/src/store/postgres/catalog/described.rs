@@ -1,12 +1,12 @@
 //! Reads what a migration can change about a table. A branch records a digest of it, and its undo
 //! reads it again.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use serde::Deserialize;
 use sqlx::PgConnection;
 
-use super::json;
+use super::{composites, json};
 use crate::{
     at::{
         definition::{ColumnDefinition, Definition, Storage},
@@ -18,6 +18,9 @@ use crate::{
 /// How many bits of a transaction id tell the versions of a column apart.
 const VERSION_BITS: u32 = 18;
 
+/// The bits of a type's hash that a dump and restore keeps.
+const PORTABLE_BITS: u32 = 24;
+
 static SQL: LazyLock<String> =
     LazyLock::new(|| include_str!("described.sql").replace("{stamp}", &stamp_of("c.oid")));
 
@@ -25,8 +28,11 @@ static SQL: LazyLock<String> =
 #[derive(Debug, Deserialize)]
 pub(in crate::store::postgres) struct Described {
     pub(in crate::store::postgres) oid: u32,
-    /// The value of [`stamp_of`].
+    /// The value of [`stamp_sql`](Self::stamp_sql).
     pub(in crate::store::postgres) stamp: i64,
+    /// The relations of the composite types in its columns.
+    #[serde(skip)]
+    composites: Vec<u32>,
     /// The oids of the tables named `undo_log`. The search path of a branch may hide its own.
     pub(in crate::store::postgres) undo_logs: Vec<u32>,
     /// The oid and the file number of each partition, or of the table itself.
@@ -49,6 +55,11 @@ pub(in crate::store::postgres) struct DescribedColumn {
     /// With its modifier.
     pub(in crate::store::postgres) type_name: String,
     type_hash: u32,
+    /// Its type may contain a composite type.
+    is_nested: bool,
+    /// It does, and `type_hash` describes the attributes.
+    #[serde(skip)]
+    has_composite: bool,
     /// The transaction that last altered it.
     pub(in crate::store::postgres) altered_by: u32,
     pub(in crate::store::postgres) generated: bool,
@@ -81,13 +92,27 @@ pub(in crate::store::postgres) async fn describe(
     name: &str,
 ) -> Result<Option<Described>, sqlx::Error> {
     let query = sqlx::query(SQL.as_str()).bind(quote_qualified(schema, name));
-    let row = query.fetch_optional(connection).await?;
-    row.map(|row| json(&row, 0)).transpose()
+    let Some(row) = query.fetch_optional(&mut *connection).await? else {
+        return Ok(None);
+    };
+    let mut table: Described = json(&row, 0)?;
+    let nested = table.columns.iter().filter(|column| column.is_nested);
+    let types: BTreeSet<i64> = nested.map(|column| column.type_oid.into()).collect();
+    let found = composites::read(connection, types.into_iter().collect()).await?;
+    for column in &mut table.columns {
+        if let Some(layout) = found.layouts.iter().find(|l| l.type_oid == column.type_oid) {
+            column.type_hash = layout.hash | (layout.numbered << PORTABLE_BITS);
+            column.has_composite = true;
+        }
+    }
+    table.stamp += found.stamp;
+    table.composites = found.relations;
+    Ok(Some(table))
 }
 
 /// An expression whose value changes with the table `oid`, its columns, triggers, foreign keys and
 /// partitions.
-pub(in crate::store::postgres) fn stamp_of(oid: &str) -> String {
+fn stamp_of(oid: &str) -> String {
     format!(
         "(SELECT sum(written_by::text::int8)::int8 FROM (
             SELECT xmin FROM pg_catalog.pg_class WHERE oid = {oid}
@@ -99,6 +124,17 @@ pub(in crate::store::postgres) fn stamp_of(oid: &str) -> String {
 }
 
 impl Described {
+    /// An expression whose value changes with the table and with the composite types in its columns.
+    pub(in crate::store::postgres) fn stamp_sql(&self) -> String {
+        let own = stamp_of(&format!("'{}'", self.oid));
+        if self.composites.is_empty() {
+            return own;
+        }
+        let relations: Vec<String> = self.composites.iter().map(u32::to_string).collect();
+        let relations = format!("'{{{}}}'::oid[]", relations.join(","));
+        format!("{own} + {}", composites::stamp_of(&relations))
+    }
+
     pub(in crate::store::postgres) fn column(&self, name: &str) -> Option<&DescribedColumn> {
         self.columns.iter().find(|column| column.name == name)
     }
@@ -131,6 +167,21 @@ impl Described {
 }
 
 impl DescribedColumn {
+    /// Whether the type has the name and modifier that a branch saw, or a composite the same attributes.
+    pub(in crate::store::postgres) fn has_type_like(&self, seen: ColumnDefinition) -> bool {
+        (self.type_hash ^ seen.type_hash).trailing_zeros() >= PORTABLE_BITS
+    }
+
+    /// Whether a composite type in it was altered. `is_copy`: attribute numbers do not count.
+    pub(in crate::store::postgres) fn has_other_attributes(
+        &self,
+        seen: ColumnDefinition,
+        is_copy: bool,
+    ) -> bool {
+        let is_renumbered = !is_copy && self.type_hash != seen.type_hash;
+        self.has_composite && (is_renumbered || !self.has_type_like(seen))
+    }
+
     pub(in crate::store::postgres) fn definition(&self) -> ColumnDefinition {
         ColumnDefinition {
             number: self.number,

@@ -16,6 +16,9 @@ SELECT json_build_object(
       'type_hash', CASE WHEN a.atttypid < 16384 AND a.atttypmod < 0 THEN 0 ELSE (
         SELECT hashtext(concat_ws(' ', y.typname, y.typtype, a.atttypmod)) & 16777215
         FROM pg_catalog.pg_type y WHERE y.oid = a.atttypid) END,
+      'is_nested', CASE WHEN a.atttypid < 16384 THEN false ELSE (
+        SELECT y.typtype IN ('c', 'r', 'm') OR greatest(y.typelem, y.typbasetype) >= 16384
+        FROM pg_catalog.pg_type y WHERE y.oid = a.atttypid) END,
       'altered_by', a.xmin::text::int8, 'generated', a.attgenerated <> '',
       -- A partitioned table has it only in its partitions.
       'missing', CASE WHEN c.relkind <> 'p' THEN array_to_string(a.attmissingval, '') ELSE (

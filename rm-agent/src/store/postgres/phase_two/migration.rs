@@ -5,6 +5,7 @@
 //! |---|---|
 //! | the name went to another table | is stuck; `apply` uses that table |
 //! | a column that it needs was dropped, renamed, replaced or given another type | is stuck |
+//! | a composite type in such a column was altered | is stuck |
 //! | such a column was rewritten with the same type, as `USING` does | is stuck; `apply` writes the old values |
 //! | a column was added | is stuck if that holds values, which may derive from the branch's; `apply` leaves them |
 //! | a partition was removed | is stuck if a row is not in the table; `apply` goes on |
@@ -18,7 +19,7 @@ use sqlx::PgConnection;
 
 use super::{
     super::{
-        catalog::{Described, DescribedColumn, stamp_of},
+        catalog::{Described, DescribedColumn},
         settings::literal,
         values::Bound,
     },
@@ -58,9 +59,10 @@ pub(super) struct Migrated {
     /// The columns that came later, and what existing rows got from `ADD COLUMN … DEFAULT`.
     pub(super) later: Vec<(String, Option<String>)>,
     lost_partitions: bool,
-    /// The table's oid and [stamp](stamp_of) when this was found out.
+    /// The table's oid and [stamp](Described::stamp_sql) when this was found out.
     oid: u32,
     stamp: i64,
+    stamp_sql: String,
 }
 
 /// A table as the branch saw it and as it is now.
@@ -114,6 +116,7 @@ pub(super) fn adapt(
         lost_partitions: same.is_some_and(has_lost),
         oid: now.oid,
         stamp: now.stamp,
+        stamp_sql: now.stamp_sql(),
     })
 }
 
@@ -135,7 +138,12 @@ impl Comparison<'_> {
 
     fn has_same_type_name(&self, column: &DescribedColumn) -> bool {
         let seen = self.seen(self.then, &column.name);
-        seen.is_some_and(|seen| seen.type_hash == column.definition().type_hash)
+        seen.is_some_and(|seen| column.has_type_like(seen))
+    }
+
+    fn has_other_attributes(&self, column: &DescribedColumn) -> bool {
+        let seen = self.seen(self.then, &column.name);
+        seen.is_some_and(|seen| column.has_other_attributes(seen, self.same.is_none()))
     }
 
     /// Whether the column was altered and the rows were rewritten, which may have converted them.
@@ -168,6 +176,7 @@ impl Comparison<'_> {
         outdated::leave_out(undo, has_new, |known| match self.column(&known.name) {
             None => Now::Gone,
             Some(column) if known.type_oid != column.type_oid => Now::OtherType,
+            Some(column) if self.has_other_attributes(column) => Now::OtherType,
             Some(column) if self.is_rewritten(column) && !self.has_same_type_name(column) => {
                 Now::OtherType
             }
@@ -294,7 +303,7 @@ impl CurrentTable {
             "(SELECT CASE WHEN to_regclass({})::oid = '{oid}' AND {} = {}::int8 THEN '0' \
              ELSE '{ALTERED_MEANWHILE}' END::integer)",
             literal(&self.name),
-            stamp_of(&format!("'{oid}'")),
+            self.migrated.stamp_sql,
             bound.add_text(Some(&stamp.to_string())),
         )
     }

@@ -206,7 +206,7 @@ impl InDatabase {
             }),
             // Another session ends it at this moment.
             Some(codes::OBJECT_NOT_IN_PREREQUISITE_STATE) => Err(PhaseTwoError::Failed {
-                reason: format!("{error}; the agent will retry"),
+                reason: format!("{}; the agent will retry", super::message(&error)),
             }),
             _ => Err(error.into()),
         }

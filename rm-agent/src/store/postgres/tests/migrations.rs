@@ -179,6 +179,33 @@ const PARTITION_STORIES: &[Story] = &[
     ),
 ];
 
+/// `home` is a composite type, and `past` has one behind an array, a domain and another composite.
+const COMPOSITE: &str = "
+CREATE TYPE addr AS (street text, city text); CREATE TYPE spot AS (x int, y int);
+CREATE DOMAIN place AS spot; CREATE TYPE stay AS (places place[]);
+CREATE TABLE account (id int PRIMARY KEY, balance int, home addr, past stay[]);
+INSERT INTO account VALUES
+  (1, 100, ('Main St', 'Oslo'), ARRAY[ROW(ARRAY[(1, 2)::place])::stay]), (2, 200, NULL, NULL);";
+
+const SHIFT: &str = "ALTER TYPE addr DROP ATTRIBUTE street, ADD ATTRIBUTE zip text";
+const MOVE: &str = "UPDATE account SET home = NULL, past = NULL WHERE id = 1";
+
+const COMPOSITE_STORIES: &[Story] = &[
+    (&[DELETE, MOVE], SHIFT, stuck_on("column home")),
+    (&[TAKE], SHIFT, EXACT),
+    (
+        &[DELETE],
+        "ALTER TYPE addr DROP ATTRIBUTE city, ADD ATTRIBUTE city text",
+        stuck_on("column home"),
+    ),
+    (
+        &[DELETE, MOVE],
+        "ALTER TYPE spot DROP ATTRIBUTE x, ADD ATTRIBUTE z int",
+        stuck_on("column past"),
+    ),
+    (&[DELETE, MOVE], "CLUSTER account USING account_pkey", EXACT),
+];
+
 /// All rows of the tables in a schema.
 async fn contents(f: &Fixture, schema: &str) -> Vec<Vec<String>> {
     let tables =
@@ -250,6 +277,22 @@ async fn changes_of_partitions_end_exact_or_stuck() {
 }
 
 #[tokio::test]
+async fn changes_of_composite_types_end_exact_or_stuck() {
+    tell(COMPOSITE, COMPOSITE_STORIES).await;
+}
+
+#[tokio::test]
+async fn a_reason_ends_with_the_databases_message() {
+    let f = Fixture::new(ACCOUNT).await;
+    f.branch(xid(1), &[TAKE]).await.expect("commits");
+    f.execute("ALTER TABLE account ADD CONSTRAINT odd CHECK (balance <> 100)")
+        .await;
+    let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
+    assert!(reason.contains("odd"), "{reason}");
+    assert!(!reason.contains(" at line "), "{reason}");
+}
+
+#[tokio::test]
 async fn apply_goes_on_where_the_reason_offers_it() {
     let convert = "ALTER TABLE account ALTER debt TYPE int USING debt + 0";
     for migration in [REFILL, BACKFILL, MIRROR, convert] {
@@ -311,7 +354,9 @@ async fn a_migration_that_is_under_way_is_noticed() {
 async fn open_transactions_are_undone_after_a_dump_and_restore() {
     let f = Fixture::new(&format!(
         "{ACCOUNT}{TRIGGER} CREATE TYPE mood AS ENUM ('sad', 'ok');
-         ALTER TABLE account DROP note, ADD mood mood DEFAULT 'sad'"
+         CREATE TYPE addr AS (gone int, city text); ALTER TYPE addr DROP ATTRIBUTE gone;
+         ALTER TABLE account DROP note, ADD mood mood DEFAULT 'sad', ADD home addr;
+         UPDATE account SET home = ROW('Oslo')"
     ))
     .await;
     let before = f.dump("account").await;
