@@ -7,7 +7,7 @@ use sqlx::{MySql, MySqlConnection, Row as _, mysql::MySqlConnectOptions};
 use super::{
     plan::Planner,
     pool,
-    session::{self, NEUTRAL},
+    session::{self, AUTOCOMMIT, NEUTRAL},
 };
 use crate::{
     error::Error,
@@ -70,6 +70,14 @@ pub(super) fn connect(
         ));
     };
     tls::prepare_mariadb(&options);
+    settings.set_up_sessions(|connection| {
+        Box::pin(async move {
+            sqlx::raw_sql(AUTOCOMMIT)
+                .execute(connection)
+                .await
+                .map(drop)
+        })
+    });
     let phase_two = settings
         .finishing()
         .after_connect(|connection, _| Box::pin(set_up_phase_two(connection)))

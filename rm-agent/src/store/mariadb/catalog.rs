@@ -1,6 +1,7 @@
 //! Reads the table metadata that AT needs from MariaDB's catalog.
 
 pub(super) mod columns;
+mod query;
 pub(super) mod references;
 pub(super) mod views;
 
@@ -9,18 +10,15 @@ use std::{
     sync::Arc,
 };
 
-use sqlx::{
-    MySql, MySqlConnection, Row as _,
-    mysql::{MySqlArguments, MySqlRow},
-    query::Query,
-};
+use sqlx::{MySqlConnection, Row as _, mysql::MySqlRow};
 
+pub(super) use self::query::query;
 use self::{columns::Generated, references::References};
 use super::{server::Server, triggers::Trigger};
 use crate::{
     at::{
         mysql::{
-            NO_LIMIT, quote,
+            quote,
             types::{Class, weight},
         },
         statement::TableName,
@@ -60,11 +58,6 @@ pub(super) struct TableInfo {
 pub(super) struct UniqueKey {
     /// Columns, and how many characters of them; `None`: all.
     pub(super) parts: Vec<(usize, Option<u64>)>,
-}
-
-/// A query of the catalog that returns all its rows, whatever the session's `sql_select_limit`.
-pub(super) fn query(sql: &str) -> Query<'static, MySql, MySqlArguments> {
-    sqlx::query(sqlx::AssertSqlSafe(format!("{sql} {NO_LIMIT}")))
 }
 
 /// A string of the catalog, which shows some of them as blobs.
@@ -107,8 +100,8 @@ pub(super) async fn find_table(
          FROM information_schema.TABLES
          WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?",
     )
-    .bind(&name.schema)
-    .bind(&name.name)
+    .bind(name.schema.as_deref())
+    .bind(&*name.name)
     .fetch_optional(&mut *connection)
     .await?;
     let Some(found) = found else { return Ok(None) };
@@ -163,8 +156,8 @@ pub(super) async fn read_table(
         "SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
          WHERE EVENT_OBJECT_SCHEMA = ? AND EVENT_OBJECT_TABLE = ?",
     )
-    .bind(&schema)
-    .bind(&table_name)
+    .bind(&*schema)
+    .bind(&*table_name)
     .fetch_all(connection)
     .await?;
     for row in &triggers {

@@ -7,7 +7,7 @@ use super::{
     error_number,
     failure::connection_is_lost,
     resync::resync,
-    session::{COMMIT_READING, ROLLBACK, Session, XA_SETTINGS},
+    session::{COMMIT_PLAIN, COMMIT_READING, ROLLBACK, Session, XA_SETTINGS},
     xa::XaName,
 };
 use crate::store::pool::connection::{self, Lendable};
@@ -38,7 +38,7 @@ impl SessionState {
         if std::mem::take(&mut self.only_reads) {
             COMMIT_READING
         } else {
-            "COMMIT"
+            COMMIT_PLAIN
         }
     }
 }

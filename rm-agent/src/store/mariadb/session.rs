@@ -23,6 +23,10 @@ const UNFIT_MODES: &[&str] = &[
 pub(super) const NEUTRAL: &str = "sql_select_limit = 18446744073709551615, sql_big_selects = 1, \
      sql_safe_updates = 0, sql_auto_is_null = 0, autocommit = 1, completion_type = 'NO_CHAIN'";
 
+/// Overrides, in the application's sessions, the global variables that would leave a write outside of a
+/// transaction uncommitted.
+pub(super) const AUTOCOMMIT: &str = "SET SESSION autocommit = 1, completion_type = 'NO_CHAIN'";
+
 /// What the database said when the branch began.
 #[derive(Clone, Debug)]
 pub(in crate::store) struct Session {
@@ -65,10 +69,10 @@ macro_rules! only_reads {
     };
 }
 
-/// Ends a transaction; what it set for itself goes back to the default.
+/// Ends a transaction and resets what it set for itself.
 pub(super) const ROLLBACK: &str = concat!(
     "ROLLBACK AND NO CHAIN NO RELEASE; \
-     SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = DEFAULT, ",
+     SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = 1, ",
     only_reads!(),
     " = DEFAULT"
 );
@@ -78,9 +82,15 @@ pub(super) const ROLLBACK: &str = concat!(
 pub(super) const BEGIN_READING: &str =
     concat!("SET SESSION ", only_reads!(), " = 1; START TRANSACTION");
 
-/// Ends such a one.
-pub(super) const COMMIT_READING: &str =
-    concat!("COMMIT; SET SESSION ", only_reads!(), " = DEFAULT");
+/// Commits a transaction that is not a branch, whatever the session's `completion_type`.
+pub(super) const COMMIT_PLAIN: &str = "COMMIT AND NO CHAIN NO RELEASE";
+
+/// The same after [`BEGIN_READING`].
+pub(super) const COMMIT_READING: &str = concat!(
+    "COMMIT AND NO CHAIN NO RELEASE; SET SESSION ",
+    only_reads!(),
+    " = DEFAULT"
+);
 
 /// Commits what began as a branch: to switch autocommit on does that.
 ///

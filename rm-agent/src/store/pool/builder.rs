@@ -269,6 +269,18 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
 }
 
 impl<DB: Dialect> Settings<DB> {
+    /// Runs `set_up` on each new connection of the application, unless it has passed its own options:
+    /// sqlx keeps a single hook, and theirs must not be replaced.
+    pub(in crate::store) fn set_up_sessions(
+        &mut self,
+        set_up: fn(&mut DB::Connection) -> BoxFuture<'_, Result<(), sqlx::Error>>,
+    ) {
+        if !self.own_pool {
+            let pool = self.pool.clone();
+            self.pool = pool.after_connect(move |connection, _| set_up(connection));
+        }
+    }
+
     /// The application's connections.
     pub(in crate::store) fn application(&self, options: Options<DB>) -> Arc<ConnectionCache<DB>> {
         let pool = self.pool.clone().connect_lazy_with(options);

@@ -63,30 +63,36 @@ impl References {
                AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')
              ORDER BY ORDINAL_POSITION",
         );
-        let rows = rows.bind(schema).fetch_all(&mut *connection).await?;
+        let passes = rows.bind(schema).fetch_passes(connection).await?;
         let mut found = Self {
             schema: schema.to_owned(),
             keys: BTreeMap::new(),
             ignores_case: false,
         };
         let mut rules: BTreeMap<String, BTreeMap<KeyName, Rule>> = BTreeMap::new();
-        for row in &rows {
-            found.ignores_case = row.try_get::<i64, _>(7)? != 0;
-            if !found.is_same(&required(row, 5)?, schema) {
-                continue;
+        for rows in &passes {
+            let mut keys: BTreeMap<KeyName, Reference> = BTreeMap::new();
+            for row in rows {
+                found.ignores_case = row.try_get::<i64, _>(7)? != 0;
+                if !found.is_same(&required(row, 5)?, schema) {
+                    continue;
+                }
+                let name: KeyName = (required(row, 0)?, required(row, 1)?, required(row, 2)?);
+                let rules = match rules.entry(name.0.clone()) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => {
+                        new.insert(read_rules(connection, &name.0, schema).await?)
+                    }
+                };
+                let new = Reference {
+                    parent: required(row, 6)?,
+                    columns: Vec::new(),
+                    rule: rules.get(&name).cloned(),
+                };
+                let columns = (required(row, 3)?.into(), required(row, 4)?.into());
+                keys.entry(name).or_insert(new).columns.push(columns);
             }
-            let name: KeyName = (required(row, 0)?, required(row, 1)?, required(row, 2)?);
-            let rules = match rules.entry(name.0.clone()) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => new.insert(read_rules(connection, &name.0, schema).await?),
-            };
-            let new = Reference {
-                parent: required(row, 6)?,
-                columns: Vec::new(),
-                rule: rules.get(&name).cloned(),
-            };
-            let columns = (required(row, 3)?.into(), required(row, 4)?.into());
-            found.keys.entry(name).or_insert(new).columns.push(columns);
+            found.keys.append(&mut keys);
         }
         Ok(found)
     }

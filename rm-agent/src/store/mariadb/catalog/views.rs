@@ -31,8 +31,8 @@ pub(in crate::store::mariadb) async fn relation(
         "SELECT TABLE_TYPE, TABLE_SCHEMA, DATABASE() FROM information_schema.TABLES
          WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?",
     )
-    .bind(&name.schema)
-    .bind(&name.name)
+    .bind(name.schema.as_deref())
+    .bind(&*name.name)
     .fetch_optional(&mut *connection)
     .await?;
     let Some(found) = found else {
@@ -46,8 +46,8 @@ pub(in crate::store::mariadb) async fn relation(
         "SELECT VIEW_DEFINITION FROM information_schema.VIEWS
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?",
     )
-    .bind(&schema)
-    .bind(&name.name)
+    .bind(&*schema)
+    .bind(&*name.name)
     .fetch_optional(connection)
     .await?;
     let definition = definition.map(|row| required(&row, 0)).transpose()?;

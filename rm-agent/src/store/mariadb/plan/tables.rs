@@ -43,7 +43,13 @@ impl Planner {
         schema: &str,
         since: Instant,
     ) -> Result<(Arc<References>, Instant), sqlx::Error> {
-        if let Some(known) = self.references.get(schema).filter(|known| known.1 >= since) {
+        // Without a pool, this is a check that plans every table once: they all share a scan.
+        let is_recent = |read: Instant| read >= since || self.background.is_none();
+        if let Some(known) = self
+            .references
+            .get(schema)
+            .filter(|known| is_recent(known.1))
+        {
             return Ok(known);
         }
         let read = clock::now();

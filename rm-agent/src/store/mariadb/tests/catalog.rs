@@ -1,7 +1,18 @@
 //! Tests how foreign keys are read from the catalog, and how cached metadata is renewed.
 
+use std::time::Duration;
+
+use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection};
+
 use super::{Fixture, is_held, server, xid};
-use crate::{Error, clock, limits::METADATA_RECHECK, store::tests::own};
+use crate::{
+    Error, clock,
+    limits::METADATA_RECHECK,
+    store::{
+        phase_two::finish::PhaseTwoError,
+        tests::{own, run, stuck},
+    },
+};
 
 /// Schema scripts create tables in any order, and then the server keeps the key's own spelling.
 const COUNTRIES: &str = "
@@ -80,10 +91,10 @@ async fn metadata_is_renewed_outside_of_branches_and_in_time() {
          CREATE TABLE child (id INT PRIMARY KEY, p INT,
            FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE)";
     let f = Fixture::at(url, tables, |builder| builder.max_connections(1)).await;
-    // How many prepared statements a branch runs on its connection.
+    // How many catalog queries the application's connection has run before this branch.
     let statements = async || {
         let mut tx = f.pool.begin_plain().await?;
-        let status = sqlx::raw_sql("SHOW SESSION STATUS LIKE 'Com_stmt_execute'");
+        let status = sqlx::raw_sql("SHOW SESSION STATUS LIKE 'Com_show_warnings'");
         let count: String = sqlx::Row::try_get(&status.fetch_one(&mut tx).await?, 1)?;
         tx.commit().await?;
         let mut tx = f.pool.begin_in(xid(1)).await?;
@@ -93,15 +104,22 @@ async fn metadata_is_renewed_outside_of_branches_and_in_time() {
     };
     statements().await.expect("reads the catalog");
     let mut total = statements().await.expect("accepted");
-    let mut counts = std::collections::BTreeSet::new();
+    assert!(total > 0);
     let mut pace = tokio::time::interval(METADATA_RECHECK / 100);
-    let began = clock::now();
-    while clock::now() - began < 2 * METADATA_RECHECK {
-        pace.tick().await;
-        let before = std::mem::replace(&mut total, statements().await.expect("accepted"));
-        counts.insert(total - before);
-    }
-    assert_eq!(counts.len(), 1, "{counts:?}");
+    // Only renewals let branches go on for this long without the catalog. After one that was late, as
+    // on a loaded machine, the wait starts again.
+    let renewed = async {
+        let mut last_read = clock::now();
+        while clock::now() - last_read < METADATA_RECHECK + METADATA_RECHECK / 5 {
+            pace.tick().await;
+            let before = std::mem::replace(&mut total, statements().await.expect("accepted"));
+            if total != before {
+                last_read = clock::now();
+            }
+        }
+    };
+    let renewed = tokio::time::timeout(Duration::from_secs(120), renewed).await;
+    renewed.expect("branches keep reading the catalog");
 
     f.execute(
         "CREATE TABLE heap (p INT, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE)",
@@ -116,4 +134,72 @@ async fn metadata_is_renewed_outside_of_branches_and_in_time() {
             Err(error) => return assert!(error.to_string().contains("heap"), "{error}"),
         }
     }
+}
+
+const FAMILY: &str = "
+CREATE TABLE parent (id INT PRIMARY KEY); INSERT INTO parent VALUES (1);
+CREATE TABLE child (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES parent (id) ON DELETE CASCADE);
+INSERT INTO child VALUES (1, 1); CREATE TABLE other (id INT PRIMARY KEY); CREATE TABLE zz (id INT);";
+
+/// Runs `work` while DDL holds an exclusive metadata lock on `table`. RENAME locks its tables in the
+/// order of their names, and waits here for the last one.
+async fn while_locked(f: &Fixture, table: &str, work: impl Future<Output = ()>) {
+    let mut reader = MySqlConnection::connect(&f.url).await.expect("connects");
+    let mut migration = MySqlConnection::connect(&f.url).await.expect("connects");
+    let hold = sqlx::raw_sql("BEGIN; SELECT * FROM zz").execute(&mut reader);
+    hold.await.expect("reads");
+    let rename = format!("RENAME TABLE {table} TO zzz, zzz TO {table}, zz TO zzz, zzz TO zz");
+    let rename = sqlx::raw_sql(AssertSqlSafe(rename)).execute(&mut migration);
+    let meanwhile = async {
+        let waiting = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
+                       WHERE STATE = 'Waiting for table metadata lock' AND INFO LIKE 'RENAME%'";
+        while f.number(waiting).await == 0 {
+            tokio::task::yield_now().await;
+        }
+        work.await;
+        reader.close().await.expect("closes");
+    };
+    tokio::join!(rename, meanwhile).0.expect("renamed");
+}
+
+/// On its own server, because the lock would stop the scans of other tests. MySQL skips no tables.
+#[tokio::test]
+async fn a_table_that_is_locked_by_ddl_is_not_overlooked() {
+    if server::is_mysql() {
+        return;
+    }
+    let own = server::start();
+    let url = server::database_on(&own.base_url).await;
+    let f = Fixture::at(url, FAMILY, |builder| builder).await;
+    f.execute("SET GLOBAL max_error_count = 0").await;
+    let before = f.dump("child").await;
+    let delete = "DELETE FROM parent";
+    for table in ["child", "parent"] {
+        let cold = Fixture::connect(f.url.clone(), |builder| builder).await;
+        let branch = async {
+            let mut tx = cold.pool.begin_in(xid(1)).await.expect("begin");
+            run(&mut tx, "SELECT * FROM other").await.expect("reads");
+            let error = run(&mut tx, delete).await.expect_err("cannot be planned");
+            assert!(crate::error::is_retryable(&error), "{error}");
+            assert!(error.to_string().contains(table), "{error}");
+        };
+        while_locked(&f, table, Box::pin(branch)).await;
+    }
+    f.branch(xid(2), &[delete]).await.expect("commit");
+    f.roll_back(xid(2), 1).await.expect("undone");
+    assert_eq!(f.dump("child").await, before);
+    f.registrar.release();
+
+    let insert = ["INSERT INTO parent VALUES (2)"];
+    f.branch(xid(3), &insert).await.expect("commit");
+    f.execute("INSERT INTO child VALUES (2, 2)").await;
+    let undo = async {
+        let undone = f.roll_back(xid(3), 1).await;
+        let is_retried =
+            matches!(&undone, Err(PhaseTwoError::Failed { reason }) if reason.contains("child"));
+        assert!(is_retried, "{undone:?}");
+    };
+    while_locked(&f, "child", Box::pin(undo)).await;
+    stuck(f.roll_back(xid(3), 1).await);
+    assert_eq!(f.number("SELECT COUNT(*) FROM child").await, 2);
 }

@@ -167,3 +167,43 @@ async fn global_variables_change_nothing_that_the_agent_does() {
         f.execute("UPDATE parent SET v = 0 WHERE id = 1").await;
     }
 }
+
+#[tokio::test]
+async fn a_lone_write_commits_whatever_the_global_variables_say() {
+    let own = server::start();
+    let url = server::database_on(&own.base_url).await;
+    let f = Fixture::at(url, "CREATE TABLE t (id INT PRIMARY KEY)", |builder| {
+        builder
+    })
+    .await;
+    let f = with_session(&f, "autocommit = 1, completion_type = 0".to_owned()).await;
+    let mut written: i64 = 0;
+    for global in ["completion_type = 1", "autocommit = 0"] {
+        f.execute(&format!("SET GLOBAL {global}")).await;
+        let usual = Fixture::connect(f.url.clone(), |builder| builder.max_connections(1)).await;
+        let options = MySqlPoolOptions::new().max_connections(1);
+        let options = options.after_connect(|connection, _| {
+            let set = sqlx::raw_sql("SET SESSION autocommit = 1");
+            Box::pin(async move { set.execute(connection).await.map(drop) })
+        });
+        let custom = Fixture::connect(f.url.clone(), |builder| builder.pool_options(options)).await;
+        for pool in [&usual.pool, &custom.pool] {
+            for earlier in ["nothing", "commit", "rollback"] {
+                if earlier != "nothing" {
+                    let mut tx = pool.begin_plain().await.expect("begin");
+                    run(&mut tx, "SELECT * FROM t").await.expect("reads");
+                    let ended = match earlier {
+                        "commit" => tx.commit().await,
+                        _ => tx.rollback().await,
+                    };
+                    ended.expect(earlier);
+                }
+                written += 1;
+                let insert = sqlx::query("INSERT INTO t VALUES (?)").bind(written);
+                insert.execute(pool).await.expect("acknowledged");
+                let found = f.number("SELECT COUNT(*) FROM t").await;
+                assert_eq!(found, written, "{global}, after {earlier}");
+            }
+        }
+    }
+}
