@@ -185,7 +185,8 @@ async fn a_member_needs_a_certificate_of_the_authority_for_its_name() -> Result<
         "CA=other/ca.pem cluster status --coordinator {}",
         world.url(follower)
     );
-    world.until_says(&its_view, "1 of 3 voters").await
+    // It may have been killed before it learned that it is a voter, so its count of them varies.
+    world.until_says(&its_view, "There is no quorum").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
