@@ -65,6 +65,7 @@ func (c *Client) Close() {
 // reply has the fields of all responses that this package reads.
 type reply struct {
 	XID      uint64 `json:"xid,string"`
+	Status   string
 	Decision string
 	Reason   struct{ Code, Detail string }
 	Refusal  string
@@ -72,7 +73,10 @@ type reply struct {
 }
 
 // refusedError is a response that a retry would not change.
-type refusedError struct{ error }
+type refusedError struct {
+	error
+	refusal string
+}
 
 var transientRefusals = []string{"OVERLOADED", "LIMIT_REACHED", "NOT_LEADER", "SHUTTING_DOWN", "UNKNOWN_OUTCOME"}
 
@@ -96,11 +100,11 @@ func (c *Client) call(ctx context.Context, method string, request any, patience 
 		if ctx.Err() != nil {
 			return reply{}, ctx.Err()
 		}
+		if errors.As(err, &refusedError{}) {
+			return reply{}, fmt.Errorf("the coordinator at %s: %w", c.addresses[at], err)
+		}
 		// Not wrapped: the timeout of one attempt must not pass for the caller's own deadline.
 		failure := fmt.Errorf("the coordinator at %s: %v", c.addresses[at], err)
-		if errors.As(err, &refusedError{}) {
-			return reply{}, failure
-		}
 		next := (at + 1) % count
 		c.current.CompareAndSwap(int32(at), int32(next))
 		at = next
@@ -111,11 +115,18 @@ func (c *Client) call(ctx context.Context, method string, request any, patience 
 		if time.Until(end) <= wait+firstPause {
 			return reply{}, failure
 		}
-		select {
-		case <-ctx.Done():
-			return reply{}, ctx.Err()
-		case <-time.After(wait):
+		if err := sleep(ctx, wait); err != nil {
+			return reply{}, err
 		}
+	}
+}
+
+func sleep(ctx context.Context, duration time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(duration):
+		return nil
 	}
 }
 
@@ -154,7 +165,7 @@ func readReply(method string, status int, content []byte) (reply, error) {
 		if unreadable || answer.XID == 0 {
 			return reply{}, errors.New("the response names no transaction; check the address")
 		}
-		if method != "Begin" && answer.Decision != decisionCommit && answer.Decision != decisionRollBack {
+		if (method == "Commit" || method == "RollBack") && answer.outcome() == Active {
 			return reply{}, errors.New("the transaction is not decided yet")
 		}
 		return answer, nil
@@ -166,7 +177,7 @@ func readReply(method string, status int, content []byte) (reply, error) {
 	transient := slices.Contains(transientRefusals, answer.Refusal) ||
 		(answer.Refusal == "" && (status >= 500 || status == http.StatusTooManyRequests))
 	if !transient {
-		err = refusedError{err}
+		err = refusedError{err, answer.Refusal}
 	}
 	return reply{}, err
 }

@@ -1,10 +1,12 @@
 // Package accede runs global transactions and carries them between services.
 //
-// [Transaction] begins and ends a transaction. Its [XID] travels in a [context.Context]: [Transport]
-// adds it to outgoing requests, [Handler] reads it from incoming ones, and the package
-// [accede/accedepgx] passes it to `accede proxy`, which records how to undo each write.
+// [Transaction] begins and ends a transaction. Its [XID] travels in a [context.Context]:
+// [StrictTransport] adds it to outgoing requests, [Middleware] reads it from incoming ones, and the
+// packages [accede/accedepgx] and [accede/accedesql] pass it to `accede proxy`, which records how to
+// undo each write. [Local] marks the writes that belong to no global transaction.
 //
-// [Publish] and [Receive] send and handle reliable messages in local transactions.
+// [Publish] and [Receive] send and handle reliable messages, and [AfterCommit] defers other work
+// until the transaction has committed.
 package accede
 
 // Version is the version of this module.

@@ -1,6 +1,12 @@
 package accede
 
-import "fmt"
+import (
+	"errors"
+	"fmt"
+)
+
+// ErrNoTransaction means that a function which needs a global transaction was called outside one.
+var ErrNoTransaction = errors.New("the context belongs to no global transaction")
 
 // BeginError means that no transaction was begun, and the function was not called.
 type BeginError struct {
@@ -17,17 +23,23 @@ func (e *BeginError) Unwrap() error { return e.Err }
 // RolledBackError means that the transaction was rolled back. All its writes are or will be undone.
 type RolledBackError struct {
 	XID    XID
-	Reason string // a code of the protocol, such as "TIMED_OUT" or "REQUESTED"
+	Reason string // the same as Code
 	Detail string // may be empty
 }
 
+// Code returns why it was rolled back, as a code of the protocol such as "TIMED_OUT" or "REQUESTED".
+func (e *RolledBackError) Code() string { return e.Reason }
+
 var reasons = map[string]string{
+	"CODE_UNSPECIFIED":     "no reason was given",
 	"REQUESTED":            "the application requested it",
 	"TIMED_OUT":            "it timed out before a decision",
 	"BRANCH_UNFINISHED":    "a branch never reported its local commit",
+	"LEASE_ENDED":          "the process that began it died or was disconnected",
 	"LOCAL_COMMIT_UNKNOWN": "a service could not determine whether its local commit succeeded",
 	"STEP_FAILED":          "a step of its saga failed",
 	"BRANCH_FAILED":        "a branch could be neither prepared nor committed",
+	"LOCK_LOST":            "a named lock under which it began was released or lost",
 }
 
 func (e *RolledBackError) Error() string {
@@ -54,6 +66,35 @@ func (e *OutcomeUnknownError) Error() string {
 }
 
 func (e *OutcomeUnknownError) Unwrap() error { return e.Err }
+
+// MessageError means that a message was not published or recorded, because it is invalid or the
+// local transaction is unsuitable. Nothing was written, and a retry fails again.
+type MessageError struct {
+	Err error
+}
+
+func (e *MessageError) Error() string { return e.Err.Error() }
+
+func (e *MessageError) Unwrap() error { return e.Err }
+
+// HeaderError means that a request's transaction headers are malformed, or missing although they
+// are required. Respond with 400.
+type HeaderError struct {
+	Reason string
+}
+
+func (e *HeaderError) Error() string { return e.Reason }
+
+// IncompleteError means that a handler reported success, but its work is not all in the caller's
+// transaction. Respond with 424.
+type IncompleteError struct {
+	XID    XID
+	Reason string
+}
+
+func (e *IncompleteError) Error() string {
+	return fmt.Sprintf("transaction %s must roll back: %s", e.XID, e.Reason)
+}
 
 // VerificationError means that a request is not provably from the coordinator, or is not a message.
 // Respond with 401.

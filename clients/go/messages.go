@@ -48,17 +48,19 @@ type Message struct {
 	Body any
 }
 
-// Publish adds a message to a local transaction, and returns its id. On MySQL and MariaDB, call it
-// after the write to the row that the key stands for, or the messages of that key may be reordered.
+// Publish adds a message to a local transaction, and returns its id. Inside a global transaction, the
+// message is sent only if that commits too, which needs a connection of accedepgx or accedesql.
+//
+// On MySQL and MariaDB, call it after the write to the row that the key stands for, or the messages
+// of that key may be reordered.
 func Publish(ctx context.Context, tx Tx, dialect Dialect, message Message) (string, error) {
-	if xid := CurrentXID(ctx); xid != 0 {
-		return "", fmt.Errorf("cannot publish inside the global transaction %s, because the message would not "+
-			"wait for its decision; publish in a local transaction after it has committed", xid)
-	}
 	// Checked first, because a row that cannot be sent blocks the rest of its key.
 	headers, body, err := message.encode()
-	if err = cmp.Or(err, checkTx(tx)); err != nil {
-		return "", fmt.Errorf("cannot publish: %w", err)
+	if err == nil {
+		err = checkTx(ctx, tx, dialect)
+	}
+	if err != nil {
+		return "", &MessageError{fmt.Errorf("cannot publish: %w", err)}
 	}
 	values := "(CAST($1 AS uuid), $2, $3, $4, $5)"
 	if dialect == MySQL {
@@ -66,26 +68,34 @@ func Publish(ctx context.Context, tx Tx, dialect Dialect, message Message) (stri
 	}
 	id := newUUID()
 	insert := "INSERT INTO accede_outbox (message_id, topic, ordering_key, headers, body) VALUES " + values
-	if _, err := tx.ExecContext(ctx, insert, id, message.Topic, orNull(message.Key), orNull(headers), body); err != nil {
+	_, err = tx.ExecContext(unlessFinished(ctx), insert, id, message.Topic, orNull(message.Key), orNull(headers), body)
+	if err != nil {
 		return "", fmt.Errorf("cannot publish to %q: %w", message.Topic, err)
 	}
 	return id, nil
 }
 
-// Record notes a message in the handler's transaction, and reports whether it is new.
+// Record notes a message in the handler's transaction, and reports whether it is new. Outside a
+// global transaction, the rest of tx may then write as under [Local]. Inside one, a duplicate waits
+// until the transaction that recorded it first is decided.
 func Record(ctx context.Context, tx Tx, dialect Dialect, id, subscription string) (bool, error) {
 	// MySQL's INSERT IGNORE would truncate a bad value instead of refusing it.
 	if !messageID.MatchString(id) {
-		return false, errors.New("cannot record the message: its id is not a UUID; pass the ID of a Received")
+		return false, &MessageError{errors.New("cannot record the message: its id is not a UUID; pass the ID of a Received")}
 	}
-	if err := cmp.Or(checkName("subscription name", subscription), checkTx(tx)); err != nil {
-		return false, fmt.Errorf("cannot record message %s: %w", id, err)
+	if err := cmp.Or(checkName("subscription name", subscription), checkTx(ctx, tx, dialect)); err != nil {
+		return false, &MessageError{fmt.Errorf("cannot record message %s: %w", id, err)}
+	}
+	if dialect == PostgreSQL && CurrentXID(ctx) == 0 {
+		if err := allowPlainWrites(ctx, tx); err != nil {
+			return false, fmt.Errorf("cannot record message %s: %w", id, err)
+		}
 	}
 	insert := "INSERT INTO accede_inbox (message_id, subscription) VALUES (CAST($1 AS uuid), $2) ON CONFLICT DO NOTHING"
 	if dialect == MySQL {
 		insert = "INSERT IGNORE INTO accede_inbox (message_id, subscription) VALUES (?, ?)"
 	}
-	result, err := tx.ExecContext(ctx, insert, id, subscription)
+	result, err := tx.ExecContext(unlessFinished(ctx), insert, id, subscription)
 	if err != nil {
 		return false, fmt.Errorf("cannot record message %s: %w", id, err)
 	}
@@ -103,8 +113,8 @@ func Receive(r *http.Request, tx Tx, dialect Dialect, verifier *Verifier, subscr
 	case len(body) > maxBodyBytes:
 		return nil, &VerificationError{"its body is larger than a message can be"}
 	case int64(len(body)) < r.ContentLength:
-		return nil, errors.New("the request's body was already read, but the signature covers the raw bytes; " +
-			"receive the message before you bind or decode it")
+		return nil, &MessageError{errors.New("the request's body was already read, but the signature covers the raw " +
+			"bytes; receive the message before you bind or decode it")}
 	}
 	message, err := verifier.Message(r.Header, body)
 	if err != nil {
@@ -157,14 +167,6 @@ func marshal(value any) ([]byte, error) {
 	encoder.SetEscapeHTML(false)
 	err := encoder.Encode(value)
 	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n")), err
-}
-
-func checkTx(tx Tx) error {
-	if _, ok := tx.(interface{ Rollback() error }); !ok {
-		return fmt.Errorf("a %T is not a transaction, so the message and your changes would not commit together; "+
-			"pass the result of BeginTx, or tx.Statement.ConnPool inside GORM's Transaction", tx)
-	}
-	return nil
 }
 
 func checkName(what, name string) error {

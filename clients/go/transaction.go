@@ -1,41 +1,46 @@
 package accede
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
-	"strings"
 	"sync"
 	"time"
-	"unicode"
 
-	"accede/internal/openwrites"
+	"accede/internal/scope"
 )
 
 const (
-	defaultTimeout = time.Minute
-	maxTimeout     = 24 * time.Hour
-	beginPatience  = 5 * time.Second
-	// Short, because the transaction rolls back at its timeout anyway.
-	rollBackPatience = 5 * time.Second
-	maxReasonBytes   = 512
+	defaultTimeout  = time.Minute
+	maxTimeout      = 24 * time.Hour
+	defaultUndoWait = 5 * time.Second
+	beginPatience   = 5 * time.Second
 
-	decisionCommit   = "DECISION_COMMIT"
-	decisionRollBack = "DECISION_ROLL_BACK"
-
-	stillOpen = "a local transaction that wrote in it was still open at its end; " +
-		"begin and commit it inside the function passed to Transaction"
+	panicked = "the function panicked or its goroutine exited"
 )
 
-// Option changes how a transaction begins.
+// Option changes how a transaction begins or ends.
 type Option func(*options)
 
-type options struct{ timeout time.Duration }
+type options struct{ timeout, undoWait time.Duration }
+
+func (o options) with(opts []Option) options {
+	for _, apply := range opts {
+		apply(&o)
+	}
+	return o
+}
 
 // WithTimeout sets how long the transaction may stay undecided before the coordinator rolls it
 // back. The default is one minute.
 func WithTimeout(timeout time.Duration) Option {
 	return func(o *options) { o.timeout = timeout }
+}
+
+// WithUndoWait sets how long to wait after a rollback until its writes are undone. Zero does not
+// wait. The default is five seconds for [Transaction], and zero for [Client.RollBack].
+func WithUndoWait(wait time.Duration) Option {
+	return func(o *options) { o.undoWait = wait }
 }
 
 var shared struct {
@@ -70,87 +75,86 @@ func Transaction(ctx context.Context, name string, work func(context.Context) er
 // or panic reaches the caller unchanged. Other failures are a [*BeginError], a [*RolledBackError] or
 // an [*OutcomeUnknownError].
 //
-// If ctx already belongs to a transaction, work joins it, and whoever began that transaction ends it.
+// It also rolls back after [RollBackOnly], or if work leaves something pending: a local transaction
+// that has written or failed, a statement, or a call of a strict client.
+//
+// If ctx already belongs to a running transaction, work joins it, and whoever began that transaction
+// ends it. A failure of work then makes it rollback-only.
 func (c *Client) Transaction(ctx context.Context, name string, work func(context.Context) error, opts ...Option) error {
-	if CurrentXID(ctx) != 0 {
-		return work(ctx)
+	if outer := scope.From(ctx); outer.IsLive() {
+		return join(ctx, outer, name, work)
 	}
-	xid, err := c.begin(ctx, name, opts)
+	chosen := options{timeout: defaultTimeout, undoWait: defaultUndoWait}.with(opts)
+	s, err := c.begin(ctx, name, chosen.timeout)
 	if err != nil {
 		return &BeginError{name, err}
 	}
-	// The decision must reach the coordinator even if the caller has gone away.
-	detached := context.WithoutCancel(ctx)
+	owned.Store(s.XID, s)
+	defer owned.Delete(s.XID)
 
 	// Without recover, so that a panic keeps its stack and runtime.Goexit is covered too.
-	reason, succeeded := "the function panicked or its goroutine exited", false
+	reason, commits, answer := panicked, false, reply{}
 	defer func() {
-		if !succeeded {
-			c.rollBack(detached, xid, reason)
+		s.Finish()
+		if !commits {
+			answer = c.abandon(ctx, XID(s.XID), reason)
 		}
+		if answer.outcome() == RolledBack && !s.MayHoldLocks() {
+			c.awaitUndo(ctx, answer, chosen.undoWait)
+		}
+		s.Hooks.Decide(answer.outcome().decision())
 	}()
-	if err = work(WithXID(ctx, xid)); err == nil {
+	if err = runIn(ctx, s, work); err == nil {
 		err = ctx.Err()
 	}
 	if err != nil {
 		reason = fmt.Sprint(err)
 		return err
 	}
-	// The coordinator learns of a branch at its local commit. It would commit without this one.
-	if openwrites.Exist(uint64(xid)) {
-		reason = stillOpen
-		return &RolledBackError{xid, "REQUESTED", reason}
+	// The coordinator learns of a branch at its local commit. It would commit without a pending one.
+	s.Finish()
+	if reason = s.Objection(false); reason != "" {
+		return &RolledBackError{XID(s.XID), "REQUESTED", reason}
 	}
-	succeeded = true
-	return c.Commit(detached, xid)
+	commits = true
+	// The decision must reach the coordinator even if the caller has gone away.
+	answer, err = c.commit(context.WithoutCancel(ctx), XID(s.XID))
+	return err
 }
 
-func (c *Client) begin(ctx context.Context, name string, opts []Option) (XID, error) {
-	chosen := options{timeout: defaultTimeout}
-	for _, apply := range opts {
-		apply(&chosen)
+func runIn(ctx context.Context, s *scope.Scope, work func(context.Context) error) error {
+	if request := scope.From(ctx); request != nil && request.Kind == scope.LocalByDefault {
+		request.Shadows.Add(1)
+		defer request.Shadows.Add(-1)
 	}
-	if chosen.timeout < time.Millisecond || chosen.timeout > maxTimeout {
-		return 0, fmt.Errorf("the timeout %v is not between 1ms and 24h", chosen.timeout)
+	return work(scope.With(ctx, s))
+}
+
+func join(ctx context.Context, outer *scope.Scope, name string, work func(context.Context) error) (err error) {
+	failure := panicked
+	defer func() {
+		if failure != "" {
+			outer.RollBackOnly(fmt.Sprintf("the inner transaction %q failed: %s", name, oneLine(failure)))
+		}
+	}()
+	if err = work(ctx); err != nil {
+		failure = cmp.Or(fmt.Sprint(err), "an error without a text")
+	} else {
+		failure = ""
 	}
+	return err
+}
+
+func (c *Client) begin(ctx context.Context, name string, timeout time.Duration) (*scope.Scope, error) {
+	if timeout < time.Millisecond || timeout > maxTimeout {
+		return nil, fmt.Errorf("the timeout %v is not between 1ms and 24h", timeout)
+	}
+	deadline := time.Now().Add(timeout)
 	// A retry may begin a second transaction. The first one then stays empty and times out.
-	request := map[string]any{"name": name, "timeout_ms": chosen.timeout.Milliseconds()}
+	request := map[string]any{"name": name, "timeout_ms": timeout.Milliseconds()}
 	answer, err := c.call(ctx, "Begin", request, beginPatience)
-	return XID(answer.XID), err
-}
-
-// Commit requests the commit of a transaction, and returns nil, a [*RolledBackError] or an
-// [*OutcomeUnknownError]. It is safe to repeat. Use it to resolve an unknown outcome.
-func (c *Client) Commit(ctx context.Context, xid XID) error {
-	answer, err := c.call(ctx, "Commit", decisionRequest{XID: uint64(xid)}, c.config.CommitTimeout)
 	if err != nil {
-		return &OutcomeUnknownError{xid, err}
+		return nil, err
 	}
-	if answer.Decision == decisionRollBack {
-		return &RolledBackError{xid, answer.Reason.Code, answer.Reason.Detail}
-	}
-	return nil
-}
-
-// rollBack only logs its failures, because the caller gets the error of its own function.
-func (c *Client) rollBack(ctx context.Context, xid XID, reason string) {
-	answer, err := c.call(ctx, "RollBack", decisionRequest{uint64(xid), oneLine(reason)}, rollBackPatience)
-	if err != nil {
-		slog.WarnContext(ctx, "accede: cannot confirm the rollback; the transaction rolls back at its timeout",
-			"xid", xid, "error", err)
-	} else if answer.Decision == decisionCommit {
-		slog.ErrorContext(ctx, "accede: cannot roll back, because another client committed the transaction", "xid", xid)
-	}
-}
-
-type decisionRequest struct {
-	XID    uint64 `json:"xid,string"`
-	Reason string `json:"reason,omitempty"`
-}
-
-// oneLine makes a rollback reason that the coordinator accepts.
-func oneLine(text string) string {
-	isGap := func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }
-	line := strings.Join(strings.FieldsFunc(text, isGap), " ")
-	return strings.ToValidUTF8(line[:min(len(line), maxReasonBytes)], "")
+	return newScope(scope.Owner, XID(answer.XID), deadline, c), nil
 }

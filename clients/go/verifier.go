@@ -118,12 +118,6 @@ func (v *Verifier) Message(header http.Header, body []byte) (*Received, error) {
 	return message, nil
 }
 
-// headerValue also finds the names of a map that net/http has not canonicalized.
 func headerValue(header http.Header, name string) string {
-	for given, values := range header {
-		if strings.EqualFold(given, name) {
-			return strings.Join(values, " ")
-		}
-	}
-	return ""
+	return strings.Join(headerValues(header, name), " ")
 }

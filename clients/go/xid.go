@@ -1,7 +1,6 @@
 package accede
 
 import (
-	"context"
 	"fmt"
 	"strconv"
 	"strings"
@@ -47,22 +46,4 @@ func (xid *XID) UnmarshalText(text []byte) (err error) {
 	}
 	*xid, err = ParseXID(string(text))
 	return err
-}
-
-type xidKey struct{}
-
-// CurrentXID returns the XID of the transaction that ctx belongs to, or zero if there is none.
-func CurrentXID(ctx context.Context) XID {
-	xid, _ := ctx.Value(xidKey{}).(XID)
-	return xid
-}
-
-// WithXID returns a context that belongs to the given transaction, such as one named in a message.
-func WithXID(ctx context.Context, xid XID) context.Context {
-	return context.WithValue(ctx, xidKey{}, xid)
-}
-
-// Suspend returns a context that belongs to no transaction. It keeps the deadline and values of ctx.
-func Suspend(ctx context.Context) context.Context {
-	return WithXID(ctx, 0)
 }

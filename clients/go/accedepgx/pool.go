@@ -4,22 +4,16 @@ package accedepgx
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"accede"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/multitracer"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-const (
-	// The key in a connection's custom data for the XID that the proxy was last told.
-	toldKey = "accede.xid"
-	// AfterRelease has no context to limit it.
-	releaseTimeout = 5 * time.Second
-)
+// AfterRelease has no context to limit it.
+const releaseTimeout = 5 * time.Second
 
 // NewPool is like [pgxpool.New], with [Configure] applied.
 func NewPool(ctx context.Context, connString string) (*pgxpool.Pool, error) {
@@ -31,16 +25,18 @@ func NewPool(ctx context.Context, connString string) (*pgxpool.Pool, error) {
 	return pgxpool.NewWithConfig(ctx, config)
 }
 
-// Configure makes each connection of a pool join the transaction of the context that acquires it.
+// Configure makes each statement on a pool's connections join the transaction of its context. A
+// statement whose context never had one follows the context that acquired the connection.
 //
 // Call it after you have set your own hooks and tracer, which it keeps. PrepareConn and BeforeAcquire
-// then run in the transaction of the acquiring context, and AfterRelease in none.
+// then run in the transaction of the acquiring context, and AfterConnect and AfterRelease in none.
 func Configure(config *pgxpool.Config) {
-	tracers := []pgx.QueryTracer{writeTracer{}}
-	if own := config.ConnConfig.Tracer; own != nil {
-		tracers = append(tracers, own)
+	ConfigureConn(config.ConnConfig)
+	if afterConnect := config.AfterConnect; afterConnect != nil {
+		config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
+			return afterConnect(accede.Suspend(ctx), conn)
+		}
 	}
-	config.ConnConfig.Tracer = multitracer.New(tracers...)
 	//lint:ignore SA1019 pgx ignores the user's BeforeAcquire once PrepareConn is set, so it is called here.
 	prepare, beforeAcquire := config.PrepareConn, config.BeforeAcquire
 	config.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {
@@ -63,22 +59,6 @@ func Configure(config *pgxpool.Config) {
 			return Join(ctx, conn) == nil && afterRelease(conn)
 		}
 	}
-}
-
-// Join makes the following statements on conn part of the transaction of ctx, or of none. Call it
-// for a connection that is not from a pool, or that you hold across transactions.
-func Join(ctx context.Context, conn *pgx.Conn) error {
-	xid, data := accede.CurrentXID(ctx), conn.PgConn().CustomData()
-	if told, ever := data[toldKey]; told == xid || (!ever && xid == 0) {
-		return nil
-	}
-	// Equal to no XID, because the proxy may have either one if the statement fails.
-	data[toldKey] = nil
-	if err := conn.PgConn().Exec(ctx, "SET accede.xid = '"+xid.String()+"'").Close(); err != nil {
-		return fmt.Errorf("cannot pass the XID to accede proxy: %w", err)
-	}
-	data[toldKey] = xid
-	return nil
 }
 
 // isLost reports whether the connection broke, as it does when the proxy restarts. pgx also closes

@@ -2,63 +2,112 @@ package accedepgx
 
 import (
 	"context"
-	"strings"
 
-	"accede"
-	"accede/internal/openwrites"
+	"accede/internal/session"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// writeTracer follows the server's command tags to find open local transactions that have written.
-// Asking the server when the global transaction ends would not be safe: a connection has no lock,
-// and another goroutine may be using it, as database/sql does to roll back after a cancellation.
-type writeTracer struct{}
+// tracer reports each use of a connection to its session. It is pgx's only hook that sees the
+// context of a statement.
+type tracer struct{}
 
-func observe(conn *pgx.Conn, tag pgconn.CommandTag) {
-	if pg := conn.PgConn(); pg.IsClosed() || (!pg.IsBusy() && pg.TxStatus() == 'I') {
-		openwrites.Remove(conn)
-		return
+// traced is what a start passes to its end.
+type traced struct {
+	statement *session.Statement // nil if it was refused, or started by an outer hook
+	outer     *session.Statement // the COPY that a Prepare is part of
+	isCopy    bool
+}
+
+type tracedKey struct{}
+
+func tracedOf(ctx context.Context) traced {
+	found, _ := ctx.Value(tracedKey{}).(traced)
+	return found
+}
+
+func start(ctx context.Context, conn *pgx.Conn, kind session.Kind, trace traced) context.Context {
+	ctx, statement, err := sessionOf(conn).Start(ctx, kind)
+	if err != nil {
+		ctx = refusal{ctx, err}
 	}
-	switch command, _, _ := strings.Cut(tag.String(), " "); command {
-	case "INSERT", "UPDATE", "DELETE", "MERGE", "COPY":
-		if xid, _ := conn.PgConn().CustomData()[toldKey].(accede.XID); xid != 0 {
-			openwrites.Add(conn, uint64(xid))
-		}
+	trace.statement = statement
+	return context.WithValue(ctx, tracedKey{}, trace)
+}
+
+// refusal is a context that has ended with the given error. A tracer cannot return an error, but
+// pgx sends nothing under such a context, and wraps its error.
+type refusal struct {
+	context.Context
+	err error
+}
+
+var closed = func() chan struct{} {
+	channel := make(chan struct{})
+	close(channel)
+	return channel
+}()
+
+func (refusal) Done() <-chan struct{} { return closed }
+
+func (r refusal) Err() error { return r.err }
+
+func (tracer) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	ctx = start(ctx, conn, session.KindOf(data.SQL), traced{})
+	// pgx does not say when the first row arrives.
+	tracedOf(ctx).statement.MayBeRead()
+	return ctx
+}
+
+func (tracer) TraceQueryEnd(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryEndData) {
+	err := data.Err
+	// This is how the server answers the commit of a local transaction that has failed.
+	if err == nil && data.CommandTag.String() == "ROLLBACK" && conn.PgConn().TxStatus() == 'I' {
+		err = pgx.ErrTxCommitRollback
+	}
+	tracedOf(ctx).statement.End(err)
+}
+
+func (tracer) TraceBatchStart(ctx context.Context, conn *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
+	return start(ctx, conn, session.Other, traced{})
+}
+
+func (tracer) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQueryData) {}
+
+func (tracer) TraceBatchEnd(ctx context.Context, _ *pgx.Conn, data pgx.TraceBatchEndData) {
+	tracedOf(ctx).statement.End(data.Err)
+}
+
+func (tracer) TraceCopyFromStart(ctx context.Context, conn *pgx.Conn, _ pgx.TraceCopyFromStartData) context.Context {
+	return start(ctx, conn, session.Other, traced{isCopy: true})
+}
+
+func (tracer) TraceCopyFromEnd(ctx context.Context, _ *pgx.Conn, data pgx.TraceCopyFromEndData) {
+	tracedOf(ctx).statement.End(data.Err)
+}
+
+func (tracer) TracePrepareStart(ctx context.Context, conn *pgx.Conn, _ pgx.TracePrepareStartData) context.Context {
+	var trace traced
+	if outer := tracedOf(ctx); outer.isCopy {
+		trace.outer = outer.statement
+	}
+	if ctx.Err() != nil {
+		// Nothing will be sent, and a refusal must not be attempted again.
+		return context.WithValue(ctx, tracedKey{}, trace)
+	}
+	return start(ctx, conn, session.Prepare, trace)
+}
+
+func (tracer) TracePrepareEnd(ctx context.Context, _ *pgx.Conn, data pgx.TracePrepareEndData) {
+	trace := tracedOf(ctx)
+	trace.statement.End(data.Err)
+	// pgx does not trace the end of a COPY whose table it cannot describe.
+	if data.Err != nil {
+		trace.outer.End(data.Err)
 	}
 }
 
-func (writeTracer) TraceQueryEnd(_ context.Context, conn *pgx.Conn, data pgx.TraceQueryEndData) {
-	observe(conn, data.CommandTag)
-}
-
-func (writeTracer) TraceCopyFromEnd(_ context.Context, conn *pgx.Conn, data pgx.TraceCopyFromEndData) {
-	observe(conn, data.CommandTag)
-}
-
-func (writeTracer) TraceBatchQuery(_ context.Context, conn *pgx.Conn, data pgx.TraceBatchQueryData) {
-	observe(conn, data.CommandTag)
-}
-
-func (writeTracer) TraceBatchEnd(_ context.Context, conn *pgx.Conn, _ pgx.TraceBatchEndData) {
-	observe(conn, pgconn.CommandTag{})
-}
-
-// The pool closes a connection that returns inside a local transaction, which rolls that back.
-func (writeTracer) TraceRelease(_ *pgxpool.Pool, data pgxpool.TraceReleaseData) {
-	openwrites.Remove(data.Conn)
-}
-
-func (writeTracer) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
-	return ctx
-}
-
-func (writeTracer) TraceCopyFromStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceCopyFromStartData) context.Context {
-	return ctx
-}
-
-func (writeTracer) TraceBatchStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
-	return ctx
+func (tracer) TraceRelease(_ *pgxpool.Pool, data pgxpool.TraceReleaseData) {
+	sessionOf(data.Conn).Release()
 }

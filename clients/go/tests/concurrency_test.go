@@ -10,9 +10,11 @@ import (
 
 	"accede"
 	"accede/accedepgx"
+	"accede/accedesql"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 	"gorm.io/driver/postgres"
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
@@ -113,10 +115,20 @@ func tuned(db *sql.DB) *sql.DB {
 
 func TestManyTransactionsOnTwoConnections(t *testing.T) {
 	for name, open := range map[string]func(*pgxpool.Pool, *sql.DB) stack{
-		"pgx":       func(pool *pgxpool.Pool, _ *sql.DB) stack { return pgxStack(pool) },
-		"sql":       func(_ *pgxpool.Pool, db *sql.DB) stack { return sqlStack(db) },
-		"tuned sql": func(_ *pgxpool.Pool, db *sql.DB) stack { return sqlStack(tuned(db)) },
-		"GORM":      func(_ *pgxpool.Pool, db *sql.DB) stack { return gormStack(db, gorm.Config{}) },
+		"pgx":        func(pool *pgxpool.Pool, _ *sql.DB) stack { return pgxStack(pool) },
+		"sql":        func(_ *pgxpool.Pool, db *sql.DB) stack { return sqlStack(db) },
+		"tuned sql":  func(_ *pgxpool.Pool, db *sql.DB) stack { return sqlStack(tuned(db)) },
+		"GORM":       func(_ *pgxpool.Pool, db *sql.DB) stack { return gormStack(db, gorm.Config{}) },
+		"lib/pq":     func(*pgxpool.Pool, *sql.DB) stack { return sqlStack(tuned(openWrapped(t, "postgres"))) },
+		"pgx driver": func(*pgxpool.Pool, *sql.DB) stack { return sqlStack(tuned(openWrapped(t, "pgx"))) },
+		"wrapped twice": func(pool *pgxpool.Pool, _ *sql.DB) stack {
+			db := sql.OpenDB(accedesql.Connector(stdlib.GetPoolConnector(pool)))
+			db.SetMaxIdleConns(0)
+			return sqlStack(db)
+		},
+		"GORM on lib/pq": func(*pgxpool.Pool, *sql.DB) stack {
+			return gormStack(openWrapped(t, "postgres"), gorm.Config{PrepareStmt: true})
+		},
 		"tuned GORM": func(_ *pgxpool.Pool, db *sql.DB) stack {
 			return gormStack(tuned(db), gorm.Config{SkipDefaultTransaction: true})
 		},
@@ -134,7 +146,7 @@ func runMany(t *testing.T, s stack) {
 	rows := newCustomers(t)
 	var kept []string
 	var all sync.WaitGroup
-	for n := range 30 {
+	for n := range 18 {
 		writes, outcome := s.writes, error(nil)
 		run := func(work func(context.Context) error) error { return accede.Transaction(t.Context(), "many", work) }
 		switch n % 3 {

@@ -1,12 +1,16 @@
 package tests
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
+	"strings"
 	"testing"
+	"time"
 
 	"accede"
 )
@@ -80,25 +84,67 @@ func TestTransportFollowsRedirectsAndLeavesTheRequestAlone(t *testing.T) {
 	equal(t, send(2), "0000000000000002")
 }
 
-func TestWritesOfAStreamingServiceFollowTheDecision(t *testing.T) {
-	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
-	server := httptest.NewServer(accede.StrictHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.(http.Flusher).Flush()
-		if _, err := pool.Exec(r.Context(), insert, rows.email(r.FormValue("name"))); err != nil {
-			t.Error(err)
-		}
-	})))
-	defer server.Close()
-	client := &http.Client{Transport: accede.Transport(nil)}
-	call := func(name string) func(context.Context) error {
-		return func(ctx context.Context) error {
-			response := must(client.Do(must(http.NewRequestWithContext(ctx, "POST", server.URL+"?name="+name, nil))))
-			defer response.Body.Close()
-			_, err := io.ReadAll(response.Body)
-			return err
-		}
+func TestDeadlineTravelsThroughACalledService(t *testing.T) {
+	forward := accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		accede.SetHeaders(r.Context(), w.Header())
+	}))
+	left := func(headers http.Header) int { return must(strconv.Atoi(headers.Get(accede.DeadlineHeader))) }
+	check(t, accede.Transaction(t.Context(), "deadline", func(ctx context.Context) error {
+		headers := http.Header{}
+		accede.SetHeaders(ctx, headers)
+		equal(t, left(headers) > 3000_000 && left(headers) <= 3600_000, true)
+		accede.SetHeaders(accede.Local(ctx), headers)
+		equal(t, len(headers), 0)
+		return nil
+	}, accede.WithTimeout(time.Hour)))
+	headers := serve(forward, "POST", accede.Header, someXID, accede.DeadlineHeader, "900000", accede.DeadlineHeader, "0").Header()
+	equal(t, left(headers), 0)
+	for _, value := range []string{"", "-1", "+1", "1.5", "4294967296"} {
+		equal(t, serve(forward, "POST", accede.Header, someXID, accede.DeadlineHeader, value).Code, 400)
 	}
-	rollBack(t, call("undone"))
-	check(t, accede.Transaction(t.Context(), "calls", call("kept")))
-	rows.expect("kept")
+}
+
+func TestStrictTransportMakesAnIgnoredFailureRollBack(t *testing.T) {
+	url := startServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/redirect":
+			http.Redirect(w, r, "/404", http.StatusTemporaryRedirect)
+		case "/breaks":
+			w.(http.Flusher).Flush()
+			fallthrough
+		case "/drops":
+			panic(http.ErrAbortHandler)
+		default:
+			w.WriteHeader(must(strconv.Atoi(r.URL.Path[1:])))
+		}
+	}))
+	client := &http.Client{Transport: accede.StrictTransport(nil, http.StatusNotFound)}
+	ignore := func(path string, adapt func(context.Context) context.Context) error {
+		return accede.Transaction(t.Context(), "ignores", func(ctx context.Context) error {
+			post(adapt(ctx), client, strings.Replace(url, "//", "//ann:secret@", 1)+path+"?key=secret")
+			return nil
+		})
+	}
+	same := func(ctx context.Context) context.Context { return ctx }
+	for path, how := range map[string]string{
+		"/409": "responded with 409", "/drops": "got no response", "/breaks": "broke off in the body of its response",
+	} {
+		equal(t, as[*accede.RolledBackError](t, ignore(path, same)).Detail, "POST "+url+path+" "+how)
+	}
+	rolledBack(t, ignore("/200", canceled), "canceled")
+	check(t, cmp.Or(ignore("/200", same), ignore("/redirect", same), ignore("/500", accede.Local)))
+}
+
+func TestStrictCallInFlightIsPending(t *testing.T) {
+	arrived, finish := make(chan struct{}), make(chan struct{})
+	url := startServer(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		close(arrived)
+		<-finish
+	}))
+	defer close(finish)
+	rolledBack(t, accede.Transaction(t.Context(), "hurries", func(ctx context.Context) error {
+		go post(ctx, strictClient, url)
+		<-arrived
+		return nil
+	}), "still in flight")
 }

@@ -335,5 +335,51 @@ func TestPublishRefusesBadMessagesAndTransactions(t *testing.T) {
 
 	contains(t, fmt.Sprint(errorOf(accede.Publish(ctx, db, accede.PostgreSQL, largest))), "not a transaction")
 	contains(t, fmt.Sprint(errorOf(accede.Record(ctx, db, accede.PostgreSQL, sampleID, "s"))), "not a transaction")
-	contains(t, fmt.Sprint(errorOf(accede.Publish(accede.WithXID(ctx, 1), tx, accede.PostgreSQL, largest))), "global transaction")
+	for _, dialect := range []accede.Dialect{accede.PostgreSQL, accede.MySQL} {
+		joined := accede.WithXID(ctx, 1)
+		contains(t, as[*accede.MessageError](t, errorOf(accede.Publish(joined, tx, dialect, largest))).Error(), "cannot join")
+		contains(t, as[*accede.MessageError](t, errorOf(accede.Record(joined, tx, dialect, sampleID, "s"))).Error(), "cannot join")
+	}
+}
+
+func TestMessagesFollowTheGlobalTransaction(t *testing.T) {
+	var arrived sync.Map
+	topic := subscribe(t, func(r *http.Request, _ string) error {
+		arrived.Store(string(must(io.ReadAll(r.Body))), true)
+		return nil
+	})
+	verifier := must(accede.NewVerifier(secrets...))
+	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
+		subscription := rows.email("inbox")
+		handle := func(body string) func(context.Context) error {
+			return func(ctx context.Context) error {
+				tx := begin(ctx)
+				defer tx.rollBack()
+				// The request's own context has no XID.
+				equal(t, must(tx.receive(signed(sampleID, secrets[0], 0), verifier, subscription)) != nil, true)
+				must(tx.publish(ctx, accede.Message{Topic: topic, Key: subscription, Body: rows.email(body)}))
+				return tx.commit()
+			}
+		}
+		var leaked context.Context
+		rollBack(t, func(ctx context.Context) error {
+			leaked = ctx
+			return handle("undone")(ctx)
+		})
+		late := begin(leaked)
+		defer late.rollBack()
+		for _, ctx := range []context.Context{leaked, t.Context()} {
+			as[*accede.MessageError](t, errorOf(late.publish(ctx, accede.Message{Topic: topic})))
+		}
+		check(t, accede.Transaction(t.Context(), "publishes", handle("kept")))
+		await(t, "the message has arrived", func() bool { _, ok := arrived.Load(rows.email("kept")); return ok })
+		_, wasSent := arrived.Load(rows.email("undone"))
+		equal(t, wasSent, false)
+
+		outside := begin(t.Context())
+		defer outside.rollBack()
+		equal(t, must(outside.receive(signed(sampleID, secrets[0], 0), verifier, subscription)) == nil, true)
+		check(t, cmp.Or(outside.exec(t.Context(), insert, rows.email("plain")), outside.commit()))
+		rows.expect("plain")
+	})
 }

@@ -12,12 +12,12 @@ import (
 	"github.com/jackc/pgx/v5/tracelog"
 )
 
+const insertInSelect = "WITH added AS (" + insert + " RETURNING id) SELECT id FROM added"
+
 func stillOpen(t *testing.T, err error) {
 	t.Helper()
-	rolledBack := as[*accede.RolledBackError](t, err)
-	equal(t, rolledBack.Reason, "REQUESTED")
-	contains(t, rolledBack.Error(), "commit it inside")
-	contains(t, why(rolledBack.XID), "still open")
+	rolledBack(t, err, "commit it inside")
+	contains(t, why(as[*accede.RolledBackError](t, err).XID), "still open")
 }
 
 func TestOpenWriteOfDatabaseSQLRollsTheTransactionBack(t *testing.T) {
@@ -40,6 +40,9 @@ func TestOpenWriteOfPgxRollsTheTransactionBack(t *testing.T) {
 	for name, write := range map[string]func(context.Context, pgx.Tx, string) error{
 		"query": func(ctx context.Context, tx pgx.Tx, email string) error {
 			return tx.QueryRow(ctx, insert+" RETURNING id", email).Scan(new(int))
+		},
+		"select": func(ctx context.Context, tx pgx.Tx, email string) error {
+			return errorOf(tx.Exec(ctx, insertInSelect, email))
 		},
 		"batch": func(ctx context.Context, tx pgx.Tx, email string) error {
 			var batch pgx.Batch
@@ -78,9 +81,7 @@ func TestOpenReadOrEndedWriteDoesNotPreventTheCommit(t *testing.T) {
 		// This rollback is never sent. pgx closes the connection instead.
 		dropped := must(pool.Begin(ctx))
 		must(dropped.Exec(ctx, insert, rows.email("dropped")))
-		canceled, cancel := context.WithCancel(ctx)
-		cancel()
-		as[error](t, dropped.Rollback(canceled))
+		as[error](t, dropped.Rollback(canceled(ctx)))
 
 		return cmp.Or(
 			accedepgx.Join(ctx, held.Conn()),

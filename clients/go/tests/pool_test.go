@@ -3,12 +3,17 @@ package tests
 import (
 	"cmp"
 	"context"
+	"net"
+	"net/http"
+	"sync/atomic"
 	"testing"
 
 	"accede"
 	"accede/accedepgx"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 func TestOwnHooksAreKeptAndRunInTheRightTransaction(t *testing.T) {
@@ -89,13 +94,73 @@ func TestBrokenConnectionIsReplaced(t *testing.T) {
 	rows.expect("kept")
 }
 
-func TestWriteAfterTheDecisionFails(t *testing.T) {
+func TestConnectionAcquiredEarlierFollowsEachStatement(t *testing.T) {
+	held := must(openPool(t, poolConfig(1)).Acquire(accede.Local(t.Context())))
+	defer held.Release()
+	config := must(pgx.ParseConfig(requiredURL()))
+	accedepgx.ConfigureConn(config)
+	single := must(pgx.ConnectConfig(t.Context(), config))
+	defer single.Close(t.Context())
+	for _, conn := range []*pgx.Conn{held.Conn(), single} {
+		rows := newCustomers(t)
+		var leaked context.Context
+		rollBack(t, func(ctx context.Context) error {
+			leaked = ctx
+			var batch pgx.Batch
+			batch.Queue(insert, rows.email("batch"))
+			return cmp.Or(
+				errorOf(conn.Exec(ctx, insert, rows.email("exec"))),
+				errorOf(conn.Exec(accede.Local(ctx), "INSERT INTO note DEFAULT VALUES")),
+				conn.SendBatch(ctx, &batch).Close())
+		})
+		refused(t, errorOf(conn.Exec(leaked, insert, rows.email("late"))))
+		must(conn.Exec(accede.Local(leaked), insert, rows.email("local")))
+		rows.expect("local")
+	}
+}
+
+type countingConn struct {
+	net.Conn
+	sends *atomic.Int32
+}
+
+func (c countingConn) Write(data []byte) (int, error) {
+	c.sends.Add(1)
+	return c.Conn.Write(data)
+}
+
+func TestGuardsAddNoRoundTripToACommittedTransaction(t *testing.T) {
+	var sends atomic.Int32
+	config := poolConfig(1)
+	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
+	config.ConnConfig.AfterNetConnect = func(_ context.Context, _ *pgconn.Config, conn net.Conn) (net.Conn, error) {
+		return countingConn{conn, &sends}, nil
+	}
+	db := accedepgx.OpenDB(openPool(t, config))
+	defer db.Close()
+	check(t, db.Ping())
+	for _, query := range []string{"SELECT 1", "INSERT INTO note DEFAULT VALUES"} {
+		sends.Store(0)
+		succeeds(t, func(w http.ResponseWriter, r *http.Request) {
+			tx := must(db.BeginTx(r.Context(), nil))
+			defer tx.Rollback()
+			must(tx.Exec(query))
+			w.WriteHeader(http.StatusOK)
+			tx.Commit()
+		})
+		equal(t, sends.Load(), 4) // SET, BEGIN, the statement and COMMIT
+	}
+}
+
+func TestStatementWithoutAContextFollowsTheAcquiringOne(t *testing.T) {
 	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
-	var leaked context.Context
-	check(t, accede.Transaction(t.Context(), "leaks", func(ctx context.Context) error {
-		leaked = ctx
-		return nil
+	var held *pgxpool.Conn
+	check(t, accede.Transaction(t.Context(), "acquires", func(ctx context.Context) error {
+		held = must(pool.Acquire(ctx))
+		as[error](t, errorOf(held.CopyFrom(ctx, pgx.Identifier{"missing"}, []string{"a"}, pgx.CopyFromRows(nil))))
+		return errorOf(held.Exec(context.Background(), insert, rows.email("kept")))
 	}))
-	contains(t, as[error](t, errorOf(pool.Exec(leaked, insert, rows.email("late")))).Error(), "40000")
-	rows.expect()
+	defer held.Release()
+	refused(t, errorOf(held.Exec(context.Background(), insert, rows.email("late"))))
+	rows.expect("kept")
 }

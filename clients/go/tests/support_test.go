@@ -6,6 +6,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"slices"
@@ -17,7 +20,6 @@ import (
 	"accede/accedepgx"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -70,7 +72,56 @@ func as[E error](t *testing.T, err error) (found E) {
 
 func refused(t *testing.T, err error) {
 	t.Helper()
-	equal(t, as[*pgconn.PgError](t, err).Code, "0A000")
+	equal(t, sqlState(t, err), "0A000")
+}
+
+func sqlState(t *testing.T, err error) string {
+	t.Helper()
+	return as[interface {
+		error
+		SQLState() string
+	}](t, err).SQLState()
+}
+
+func rolledBack(t *testing.T, err error, reason string) {
+	t.Helper()
+	found := as[*accede.RolledBackError](t, err)
+	equal(t, found.Code(), "REQUESTED")
+	contains(t, found.Detail, reason)
+}
+
+func canceled(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	return ctx
+}
+
+func startServer(t *testing.T, handler http.Handler) string {
+	server := httptest.NewServer(handler)
+	t.Cleanup(server.Close)
+	return server.URL
+}
+
+var strictClient = &http.Client{Transport: accede.StrictTransport(nil)}
+
+// answer is a response, read to its end.
+type answer struct {
+	*http.Response
+	text string
+}
+
+func post(ctx context.Context, client *http.Client, url string) (answer, error) {
+	response, err := client.Do(must(http.NewRequestWithContext(ctx, "POST", url, nil)))
+	if err != nil {
+		return answer{}, err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	return answer{response, string(body)}, err
+}
+
+func requiredURL() string {
+	return os.Getenv("ACCEDE_TEST_PROXY_URL") + "?sslmode=disable&options=-c%20accede.xid%3Drequired"
 }
 
 func await(t *testing.T, what string, done func() bool) {
@@ -101,7 +152,7 @@ func rollBack(t *testing.T, work func(context.Context) error) {
 }
 
 func poolConfig(connections int32) *pgxpool.Config {
-	config := must(pgxpool.ParseConfig(os.Getenv("ACCEDE_TEST_PROXY_URL") + "?options=-c%20accede.xid%3Drequired"))
+	config := must(pgxpool.ParseConfig(requiredURL()))
 	config.MaxConns = connections
 	return config
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"os"
+	"regexp"
 	"runtime"
 	"strings"
 	"testing"
@@ -56,21 +58,52 @@ func TestFailuresRollBackAndReachTheCaller(t *testing.T) {
 
 func TestNestedTransactionJoinsUnlessSuspended(t *testing.T) {
 	var outer, joined, separate accede.XID
-	check(t, accede.Transaction(t.Context(), "outer", func(ctx context.Context) error {
+	rolledBack(t, accede.Transaction(t.Context(), "outer", func(ctx context.Context) error {
 		outer = accede.CurrentXID(ctx)
 		equal(t, accede.Transaction(ctx, "joined", func(ctx context.Context) error {
 			joined = accede.CurrentXID(ctx)
 			return errSoldOut
 		}), errSoldOut)
-		equal(t, accede.Transaction(accede.Suspend(ctx), "separate", func(ctx context.Context) error {
+		check(t, accede.Transaction(accede.Suspend(ctx), "separate", func(ctx context.Context) error {
 			separate = accede.CurrentXID(ctx)
-			return errSoldOut
-		}), errSoldOut)
+			return nil
+		}))
 		return nil
-	}))
+	}), `"joined" failed: sold out`)
 	equal(t, joined, outer)
-	contains(t, why(outer), "has committed")
-	contains(t, why(separate), "has rolled back")
+	equal(t, must(accede.OutcomeOf(t.Context(), outer)), accede.RolledBack)
+	equal(t, must(accede.OutcomeOf(t.Context(), separate)), accede.Committed)
+}
+
+func TestRollBackOnlyReachesTheOwnerThroughWithXID(t *testing.T) {
+	equal(t, errors.Is(accede.RollBackOnly(t.Context(), "no"), accede.ErrNoTransaction), true)
+	rolledBack(t, accede.Transaction(t.Context(), "asks", func(ctx context.Context) error {
+		check(t, accede.RollBackOnly(accede.WithXID(t.Context(), accede.CurrentXID(ctx)), "first"))
+		return accede.RollBackOnly(ctx, "second")
+	}), "first")
+}
+
+func TestClientRollsBackAndWaitsForTheUndo(t *testing.T) {
+	pool, client := openPool(t, poolConfig(1)), must(accede.DefaultClient())
+	rolledBack(t, accede.Transaction(t.Context(), "interrupted", func(ctx context.Context) error {
+		email, xid := newCustomers(t).email("undone"), accede.CurrentXID(ctx)
+		must(pool.Exec(ctx, insert, email))
+		equal(t, must(client.Outcome(ctx, xid)), accede.Active)
+		equal(t, must(client.RollBack(ctx, xid, "by hand", accede.WithUndoWait(time.Minute))), accede.RolledBack)
+		equal(t, must(pool.Exec(t.Context(), "SELECT FROM customer WHERE email = $1", email)).RowsAffected(), 0)
+		return nil
+	}), "by hand")
+}
+
+func TestEveryReasonOfTheProtocolHasAText(t *testing.T) {
+	proto := string(must(os.ReadFile(os.Getenv("ACCEDE_TEST_PROTO"))))
+	_, proto, _ = strings.Cut(proto, "message RollBackReason")
+	proto, _, _ = strings.Cut(proto, "}")
+	codes := regexp.MustCompile(`([A-Z_]+) = \d`).FindAllStringSubmatch(proto, -1)
+	equal(t, len(codes) > 8, true)
+	for _, code := range codes {
+		equal(t, strings.Contains((&accede.RolledBackError{Reason: code[1]}).Error(), code[1]), false)
+	}
 }
 
 func TestTimeoutIsReportedAsRolledBack(t *testing.T) {

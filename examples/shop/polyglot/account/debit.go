@@ -1,17 +1,15 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"accede"
+
 	"gorm.io/gorm"
 	"gorm.io/gorm/clause"
 )
-
-const attempts = 5
 
 var errNotEnoughMoney = errors.New("not enough money")
 
@@ -31,9 +29,9 @@ type welcomeOffer struct {
 
 // Returns the new balance. A trigger adds the payment to the ledger, and a cascade deletes the
 // offer's coupons. A global rollback undoes both.
-func debit(db *gorm.DB, p payment) (int64, error) {
+func debit(ctx context.Context, db *gorm.DB, p payment) (int64, error) {
 	var debited account
-	err := inTransaction(db, func(tx *gorm.DB) error {
+	err := inTransaction(ctx, db, func(tx *gorm.DB) error {
 		debited = account{}
 		update := tx.Model(&debited).Clauses(clause.Returning{}).
 			Where("user_id = ? AND balance >= ?", p.User, p.Paid).
@@ -51,13 +49,8 @@ func debit(db *gorm.DB, p payment) (int64, error) {
 
 // Runs a local transaction, and repeats it after SQLSTATE 40001. The proxy returns that when the
 // transaction has written a row that another global transaction must restore.
-func inTransaction(db *gorm.DB, work func(*gorm.DB) error) error {
-	for attempt := 1; ; attempt++ {
-		err := db.Transaction(work)
-		var failure *pgconn.PgError
-		if attempt == attempts || !errors.As(err, &failure) || failure.Code != "40001" {
-			return err
-		}
-		time.Sleep(rand.N(time.Duration(attempt) * 20 * time.Millisecond))
-	}
+func inTransaction(ctx context.Context, db *gorm.DB, work func(*gorm.DB) error) error {
+	return accede.Retry(ctx, func(ctx context.Context) error {
+		return db.WithContext(ctx).Transaction(work)
+	})
 }

@@ -39,7 +39,7 @@ func handleDebit(db *gorm.DB) http.HandlerFunc {
 			return
 		}
 		// The request's context carries the XID to the connection.
-		balance, err := debit(db.WithContext(request.Context()), input)
+		balance, err := debit(request.Context(), db, input)
 		switch {
 		case errors.Is(err, errNotEnoughMoney):
 			http.Error(answer, err.Error(), http.StatusUnprocessableEntity)

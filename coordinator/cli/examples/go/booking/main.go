@@ -31,7 +31,7 @@ const (
 
 var (
 	pool   *pgxpool.Pool
-	client = &http.Client{Transport: accede.Transport(nil)}
+	client = &http.Client{Transport: accede.StrictTransport(nil)}
 )
 
 // booking is the body of POST /book.

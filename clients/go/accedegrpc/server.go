@@ -1,0 +1,85 @@
+// Package accedegrpc carries global transactions through gRPC calls. It is a module of its own, so
+// that only its users depend on gRPC.
+package accedegrpc
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+
+	"accede"
+	"accede/internal/scope"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// Server has the interceptors that run each call in the transaction that its metadata names.
+// Malformed metadata gives INVALID_ARGUMENT. A success becomes ABORTED where [accede.Middleware] would
+// respond with 424. The messages of a stream are not held, because its status comes last.
+type Server struct {
+	// Strict refuses a call without an XID, except for gRPC's health checks and reflection.
+	Strict bool
+	// LocalByDefault runs a call without an XID under [accede.Local].
+	LocalByDefault bool
+	// Client asks for the outcomes that hooks wait for. If it is nil, the default client does.
+	Client *accede.Client
+}
+
+// Unary is a [grpc.UnaryServerInterceptor].
+func (s Server) Unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	var response any
+	err := s.serve(ctx, info.FullMethod, func(ctx context.Context) (err error) {
+		response, err = handler(ctx, request)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return response, nil
+}
+
+// Stream is a [grpc.StreamServerInterceptor].
+func (s Server) Stream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	return s.serve(stream.Context(), info.FullMethod, func(ctx context.Context) error {
+		return handler(service, serverStream{stream, ctx})
+	})
+}
+
+func (s Server) serve(ctx context.Context, method string, handle func(context.Context) error) error {
+	if strings.HasPrefix(method, "/grpc.health.") || strings.HasPrefix(method, "/grpc.reflection.") {
+		s.Strict = false
+	}
+	incoming, _ := metadata.FromIncomingContext(ctx)
+	var failure error
+	err := accede.Middleware(s).Serve(ctx, http.Header(incoming), func(ctx context.Context) error {
+		failure = handle(ctx)
+		return failure
+	})
+	switch {
+	case failure != nil || err == nil:
+		return failure
+	case errors.As(err, new(*accede.HeaderError)):
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	return status.Error(codes.Aborted, err.Error())
+}
+
+type serverStream struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s serverStream) Context() context.Context { return s.ctx }
+
+// SendMsg vouches for the local transactions that are open. For later ones, the handler can still
+// report an error.
+func (s serverStream) SendMsg(message any) error {
+	if current := scope.From(s.ctx); current.HasXID() {
+		current.Promise(scope.Now())
+	}
+	return s.ServerStream.SendMsg(message)
+}

@@ -1,0 +1,107 @@
+// Package accedesql passes the XID of a context to `accede proxy`, for any PostgreSQL driver of
+// database/sql and the libraries that build on it, such as sqlx and GORM.
+//
+// Each statement joins the transaction of its context. Inside a [sql.Tx], a statement whose context
+// has no XID stays in that of the Tx. Other databases cannot join, so connecting to them fails.
+package accedesql
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"accede/internal/session"
+	"accede/internal/sqlconn"
+)
+
+const onlyPostgreSQL = "only PostgreSQL behind accede proxy can join a global transaction; " +
+	"open a database that is meant to stay outside with sql.Open"
+
+// Open is like [sql.Open], for a driver that is registered under the given name.
+func Open(driverName, dataSourceName string) (*sql.DB, error) {
+	// database/sql has no other way to find a driver by its name. This does not connect.
+	plain, err := sql.Open(driverName, dataSourceName)
+	if err != nil {
+		return nil, err
+	}
+	defer plain.Close()
+	opened, err := wrappedDriver{plain.Driver()}.OpenConnector(dataSourceName)
+	if err != nil {
+		return nil, err
+	}
+	return sql.OpenDB(opened), nil
+}
+
+// Connector wraps a connector, for [sql.OpenDB].
+func Connector(inner driver.Connector) driver.Connector { return connector{inner} }
+
+// Driver wraps a driver, for [sql.Register]. Use it for a library that takes a driver's name.
+func Driver(inner driver.Driver) driver.Driver { return wrappedDriver{inner} }
+
+type wrappedDriver struct{ inner driver.Driver }
+
+func (d wrappedDriver) Open(name string) (driver.Conn, error) {
+	return connector{named{d.inner, name}}.Connect(context.Background())
+}
+
+func (d wrappedDriver) OpenConnector(name string) (driver.Connector, error) {
+	modern, ok := d.inner.(driver.DriverContext)
+	if !ok {
+		return connector{named{d.inner, name}}, nil
+	}
+	inner, err := modern.OpenConnector(name)
+	if err != nil {
+		return nil, err
+	}
+	return connector{inner}, nil
+}
+
+// named is the connector of a driver that has none.
+type named struct {
+	driver driver.Driver
+	name   string
+}
+
+func (n named) Connect(context.Context) (driver.Conn, error) { return n.driver.Open(n.name) }
+
+func (n named) Driver() driver.Driver { return n.driver }
+
+type connector struct{ driver.Connector }
+
+func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
+	inner, err := c.Connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	raw := &sqlconn.Raw{Inner: inner}
+	// The connection may be hooked already, as in a pool of accedepgx. Two sessions would each
+	// believe that they know the proxy's XID, so the first statement looks for an existing one.
+	chosen := session.New(raw)
+	adopt := func(existing *session.Session, _ string) error {
+		chosen = existing
+		return nil
+	}
+	// The server is asked, because a driver's type says nothing once a tracing library has wrapped it.
+	version, err := raw.Value(session.WithCheck(ctx, adopt), "SELECT version()")
+	if err != nil {
+		err = fmt.Errorf("cannot tell whether the database is PostgreSQL: %w; %s", err, onlyPostgreSQL)
+	} else if !strings.HasPrefix(version, "PostgreSQL") {
+		err = fmt.Errorf("the database has the version %.60q, but %s", version, onlyPostgreSQL)
+	}
+	if err != nil {
+		return nil, errors.Join(err, inner.Close())
+	}
+	return sqlconn.New(raw, chosen), nil
+}
+
+// Close is called by [sql.DB.Close].
+func (c connector) Close() error {
+	if inner, ok := c.Connector.(io.Closer); ok {
+		return inner.Close()
+	}
+	return nil
+}

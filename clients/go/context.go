@@ -1,0 +1,72 @@
+package accede
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"accede/internal/hooks"
+	"accede/internal/scope"
+)
+
+// The scopes of the transactions that this process has begun and not ended, by XID.
+var owned sync.Map
+
+// newScope takes nil for the default client.
+func newScope(kind scope.Kind, xid XID, deadline time.Time, client *Client) *scope.Scope {
+	ask := func() (hooks.Decision, error) { return askDecision(client, xid) }
+	list := &hooks.List{XID: xid.String(), Deadline: deadline, Ask: ask}
+	return &scope.Scope{Kind: kind, XID: uint64(xid), Deadline: deadline, Hooks: list}
+}
+
+// CurrentXID returns the XID of the transaction that ctx belongs to, or zero if there is none.
+func CurrentXID(ctx context.Context) XID {
+	if s := scope.From(ctx); s != nil {
+		return XID(s.XID)
+	}
+	return 0
+}
+
+// WithXID returns a context that belongs to the given transaction, such as one named in a message.
+// Nothing checks that its work is complete; [Middleware.Serve] does.
+func WithXID(ctx context.Context, xid XID) context.Context {
+	if xid == 0 {
+		return Suspend(ctx)
+	}
+	if CurrentXID(ctx) == xid && scope.From(ctx).IsLive() {
+		return ctx
+	}
+	if s, ok := owned.Load(uint64(xid)); ok {
+		return scope.With(ctx, s.(*scope.Scope))
+	}
+	s := newScope(scope.Named, xid, time.Time{}, nil)
+	s.Hooks.Watch()
+	return scope.With(ctx, s)
+}
+
+// Suspend returns a context that belongs to no transaction. It keeps the deadline and values of ctx.
+// With accede.xid=required its writes are refused, unlike those under [Local].
+func Suspend(ctx context.Context) context.Context {
+	return scope.With(ctx, scope.Suspended)
+}
+
+// Local returns a context for writes that belong to no global transaction, even inside one. They pass
+// accede.xid=required, and their commit waits for undecided rows. It fails with SQLSTATE 40001 if
+// such a row is rolled back; see [Retry]. Calls to other services carry no XID.
+func Local(ctx context.Context) context.Context {
+	return scope.With(ctx, scope.Local)
+}
+
+// RollBackOnly makes the transaction of ctx roll back, even if its function succeeds. [Transaction]
+// then returns a [*RolledBackError] with the first reason, and a called service responds with 424.
+// Outside a transaction, it returns [ErrNoTransaction].
+func RollBackOnly(ctx context.Context, reason string) error {
+	s := scope.From(ctx)
+	if !s.HasXID() {
+		return fmt.Errorf("cannot request a rollback: %w", ErrNoTransaction)
+	}
+	s.RollBackOnly(cmp.Or(reason, "RollBackOnly was called"))
+	return nil
+}

@@ -1,0 +1,88 @@
+package accede
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"accede/internal/scope"
+)
+
+const (
+	// Header is the name of the HTTP header that carries the XID.
+	Header = "x-accede-xid"
+	// DeadlineHeader carries the milliseconds that are left until the transaction times out.
+	DeadlineHeader = "x-accede-deadline-ms"
+	// Seata's clients send this header instead. It is accepted, but never sent.
+	seataHeader = "tx_xid"
+)
+
+// SetHeaders makes a request with these headers part of the transaction of ctx. Under [Local] it
+// removes the headers of any transaction, and outside a transaction it changes nothing. Use it for a
+// client that takes no [http.RoundTripper].
+func SetHeaders(ctx context.Context, headers http.Header) {
+	s := scope.From(ctx)
+	if !decidesHeaders(s) {
+		return
+	}
+	for given := range headers {
+		if name := strings.ToLower(given); name == Header || name == DeadlineHeader || name == seataHeader {
+			delete(headers, given)
+		}
+	}
+	if s.HasXID() {
+		headers.Set(Header, s.Hex())
+	}
+	if !s.Deadline.IsZero() {
+		headers.Set(DeadlineHeader, strconv.FormatInt(max(0, time.Until(s.Deadline).Milliseconds()), 10))
+	}
+}
+
+func decidesHeaders(s *scope.Scope) bool { return s.HasXID() || s == scope.Local }
+
+// headerValues also finds the names of a map that net/http has not canonicalized.
+func headerValues(headers http.Header, name string) (all []string) {
+	for given, values := range headers {
+		if strings.EqualFold(given, name) {
+			all = append(all, values...)
+		}
+	}
+	return all
+}
+
+func readXID(headers http.Header) (XID, error) {
+	var found XID
+	for _, name := range []string{Header, seataHeader} {
+		for _, value := range headerValues(headers, name) {
+			xid, err := ParseXID(strings.TrimSpace(value))
+			if err != nil {
+				return 0, fmt.Errorf("header %s: %w; send the XID of the caller's transaction, or omit the header", name, err)
+			}
+			if found != 0 && found != xid {
+				return 0, fmt.Errorf("the request names two transactions, %s and %s: "+
+					"a proxy or client added a header that was already set", found, xid)
+			}
+			found = xid
+		}
+	}
+	return found, nil
+}
+
+// readDeadline returns the earliest deadline, or zero if there is none.
+func readDeadline(headers http.Header) (earliest time.Time, err error) {
+	for _, value := range headerValues(headers, DeadlineHeader) {
+		left, err := strconv.ParseUint(strings.TrimSpace(value), 10, 32)
+		if err != nil {
+			return time.Time{}, fmt.Errorf("header %s: %.40q is not a number of milliseconds between 0 and %d",
+				DeadlineHeader, value, uint32(math.MaxUint32))
+		}
+		if deadline := time.Now().Add(time.Duration(left) * time.Millisecond); earliest.IsZero() || deadline.Before(earliest) {
+			earliest = deadline
+		}
+	}
+	return earliest, nil
+}

@@ -1,0 +1,79 @@
+package accede
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"accede/internal/hooks"
+	"accede/internal/scope"
+)
+
+// AfterCommit runs hook once the transaction of ctx has committed, or at once outside a transaction.
+// A hook is lost if the process ends first, so use [Publish] for what must not be lost.
+//
+// Hooks run in the order of their registration, under [Local], with the values of ctx but without its
+// cancellation. Their errors and panics are logged. [Transaction] runs its hooks before it returns.
+// In a called service they run in the background, which asks the coordinator for the outcome.
+//
+// It fails if 10,000 hooks are already waiting, and then makes the transaction rollback-only.
+func AfterCommit(ctx context.Context, hook func(context.Context) error) error {
+	return addHook(ctx, hooks.Commit, hook)
+}
+
+// AfterRollback is like [AfterCommit], for a rollback. Outside a transaction, hook never runs.
+func AfterRollback(ctx context.Context, hook func(context.Context) error) error {
+	return addHook(ctx, hooks.RollBack, hook)
+}
+
+// WaitForHooks returns when no hook is waiting or running, or ctx ends. Call it after a server's
+// Shutdown, so that the hooks of its last requests are not lost.
+func WaitForHooks(ctx context.Context) error {
+	for hooks.AreWaiting() {
+		if err := sleep(ctx, firstPause); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) error) error {
+	s, hook := scope.From(ctx), hooks.Hook{On: on, Context: Local(context.WithoutCancel(ctx)), Run: run}
+	if !s.HasXID() {
+		if on == hooks.Commit {
+			hook.Call("")
+		}
+		return nil
+	}
+	err := s.Hooks.Add(hook)
+	if err != nil {
+		s.RollBackOnly(err.Error())
+	}
+	return err
+}
+
+func askDecision(client *Client, xid XID) (_ hooks.Decision, err error) {
+	if client == nil {
+		if client, err = DefaultClient(); err != nil {
+			return hooks.Undecided, err
+		}
+	}
+	// Enough to try each address once. The poller asks again.
+	patience := time.Duration(len(client.addresses)) * shortestAttempt
+	answer, err := client.getOutcome(context.Background(), xid, patience)
+	var refused refusedError
+	if errors.As(err, &refused) && (refused.refusal == "NOT_BEGUN" || refused.refusal == "FORGOTTEN") {
+		return hooks.Forgotten, nil
+	}
+	return answer.outcome().decision(), err
+}
+
+func (o Outcome) decision() hooks.Decision {
+	switch o {
+	case Committed:
+		return hooks.Commit
+	case RolledBack:
+		return hooks.RollBack
+	}
+	return hooks.Undecided
+}

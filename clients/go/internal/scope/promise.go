@@ -1,0 +1,54 @@
+package scope
+
+import (
+	"math"
+	"sync/atomic"
+)
+
+// Tick orders events within the process.
+type Tick uint64
+
+// Forever is later than every event.
+const Forever Tick = math.MaxUint64
+
+var clock atomic.Uint64
+
+// Now returns a tick that is later than all earlier ones.
+func Now() Tick { return Tick(clock.Add(1)) }
+
+// Promise records that a response has vouched for the work that begins before the given tick. An
+// HTTP status vouches [Forever], because the handler cannot take it back.
+func (s *Scope) Promise(until Tick) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.promised = max(s.promised, until)
+}
+
+// HasPromised reports whether a response has vouched for work that began at the given tick.
+func (s *Scope) HasPromised(began Tick) bool {
+	if !s.HasXID() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return began < s.promised
+}
+
+// Lose records that promised work did not happen. The attempt is nil outside Retry.
+func (s *Scope) Lose(attempt *Attempt, reason string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.lost == nil {
+		s.lost = map[*Attempt]string{}
+	}
+	if s.lost[attempt] == "" {
+		s.lost[attempt] = reason
+	}
+}
+
+// Forgive forgets what an attempt has lost, because its work is repeated.
+func (s *Scope) Forgive(attempt *Attempt) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.lost, attempt)
+}

@@ -1,0 +1,211 @@
+// Package scope holds what all goroutines of one transaction or request share.
+package scope
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"accede/internal/hooks"
+)
+
+// The values of accede.xid besides an XID and the empty string.
+const (
+	SettingLocal  = "local"
+	SettingClosed = "closed"
+)
+
+// Kind says how a scope came about.
+type Kind int
+
+const (
+	Owner          Kind = iota // this process began the transaction, and ends it
+	Request                    // a caller sent the XID, and gets a response
+	Named                      // the application named the XID, so the scope has no end
+	LocalByDefault             // a request without an XID, whose writes are local
+	noXID
+)
+
+// The scopes that have no state. A nil *Scope is a context that never had one, or has lost it.
+var (
+	Suspended = &Scope{Kind: noXID}
+	Local     = &Scope{Kind: noXID}
+)
+
+// Scope is a stretch of code in one transaction, or in none. Once it is finished, no new work can
+// enter it, so a check of the work that it has is final.
+type Scope struct {
+	Kind     Kind
+	XID      uint64
+	Deadline time.Time // zero if unknown
+	Hooks    *hooks.List
+
+	// The transactions that a request of the kind LocalByDefault is running.
+	Shadows atomic.Int32
+
+	mu       sync.Mutex
+	finished bool
+	reason   string // why it is rollback-only
+	work     map[Work]struct{}
+	promised Tick
+	lost     map[*Attempt]string
+}
+
+// Work is something that may still change the database on behalf of a scope.
+type Work interface {
+	// Pending says what is unfinished and what to do about it, or returns "". While a response
+	// streams, the rows of a query may stay open.
+	Pending(s *Scope, streaming bool) string
+	// MayHoldLocks reports whether a local transaction is open, which could block an undo.
+	MayHoldLocks() bool
+}
+
+type key struct{}
+
+// From returns the scope of ctx, which may be nil.
+func From(ctx context.Context) *Scope {
+	s, _ := ctx.Value(key{}).(*Scope)
+	return s
+}
+
+// With returns a context in the given scope.
+func With(ctx context.Context, s *Scope) context.Context {
+	return context.WithValue(ctx, key{}, s)
+}
+
+// HasXID reports whether the scope belongs to a transaction, even if it is finished.
+func (s *Scope) HasXID() bool { return s != nil && s.XID != 0 }
+
+// IsLocal reports whether the scope is for writes outside any global transaction.
+func (s *Scope) IsLocal() bool { return s == Local || (s != nil && s.Kind == LocalByDefault) }
+
+// UnlessShadowed returns nil for a request that is running a transaction. A statement with the request's
+// own context has then most likely lost the transaction's, and must not become permanent in silence.
+func (s *Scope) UnlessShadowed() *Scope {
+	if s != nil && s.Shadows.Load() > 0 {
+		return nil
+	}
+	return s
+}
+
+// IsLive reports whether the scope has an XID and is not finished.
+func (s *Scope) IsLive() bool {
+	if !s.HasXID() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.finished
+}
+
+// Hex returns the XID as 16 hex digits.
+func (s *Scope) Hex() string { return fmt.Sprintf("%016x", s.XID) }
+
+// Setting returns the value of accede.xid for the scope's statements.
+func (s *Scope) Setting() string {
+	switch {
+	case s.IsLive():
+		return s.Hex()
+	case s.HasXID():
+		return SettingClosed
+	case s.IsLocal():
+		return SettingLocal
+	}
+	return ""
+}
+
+// Enter adds work to a live scope, and reports whether it did.
+func (s *Scope) Enter(w Work) bool {
+	if !s.HasXID() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.finished {
+		return false
+	}
+	if s.work == nil {
+		s.work = map[Work]struct{}{}
+	}
+	s.work[w] = struct{}{}
+	return true
+}
+
+// Leave removes work that has entered.
+func (s *Scope) Leave(w Work) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.work, w)
+}
+
+// RollBackOnly keeps the first reason why the transaction must not commit.
+func (s *Scope) RollBackOnly(reason string) {
+	s.mu.Lock()
+	if s.reason == "" {
+		s.reason = reason
+	}
+	finished := s.finished
+	s.mu.Unlock()
+	if finished {
+		slog.Error("accede: a rollback was requested after the transaction ended or the response was sent",
+			"xid", s.Hex(), "reason", reason)
+	} else if s.Kind == Named {
+		slog.Error("accede: a rollback was requested under WithXID, where no response can tell the caller; "+
+			"use Middleware.Serve", "xid", s.Hex(), "reason", reason)
+	}
+}
+
+// IsRollBackOnly reports whether a rollback was requested.
+func (s *Scope) IsRollBackOnly() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.reason != ""
+}
+
+// Finish keeps new work out of the scope.
+func (s *Scope) Finish() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.finished = true
+}
+
+// Objection says why a finished scope must not report success, or returns "".
+func (s *Scope) Objection(streaming bool) string {
+	if failure := s.failure(); failure != "" {
+		return failure
+	}
+	for _, w := range s.entered() {
+		if pending := w.Pending(s, streaming); pending != "" {
+			return pending
+		}
+	}
+	// Work may have failed and left in the meantime.
+	return s.failure()
+}
+
+// MayHoldLocks reports whether a local transaction of the scope could block an undo.
+func (s *Scope) MayHoldLocks() bool {
+	return slices.ContainsFunc(s.entered(), Work.MayHoldLocks)
+}
+
+func (s *Scope) entered() []Work {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.work))
+}
+
+func (s *Scope) failure() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reason == "" {
+		for _, loss := range s.lost {
+			return loss
+		}
+	}
+	return s.reason
+}

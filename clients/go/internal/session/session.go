@@ -1,0 +1,202 @@
+// Package session follows one connection to `accede proxy`, whatever its driver: which XID the proxy
+// was told, and what the connection still has to finish.
+package session
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"accede/internal/scope"
+)
+
+// Status is what a driver knows about the connection's local transaction.
+type Status int
+
+const (
+	Idle Status = iota
+	Open
+	Failed
+	Unknown
+)
+
+// Conn is a driver's connection. Its statements bypass the session.
+type Conn interface {
+	Exec(ctx context.Context, query string) error
+	FindsRow(ctx context.Context, query string) (bool, error)
+	// Status is only called by the goroutine that has just used the connection.
+	Status() Status
+	// IsClosed may be called by any goroutine.
+	IsClosed() bool
+}
+
+// Session is the state of one connection.
+//
+// A connection has no lock of its own, yet the goroutine that ends a scope must ask it whether it
+// has written. So a driver's hooks bracket each use with Start and End, or with Chore. The question
+// is only sent between those, and the next use waits for the answer.
+type Session struct {
+	conn  Conn
+	chore chan struct{} // a lock that can be awaited with a timeout; taken before mu
+
+	mu      sync.Mutex
+	told    string       // the value of accede.xid, or unsure
+	bound   *scope.Scope // for statements whose context has none
+	status  Status
+	tx      *transaction
+	running []*Statement
+	entered []*scope.Scope // all have the XID that was told
+}
+
+// Differs from every setting, because the proxy may have either value after a failed SET.
+const unsure = "?"
+
+// transaction is an open local transaction.
+type transaction struct {
+	began   scope.Tick
+	attempt *scope.Attempt
+	base    *scope.Scope // where it began
+	joined  *scope.Scope // the last scope with an XID that it served
+	// Whether it has a statement that the application may count on. This stands in for the database's
+	// answer once it has failed.
+	hasWork      bool
+	isDiscarded  bool
+	wroteOutside bool
+}
+
+// New returns the session of a connection that has not been told an XID.
+func New(conn Conn) *Session {
+	return &Session{conn: conn, chore: make(chan struct{}, 1)}
+}
+
+// Bind tells the proxy the scope of ctx now, and keeps that scope for statements that have none.
+func (s *Session) Bind(ctx context.Context) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	own := ownScope(ctx)
+	s.bound = own
+	if s.tx == nil {
+		return s.tell(ctx, own.Setting())
+	}
+	if err := s.enter(ctx, own); err != nil {
+		return err
+	}
+	s.tx.base, s.tx.joined = own, nil
+	s.tx.serve(own)
+	return nil
+}
+
+// Release records that the connection returns to its pool or closes, which ends its local transaction.
+func (s *Session) Release() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.tx != nil {
+		s.discard(s.tx.joined, s.tx.began, s.tx.attempt)
+	}
+	s.bound, s.status, s.tx, s.running = nil, Idle, nil, nil
+	s.leaveAll()
+}
+
+// Chore runs a use of the connection that cannot write. The end of a scope waits for it.
+func (s *Session) Chore(work func() error) error {
+	s.chore <- struct{}{}
+	defer func() { <-s.chore }()
+	return work()
+}
+
+func ownScope(ctx context.Context) *scope.Scope { return scope.From(ctx).UnlessShadowed() }
+
+// route returns the scope in which a statement runs, given that of its context.
+func (s *Session) route(own *scope.Scope) *scope.Scope {
+	switch {
+	case own.HasXID() || own == scope.Local:
+		return own
+	case s.tx == nil:
+		if own == nil || (own.IsLocal() && s.bound.IsLive()) {
+			return s.bound.UnlessShadowed()
+		}
+		return own
+	// Tx.Exec of database/sql passes the background context, so the local transaction decides.
+	case s.tx.joined.IsLive():
+		return s.tx.joined
+	case own.IsLocal() && !s.tx.base.HasXID():
+		return own
+	}
+	return s.tx.base
+}
+
+func (t *transaction) serve(s *scope.Scope) {
+	if s.HasXID() {
+		t.joined = s
+	} else if !t.base.HasXID() {
+		t.base = s
+	}
+}
+
+// enter makes the connection part of the scope's work, and tells the proxy.
+func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
+	// Entered first: a scope that finishes from now on waits for this statement's Start, and sees it.
+	isLive := target.Enter(s)
+	var setting string
+	if isLive {
+		setting = target.Hex()
+	} else {
+		setting = target.Setting()
+	}
+	err := check(ctx, s, setting)
+	if err == nil {
+		err = s.tell(ctx, setting)
+	}
+	if isLive && !slices.Contains(s.entered, target) {
+		if err != nil {
+			target.Leave(s)
+		} else {
+			s.entered = append(s.entered, target)
+		}
+	}
+	return err
+}
+
+func (s *Session) tell(ctx context.Context, setting string) error {
+	if s.told == setting {
+		return nil
+	}
+	s.told = unsure
+	if err := s.conn.Exec(ctx, "SET accede.xid = '"+setting+"'"); err != nil {
+		return &TellError{err}
+	}
+	s.told = setting
+	// The proxy only allows a change if the local transaction has not written.
+	s.entered = slices.DeleteFunc(s.entered, func(earlier *scope.Scope) bool {
+		if earlier.Hex() == setting {
+			return false
+		}
+		earlier.Leave(s)
+		return true
+	})
+	return nil
+}
+
+func (s *Session) leaveAll() {
+	for _, entered := range s.entered {
+		entered.Leave(s)
+	}
+	s.entered = nil
+}
+
+// TellError means that a statement was not sent, because the proxy did not take its XID.
+type TellError struct{ Err error }
+
+func (e *TellError) Error() string { return "cannot pass the XID to accede proxy: " + e.Err.Error() }
+
+func (e *TellError) Unwrap() error { return e.Err }
+
+// SQLState returns the first SQLSTATE in the error's chain, or "". pgx and lib/pq have this method.
+func SQLState(err error) string {
+	var coded interface{ SQLState() string }
+	if errors.As(err, &coded) {
+		return coded.SQLState()
+	}
+	return ""
+}

@@ -1,0 +1,161 @@
+// Package sqlconn wraps a connection of any database/sql driver, so that its session sees each use.
+package sqlconn
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+
+	"accede/internal/session"
+)
+
+// Conn is a wrapped connection.
+type Conn struct {
+	raw     *Raw
+	session *session.Session
+	broken  bool
+}
+
+// New wraps a connection. The session must be the only one for it.
+func New(raw *Raw, s *session.Session) *Conn {
+	// database/sql passes a connection between callers, so it is not bound to the one that opened it.
+	s.Release()
+	return &Conn{raw: raw, session: s}
+}
+
+// Unwrap returns the driver's own connection, for [database/sql.Conn.Raw].
+func (c *Conn) Unwrap() driver.Conn { return c.raw.Inner }
+
+func (c *Conn) start(ctx context.Context, kind session.Kind) (context.Context, *session.Statement, error) {
+	ctx, statement, err := c.session.Start(ctx, kind)
+	const refused = "0A000"
+	if errors.As(err, new(*session.TellError)) && session.SQLState(err) != refused && ctx.Err() == nil && !c.raw.inTx {
+		// The statement was not sent, so database/sql may retry it on another connection.
+		err = fmt.Errorf("%w: %w", driver.ErrBadConn, err)
+	}
+	return ctx, statement, err
+}
+
+// run sends a statement that is over when send returns.
+func run[T any](ctx context.Context, c *Conn, kind session.Kind, send func(context.Context) (T, error)) (result T, err error) {
+	ctx, statement, err := c.start(ctx, kind)
+	if err != nil {
+		return result, err
+	}
+	defer func() { statement.End(err) }()
+	return send(ctx)
+}
+
+// query sends a statement that is over when its rows are closed.
+func (c *Conn) query(ctx context.Context, send func(context.Context) (driver.Rows, error)) (driver.Rows, error) {
+	ctx, statement, err := c.start(ctx, session.Other)
+	if err != nil {
+		return nil, err
+	}
+	inner, err := send(ctx)
+	if err != nil {
+		statement.End(err)
+		return nil, err
+	}
+	statement.MayBeRead()
+	return &rows{Rows: inner, statement: statement}, nil
+}
+
+func (c *Conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+	return run(ctx, c, session.KindOf(query), func(ctx context.Context) (driver.Result, error) {
+		return c.raw.exec(ctx, query, args)
+	})
+}
+
+func (c *Conn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+	return c.query(ctx, func(ctx context.Context) (driver.Rows, error) { return c.raw.query(ctx, query, args) })
+}
+
+func (c *Conn) Prepare(query string) (driver.Stmt, error) {
+	return c.PrepareContext(context.Background(), query)
+}
+
+func (c *Conn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
+	return run(ctx, c, session.Prepare, func(ctx context.Context) (driver.Stmt, error) {
+		inner, err := c.raw.prepare(ctx, query)
+		if err != nil {
+			return nil, err
+		}
+		return stmt{inner, c, session.KindOf(query)}, nil
+	})
+}
+
+func (c *Conn) Begin() (driver.Tx, error) {
+	return c.BeginTx(context.Background(), driver.TxOptions{})
+}
+
+func (c *Conn) BeginTx(ctx context.Context, opts driver.TxOptions) (driver.Tx, error) {
+	return run(ctx, c, session.Begin, func(ctx context.Context) (driver.Tx, error) {
+		inner, err := c.raw.begin(ctx, opts)
+		if err != nil {
+			return nil, err
+		}
+		c.raw.inTx = true
+		return tx{inner, c}, nil
+	})
+}
+
+func (c *Conn) Ping(ctx context.Context) error {
+	if inner, ok := c.raw.Inner.(driver.Pinger); ok {
+		return c.session.Chore(func() error { return inner.Ping(ctx) })
+	}
+	return nil
+}
+
+func (c *Conn) CheckNamedValue(value *driver.NamedValue) error {
+	if inner, ok := c.raw.Inner.(driver.NamedValueChecker); ok {
+		return inner.CheckNamedValue(value)
+	}
+	return driver.ErrSkip
+}
+
+func (c *Conn) ResetSession(ctx context.Context) error {
+	if inner, ok := c.raw.Inner.(driver.SessionResetter); ok {
+		return inner.ResetSession(ctx)
+	}
+	return nil
+}
+
+// IsValid is called whenever the connection returns to the pool of database/sql.
+func (c *Conn) IsValid() bool {
+	c.session.Release()
+	inner, ok := c.raw.Inner.(driver.Validator)
+	return !c.broken && (!ok || inner.IsValid())
+}
+
+func (c *Conn) Close() error {
+	c.session.Release()
+	return c.raw.Inner.Close()
+}
+
+type tx struct {
+	inner driver.Tx
+	conn  *Conn
+}
+
+func (t tx) Commit() error { return t.end(session.Commit, t.inner.Commit) }
+
+// Rollback is a chore, because database/sql calls it in the background when a context ends.
+func (t tx) Rollback() error {
+	err := t.conn.session.Chore(func() error { return t.end(session.RollBack, t.inner.Rollback) })
+	t.conn.broken = t.conn.broken || err != nil
+	return err
+}
+
+func (t tx) end(kind session.Kind, send func() error) error {
+	_, statement, err := t.conn.session.Start(context.Background(), kind)
+	if err != nil {
+		t.conn.broken = true
+		return err
+	}
+	err = send()
+	t.conn.raw.inTx = false
+	statement.End(err)
+	return err
+}

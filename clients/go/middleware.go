@@ -1,0 +1,115 @@
+package accede
+
+import (
+	"context"
+	"net/http"
+
+	"accede/internal/scope"
+)
+
+// Middleware runs each request in the transaction that its headers name. It trusts the caller, so
+// keep that header away from public routes.
+type Middleware struct {
+	// Strict refuses a request without an XID, unless its method is GET, HEAD, OPTIONS or TRACE.
+	Strict bool
+	// LocalByDefault runs a request without an XID under [Local]. While the request runs a
+	// [Transaction], its own context counts as one that has lost the XID.
+	LocalByDefault bool
+	// Client asks for the outcomes that hooks wait for. If it is nil, the [DefaultClient] does.
+	Client *Client
+}
+
+// Handler is [Middleware.Handler] without options.
+func Handler(next http.Handler) http.Handler { return Middleware{}.Handler(next) }
+
+// StrictHandler is [Middleware.Handler] with the option Strict.
+func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: true}.Handler(next) }
+
+// Handler wraps a handler of net/http. It responds with 400 if the headers are malformed or name two
+// transactions.
+//
+// Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
+// still pending, a write was lost after the response was written, the transaction is rollback-only,
+// or next panics. A body over 1 MiB, an event stream and a hijacked connection are released early.
+// Later writes to the database are then refused, and a failure aborts the connection.
+func (m Middleware) Handler(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s, isNew, err := m.scopeFor(r.Context(), r.Header, isSafe(r.Method))
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+			return
+		}
+		ctx := scope.With(r.Context(), s)
+		if !isNew {
+			next.ServeHTTP(w, r.WithContext(ctx))
+			return
+		}
+		defer s.Hooks.Watch()
+		ctx, held := holdResponse(ctx, w, r, s)
+		// Without recover, so that a panic keeps its stack.
+		returned := false
+		defer func() { held.end(returned) }()
+		next.ServeHTTP(held, r.WithContext(ctx))
+		returned = true
+	})
+}
+
+// Serve runs one request or message of a server that does not use net/http. Respond after it has
+// returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError].
+func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) error {
+	s, isNew, err := m.scopeFor(ctx, headers, false)
+	if err != nil {
+		return err
+	}
+	if !isNew {
+		return handle(scope.With(ctx, s))
+	}
+	defer s.Hooks.Watch()
+	defer s.Finish()
+	if err := handle(scope.With(ctx, s)); err != nil {
+		return err
+	}
+	return conclude(s, false)
+}
+
+// scopeFor returns the scope of a request, and whether it is a new one that the caller must finish.
+func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bool) (*scope.Scope, bool, error) {
+	xid, err := readXID(headers)
+	// Middleware for one route may run inside that for all routes.
+	outer := scope.From(ctx)
+	switch {
+	case err != nil:
+		return nil, false, &HeaderError{err.Error()}
+	case xid == 0 && m.Strict && !isSafe:
+		return nil, false, &HeaderError{"this service requires a transaction, and the request has no header " + Header +
+			"; nothing was done. Make the call inside a transaction, with a client that sends the header"}
+	case xid == 0 && (m.LocalByDefault || outer.IsLocal()):
+		return &scope.Scope{Kind: scope.LocalByDefault}, false, nil
+	case xid == 0:
+		return nil, false, nil
+	case outer.IsLive() && outer.Kind == scope.Request && XID(outer.XID) == xid:
+		return outer, false, nil
+	}
+	deadline, err := readDeadline(headers)
+	if err != nil {
+		return nil, false, &HeaderError{err.Error()}
+	}
+	return newScope(scope.Request, xid, deadline, m.Client), true, nil
+}
+
+// conclude finishes the scope of a request, and returns an error unless it may report success.
+func conclude(s *scope.Scope, streaming bool) error {
+	s.Finish()
+	if reason := s.Objection(streaming); reason != "" {
+		return &IncompleteError{XID(s.XID), reason}
+	}
+	return nil
+}
+
+func isSafe(method string) bool {
+	switch method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace:
+		return true
+	}
+	return false
+}

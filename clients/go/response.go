@@ -1,0 +1,222 @@
+package accede
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"accede/internal/scope"
+)
+
+const maxHeldBytes = 1 << 20
+
+// heldResponse keeps a response from the caller, who may commit as soon as it sees a success.
+type heldResponse struct {
+	outer   http.ResponseWriter
+	request *http.Request
+	scope   *scope.Scope
+	cancel  context.CancelCauseFunc
+
+	before http.Header // as outer middleware left them
+	header http.Header // as they were when the status was written
+	status int         // zero until it is written
+	body   []byte
+
+	released bool
+	unsent   int64    // after the release: what is left of a declared Content-Length, or zero
+	refusal  error    // why the response was replaced
+	hijacked net.Conn // nil unless the handler has taken the connection
+}
+
+func holdResponse(ctx context.Context, w http.ResponseWriter, r *http.Request, s *scope.Scope) (context.Context, *heldResponse) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	return ctx, &heldResponse{outer: w, request: r, scope: s, cancel: cancel, before: w.Header().Clone()}
+}
+
+func (h *heldResponse) Header() http.Header { return h.outer.Header() }
+
+// Unwrap lets [http.ResponseController] set deadlines.
+func (h *heldResponse) Unwrap() http.ResponseWriter { return h.outer }
+
+func (h *heldResponse) WriteHeader(status int) {
+	switch {
+	case h.refusal != nil:
+	case h.status != 0:
+		// net/http would ignore this, but it is how a handler or a recovery reports a late error.
+		if status >= http.StatusBadRequest {
+			h.scope.Lose(nil, fmt.Sprintf("the handler failed with status %d after it had written its response", status))
+		}
+	case status < http.StatusOK && status != http.StatusSwitchingProtocols:
+		h.outer.WriteHeader(status)
+	case h.released:
+		h.status = status
+		h.outer.WriteHeader(status)
+	default:
+		h.status, h.header = status, h.Header().Clone()
+		h.scope.Promise(scope.Forever)
+		if strings.HasPrefix(strings.ToLower(h.header.Get("Content-Type")), "text/event-stream") {
+			h.release(true)
+		}
+	}
+}
+
+func (h *heldResponse) Write(data []byte) (int, error) {
+	h.WriteHeader(http.StatusOK)
+	if !h.released && len(h.body)+len(data) > maxHeldBytes {
+		h.release(true)
+	}
+	switch {
+	case h.refusal != nil:
+		return 0, h.refusal
+	case h.released:
+		return h.send(data)
+	}
+	h.body = append(h.body, data...)
+	return len(data), nil
+}
+
+// send keeps the last byte of a body whose length is declared, so that it can still be aborted.
+func (h *heldResponse) send(data []byte) (int, error) {
+	size := int64(len(data))
+	if size == 0 || size != h.unsent {
+		h.unsent = max(0, h.unsent-size)
+		return h.outer.Write(data)
+	}
+	h.unsent, h.body = 0, []byte{data[size-1]}
+	n, err := h.outer.Write(data[:size-1])
+	if err == nil {
+		n++
+	}
+	return n, err
+}
+
+func (h *heldResponse) Flush() { _ = h.FlushError() }
+
+// FlushError does nothing while the response is held.
+func (h *heldResponse) FlushError() error {
+	h.WriteHeader(http.StatusOK)
+	if h.refusal != nil || !h.released {
+		return h.refusal
+	}
+	return http.NewResponseController(h.outer).Flush()
+}
+
+func (h *heldResponse) Hijack() (conn net.Conn, buffer *bufio.ReadWriter, err error) {
+	if h.request.ProtoMajor != 1 {
+		return nil, nil, http.ErrNotSupported
+	}
+	if !h.released {
+		h.scope.Promise(scope.Forever)
+		h.release(true)
+	}
+	if h.refusal != nil {
+		return nil, nil, h.refusal
+	}
+	h.hijacked, buffer, err = http.NewResponseController(h.outer).Hijack()
+	return h.hijacked, buffer, err
+}
+
+// CloseNotify is deprecated in net/http, but Gin's Stream needs it.
+func (h *heldResponse) CloseNotify() <-chan bool {
+	gone := make(chan bool, 1)
+	context.AfterFunc(h.request.Context(), func() { gone <- true })
+	return gone
+}
+
+// release finishes the scope, and passes on what is held, or a refusal.
+func (h *heldResponse) release(streaming bool) {
+	h.released = true
+	h.scope.Finish()
+	if h.status < http.StatusBadRequest {
+		if err := conclude(h.scope, streaming); err != nil {
+			h.refuse(err)
+			return
+		}
+	}
+	// Echo writes a handler's error only after its middleware has returned.
+	if h.status == 0 {
+		return
+	}
+	// Changes after the status are not headers, but they may be trailers.
+	later := h.Header().Clone()
+	defer h.setHeaders(later)
+	h.setHeaders(h.header)
+	h.outer.WriteHeader(h.status)
+	if streaming {
+		h.unsent, _ = strconv.ParseInt(h.header.Get("Content-Length"), 10, 64)
+	}
+	if body := h.body; len(body) > 0 {
+		h.body = nil
+		// If the caller has gone, the next write fails too.
+		_, _ = h.send(body)
+	}
+}
+
+func (h *heldResponse) refuse(cause error) {
+	slog.WarnContext(h.request.Context(), "accede: responding with 424", "xid", h.scope.Hex(), "error", cause)
+	h.refusal, h.body = cause, nil
+	text := cause.Error() + "\n"
+	h.setHeaders(h.before)
+	h.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	h.Header().Set("X-Content-Type-Options", "nosniff")
+	// Complete and flushed, because the handler may go on, or a panic may close the connection.
+	h.Header().Set("Content-Length", strconv.Itoa(len(text)))
+	h.outer.WriteHeader(http.StatusFailedDependency)
+	_, _ = io.WriteString(h.outer, text)
+	_ = http.NewResponseController(h.outer).Flush()
+	h.cancel(cause)
+}
+
+func (h *heldResponse) setHeaders(headers http.Header) {
+	clear(h.Header())
+	maps.Copy(h.Header(), headers)
+}
+
+// end is called when the handler has returned, or while it panics.
+func (h *heldResponse) end(returned bool) {
+	if !returned {
+		if h.status == 0 && !h.released {
+			// There is no success to take back, so the server or a recovery responds as usual.
+			h.released = true
+			h.scope.Finish()
+			return
+		}
+		h.scope.Lose(nil, "the handler panicked after it had written its response")
+		h.before.Set("Connection", "close")
+	}
+	if !h.released {
+		h.release(false)
+		return
+	}
+	if h.refusal != nil {
+		return
+	}
+	if err := conclude(h.scope, false); err != nil && h.status < http.StatusBadRequest {
+		h.abort(err, returned)
+	} else if len(h.body) > 0 {
+		_, _ = h.outer.Write(h.body)
+	}
+}
+
+// abort keeps a response that was released from looking complete.
+func (h *heldResponse) abort(cause error, returned bool) {
+	slog.ErrorContext(h.request.Context(), "accede: aborting a streaming response", "xid", h.scope.Hex(), "error", cause)
+	h.refusal = cause
+	if h.hijacked != nil {
+		h.hijacked.Close()
+		return
+	}
+	// A panic alone would not do, because outer middleware may recover and end the body properly.
+	_ = http.NewResponseController(h.outer).SetWriteDeadline(time.Unix(1, 0))
+	if returned {
+		panic(http.ErrAbortHandler)
+	}
+}

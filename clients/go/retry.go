@@ -1,0 +1,73 @@
+package accede
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"accede/internal/scope"
+	"accede/internal/session"
+)
+
+const (
+	firstRetryPause   = 5 * time.Millisecond
+	longestRetryPause = 250 * time.Millisecond
+	defaultRetryTime  = 10 * time.Second
+
+	inFailedTransaction = "25P02"
+)
+
+// Retry runs work, and runs it again after an error with SQLSTATE 40001 or 40P01. work must be one
+// whole local transaction, or one statement outside any.
+//
+// It returns the last error at the transaction's deadline, or after ten seconds if there is none. It
+// also stops when ctx ends or the transaction is rollback-only.
+func Retry(ctx context.Context, work func(context.Context) error) error {
+	s, end := scope.From(ctx), time.Now().Add(defaultRetryTime)
+	isLive := s.IsLive()
+	if isLive && !s.Deadline.IsZero() {
+		end = s.Deadline
+	}
+	var previous error
+	for limit := firstRetryPause; ; limit = min(2*limit, longestRetryPause) {
+		attemptCtx, attempt := scope.NewAttempt(ctx)
+		err := work(attemptCtx)
+		switch {
+		case previous != nil && session.SQLState(err) == inFailedTransaction:
+			// The statement had no context, or the connection has no hook, so this shows only now.
+			return enclosed(previous)
+		case !isRetryable(err):
+			return err
+		case attempt.Enclosed.Load():
+			return enclosed(err)
+		}
+		pause := rand.N(limit)
+		if time.Until(end) <= pause || (isLive && s.IsRollBackOnly()) || sleep(ctx, pause) != nil {
+			return err
+		}
+		if s.HasXID() {
+			s.Forgive(attempt)
+		}
+		previous = err
+	}
+}
+
+func enclosed(err error) error {
+	return fmt.Errorf("%w (not repeated, because its local transaction began outside Retry)", err)
+}
+
+// isRetryable searches the whole tree of causes, whereas errors.As would stop at the first SQLSTATE.
+func isRetryable(err error) bool {
+	if coded, ok := err.(interface{ SQLState() string }); ok && (coded.SQLState() == "40001" || coded.SQLState() == "40P01") {
+		return true
+	}
+	switch wrapper := err.(type) {
+	case interface{ Unwrap() error }:
+		return isRetryable(wrapper.Unwrap())
+	case interface{ Unwrap() []error }:
+		return slices.ContainsFunc(wrapper.Unwrap(), isRetryable)
+	}
+	return false
+}

@@ -1,0 +1,133 @@
+package tests
+
+import (
+	"context"
+	"io"
+	"net"
+	"testing"
+
+	"accede"
+	"accede/accedegrpc"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health"
+	"google.golang.org/grpc/health/grpc_health_v1"
+	pb "google.golang.org/grpc/interop/grpc_testing"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// grpcService runs handle for each kind of call. A stream sends its response when handle says so.
+type grpcService struct {
+	pb.UnimplementedTestServiceServer
+	handle func(ctx context.Context, respond func()) error
+}
+
+func (s grpcService) EmptyCall(ctx context.Context, _ *pb.Empty) (*pb.Empty, error) {
+	return &pb.Empty{}, s.handle(ctx, func() {})
+}
+
+func (s grpcService) StreamingInputCall(stream pb.TestService_StreamingInputCallServer) error {
+	return s.handle(stream.Context(), func() { stream.SendAndClose(&pb.StreamingInputCallResponse{}) })
+}
+
+func (s grpcService) FullDuplexCall(stream pb.TestService_FullDuplexCallServer) error {
+	return s.handle(stream.Context(), func() { stream.Send(&pb.StreamingOutputCallResponse{}) })
+}
+
+func dial(t *testing.T, inbound accedegrpc.Server, outbound accedegrpc.Client, handle func(context.Context, func()) error) *grpc.ClientConn {
+	server := grpc.NewServer(grpc.ChainUnaryInterceptor(inbound.Unary), grpc.ChainStreamInterceptor(inbound.Stream))
+	pb.RegisterTestServiceServer(server, grpcService{handle: handle})
+	grpc_health_v1.RegisterHealthServer(server, health.NewServer())
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	go server.Serve(listener)
+	t.Cleanup(server.Stop)
+	conn := must(grpc.NewClient("passthrough:///"+listener.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithChainUnaryInterceptor(outbound.Unary), grpc.WithChainStreamInterceptor(outbound.Stream)))
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+var grpcCalls = map[string]func(context.Context, pb.TestServiceClient) error{
+	"unary": func(ctx context.Context, client pb.TestServiceClient) error {
+		return errorOf(client.EmptyCall(ctx, &pb.Empty{}))
+	},
+	"client stream": func(ctx context.Context, client pb.TestServiceClient) error {
+		return errorOf(must(client.StreamingInputCall(ctx)).CloseAndRecv())
+	},
+	"both streams": func(ctx context.Context, client pb.TestServiceClient) error {
+		for stream := must(client.FullDuplexCall(ctx)); ; {
+			if _, err := stream.Recv(); err == io.EOF {
+				return nil
+			} else if err != nil {
+				return err
+			}
+		}
+	},
+}
+
+func TestGRPCSuccessMeansThatTheWorkIsInTheTransaction(t *testing.T) {
+	begin := pgxBeginner(t)
+	for name, call := range grpcCalls {
+		t.Run(name, func(t *testing.T) {
+			rows := newCustomers(t)
+			run := func(outbound accedegrpc.Client, row string, end func(openTx) error) (code codes.Code, err error) {
+				conn := dial(t, accedegrpc.Server{Strict: true}, outbound, func(ctx context.Context, respond func()) error {
+					tx := begin(context.WithoutCancel(ctx))
+					t.Cleanup(func() { tx.rollBack() })
+					tx.exec(ctx, insert, rows.email(row))
+					respond()
+					return end(tx)
+				})
+				err = accede.Transaction(t.Context(), "grpc", func(ctx context.Context) error {
+					ctx = metadata.AppendToOutgoingContext(ctx, accede.Header, someXID)
+					code = status.Code(call(ctx, pb.NewTestServiceClient(conn)))
+					return nil
+				})
+				return code, err
+			}
+			check(t, errorOf(run(accedegrpc.Client{}, "kept", func(tx openTx) error { return tx.commit() })))
+
+			code, err := run(accedegrpc.Client{}, "open", func(openTx) error { return nil })
+			equal(t, code, codes.Aborted)
+			rolledBack(t, err, "ended with Aborted")
+
+			notFound := func(tx openTx) error { tx.rollBack(); return status.Error(codes.NotFound, "") }
+			rolledBack(t, errorOf(run(accedegrpc.Client{}, "gone", notFound)), "ended with NotFound")
+			check(t, errorOf(run(accedegrpc.Client{Allow: []codes.Code{codes.NotFound}}, "gone", notFound)))
+			check(t, errorOf(run(accedegrpc.Client{Lenient: true}, "gone", notFound)))
+			if name != "unary" {
+				rolledBack(t, errorOf(run(accedegrpc.Client{}, "gone", func(tx openTx) error { return tx.rollBack() })), "Aborted")
+			}
+			rows.expect("kept")
+		})
+	}
+}
+
+func TestGRPCCallWithoutAnXID(t *testing.T) {
+	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
+	write := func(ctx context.Context, _ func()) error { return errorOf(pool.Exec(ctx, insert, rows.email("local"))) }
+	strict := dial(t, accedegrpc.Server{Strict: true, LocalByDefault: true}, accedegrpc.Client{}, write)
+	for _, call := range grpcCalls {
+		equal(t, status.Code(call(t.Context(), pb.NewTestServiceClient(strict))), codes.InvalidArgument)
+	}
+	must(grpc_health_v1.NewHealthClient(strict).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}))
+
+	ordinary := pb.NewTestServiceClient(dial(t, accedegrpc.Server{LocalByDefault: true}, accedegrpc.Client{}, write))
+	malformed := metadata.AppendToOutgoingContext(t.Context(), accede.Header, "7")
+	equal(t, status.Code(grpcCalls["unary"](malformed, ordinary)), codes.InvalidArgument)
+	check(t, grpcCalls["unary"](t.Context(), ordinary))
+	rows.expect("local")
+}
+
+func TestGRPCStreamThatIsNotReadToItsEndRollsBack(t *testing.T) {
+	client := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(_ context.Context, respond func()) error {
+		respond()
+		return nil
+	}))
+	rolledBack(t, accede.Transaction(t.Context(), "hurries", func(ctx context.Context) error {
+		return errorOf(must(client.FullDuplexCall(ctx)).Recv())
+	}), "FullDuplexCall was still in flight")
+}

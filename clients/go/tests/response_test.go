@@ -1,0 +1,238 @@
+package tests
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"accede"
+
+	"github.com/gin-gonic/gin"
+	"github.com/go-chi/chi/v5"
+	"github.com/go-chi/chi/v5/middleware"
+	"github.com/labstack/echo/v4"
+)
+
+var overTheLimit = strings.Repeat("x", 1<<20+1)
+
+// call makes a strict call in a transaction, and returns the response and the transaction's result.
+func call(t *testing.T, handler http.Handler) (got answer, err error) {
+	url := startServer(t, handler)
+	err = accede.Transaction(t.Context(), "calls", func(ctx context.Context) error {
+		got, _ = post(ctx, strictClient, url)
+		return nil
+	})
+	return got, err
+}
+
+func succeeds(t *testing.T, handle http.HandlerFunc) answer {
+	t.Helper()
+	got, err := call(t, accede.Handler(handle))
+	check(t, err)
+	return got
+}
+
+func replaced(t *testing.T, handler http.Handler, reason string) answer {
+	t.Helper()
+	got, err := call(t, handler)
+	rolledBack(t, err, "424")
+	contains(t, got.text, reason)
+	return got
+}
+
+func TestResponseVouchesForTheLocalTransaction(t *testing.T) {
+	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
+		// Each handler runs one statement, responds, and then ends its local transaction.
+		handler := func(end func(context.Context, openTx), query string, args ...any) http.HandlerFunc {
+			return func(w http.ResponseWriter, r *http.Request) {
+				tx := begin(r.Context())
+				t.Cleanup(func() { tx.rollBack() })
+				tx.exec(r.Context(), query, args...)
+				io.WriteString(w, "done")
+				w.(http.Flusher).Flush()
+				end(r.Context(), tx)
+			}
+		}
+		commit := func(_ context.Context, tx openTx) { tx.commit() }
+		rollBack := func(_ context.Context, tx openTx) { tx.rollBack() }
+		equal(t, succeeds(t, handler(commit, insert, rows.email("kept"))).text, "done")
+		succeeds(t, handler(rollBack, "SELECT 1"))
+		succeeds(t, handler(rollBack, insert, rows.email("kept"))) // the handler knew of the duplicate
+
+		replaced(t, accede.Handler(handler(rollBack, insertInSelect, rows.email("undone"))), "rolled back after")
+		replaced(t, accede.Handler(handler(func(context.Context, openTx) {}, insert, rows.email("open"))), "still open")
+		replaced(t, accede.Handler(handler(func(ctx context.Context, tx openTx) {
+			tx.exec(ctx, "SELECT 1 / 0")
+			tx.commit()
+		}, insert, rows.email("failed"))), "failed after")
+		rows.expect("kept")
+	})
+}
+
+func TestHeldResponseKeepsTheRulesOfNetHTTP(t *testing.T) {
+	got := succeeds(t, func(w http.ResponseWriter, r *http.Request) {
+		check(t, http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Minute)))
+		w.WriteHeader(http.StatusEarlyHints)
+		w.Header().Set("Trailer", "Sum")
+		w.WriteHeader(http.StatusCreated)
+		w.Header().Set("Late", "1")
+		io.WriteString(w, "<html>")
+		w.Header().Set("Sum", "6")
+	})
+	equal(t, got.StatusCode, 201)
+	equal(t, got.Header.Get("Late")+got.Trailer.Get("Sum"), "6")
+	contains(t, got.Header.Get("Content-Type"), "text/html")
+}
+
+func TestReplacementKeepsOnlyTheHeadersOfOuterMiddleware(t *testing.T) {
+	inner := accede.Handler(accede.StrictHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Encoding", "gzip")
+		w.Header().Set("Set-Cookie", "paid=1")
+		w.WriteHeader(http.StatusOK)
+		http.Error(w, "too late", http.StatusInternalServerError)
+	})))
+	got := replaced(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Request-Id", "7")
+		inner.ServeHTTP(w, r)
+	}), "status 500")
+	equal(t, got.Header.Get("Request-Id")+got.Header.Get("Set-Cookie"), "7")
+}
+
+func TestRequestWithoutAnXIDIsNotHeld(t *testing.T) {
+	recorder := httptest.NewRecorder()
+	accede.Middleware{LocalByDefault: true}.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		equal(t, w, http.ResponseWriter(recorder))
+	})).ServeHTTP(recorder, httptest.NewRequest("POST", "/", nil))
+}
+
+func TestStreamThatFailsNeverLooksComplete(t *testing.T) {
+	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
+	for name, header := range map[string][2]string{
+		"chunked": {"Content-Type", "text/csv"},
+		"sized":   {"Content-Length", strconv.Itoa(len(overTheLimit))},
+		"events":  {"Content-Type", "text/event-stream"},
+	} {
+		for _, useHTTP2 := range []bool{false, true} {
+			t.Run(name, func(t *testing.T) {
+				server := httptest.NewUnstartedServer(middleware.Recoverer(accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					w.Header().Set(header[0], header[1])
+					// The response is released while these rows are open.
+					found := must(pool.Query(r.Context(), "SELECT 1"))
+					io.WriteString(w, overTheLimit)
+					found.Close()
+					w.(http.Flusher).Flush()
+					switch r.URL.Path {
+					case "/reads":
+						must(pool.Exec(r.Context(), "SELECT 1"))
+					case "/writes":
+						pool.Exec(r.Context(), insert, rows.email("late"))
+					case "/panics":
+						panic(http.ErrAbortHandler)
+					}
+				}))))
+				server.EnableHTTP2 = useHTTP2
+				server.StartTLS()
+				defer server.Close()
+				client := &http.Client{Transport: accede.StrictTransport(server.Client().Transport)}
+				run := func(path string) error {
+					return accede.Transaction(t.Context(), "streams", func(ctx context.Context) error {
+						if got, err := post(ctx, client, server.URL+path); err == nil {
+							equal(t, len(got.text), len(overTheLimit))
+						}
+						return nil
+					})
+				}
+				check(t, run("/reads"))
+				rolledBack(t, run("/writes"), "broke off")
+				rolledBack(t, run("/panics"), "broke off")
+			})
+		}
+	}
+	rows.expect()
+}
+
+func TestStreamThatIsRefusedCancelsItsHandler(t *testing.T) {
+	replaced(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		accede.RollBackOnly(r.Context(), "asked")
+		w.Header().Set("Content-Type", "text/event-stream")
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	})), "asked")
+}
+
+func TestHijackIsCheckedAndFinishesTheScope(t *testing.T) {
+	pool := openPool(t, poolConfig(1))
+	hijack := func(w http.ResponseWriter, r *http.Request) {
+		conn, _, err := w.(http.Hijacker).Hijack()
+		if err == nil {
+			defer conn.Close()
+			io.WriteString(conn, "HTTP/1.0 200 OK\r\n\r\n"+errorOf(pool.Exec(r.Context(), insert, "hijacked")).Error())
+		}
+	}
+	contains(t, succeeds(t, hijack).text, "0A000")
+	replaced(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		accede.RollBackOnly(r.Context(), "asked")
+		hijack(w, r)
+	})), "asked")
+}
+
+// frameworks are set up as the README says. Each responds with 200, and then calls afterwards.
+func frameworks(afterwards func(context.Context)) map[string]http.Handler {
+	gin.SetMode(gin.ReleaseMode)
+	gin.DefaultErrorWriter = io.Discard
+	ginRoutes := gin.New()
+	ginRoutes.ContextWithFallback = true
+	ginRoutes.Use(gin.CustomRecovery(func(c *gin.Context, _ any) {
+		accede.RollBackOnly(c, "the handler panicked")
+		c.AbortWithStatus(http.StatusInternalServerError)
+	}))
+	ginRoutes.POST("/", func(c *gin.Context) {
+		c.Stream(func(w io.Writer) bool { return errorOf(io.WriteString(w, "done")) != nil })
+		afterwards(c)
+	})
+
+	plain := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, "done")
+		afterwards(r.Context())
+	})
+	chiRoutes := chi.NewRouter()
+	chiRoutes.Use(middleware.Compress(1), middleware.Recoverer, accede.Handler)
+	chiRoutes.Post("/", plain)
+
+	echoRoutes := echo.New()
+	echoRoutes.Use(echo.WrapMiddleware(accede.Handler))
+	echoRoutes.POST("/", func(c echo.Context) error {
+		defer afterwards(c.Request().Context())
+		return c.String(http.StatusOK, "done")
+	})
+	return map[string]http.Handler{
+		"net/http": accede.Handler(plain), "gin": accede.Handler(ginRoutes), "chi": chiRoutes, "echo": echoRoutes,
+	}
+}
+
+func TestFrameworksCannotReportAFalseSuccess(t *testing.T) {
+	for _, handler := range frameworks(func(context.Context) {}) {
+		got, err := call(t, handler)
+		check(t, err)
+		equal(t, got.text, "done")
+	}
+	for _, handler := range frameworks(func(ctx context.Context) { accede.RollBackOnly(ctx, "asked") }) {
+		replaced(t, handler, "asked")
+	}
+	for _, handler := range frameworks(func(context.Context) { panic(http.ErrAbortHandler) }) {
+		replaced(t, handler, "panicked")
+	}
+}
+
+func TestEchoWritesItsErrorAfterTheMiddleware(t *testing.T) {
+	routes := echo.New()
+	routes.Use(echo.WrapMiddleware(accede.Handler))
+	routes.POST("/", func(echo.Context) error { return echo.ErrConflict })
+	_, err := call(t, routes)
+	rolledBack(t, err, "409")
+}

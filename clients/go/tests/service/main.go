@@ -1,0 +1,153 @@
+// The service that plays the scenarios of clients/testing/scenarios, with net/http and database/sql.
+// Its argument chooses the driver: pq, which is the default, or pgx.
+package main
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"os"
+	"slices"
+	"strconv"
+
+	"accede"
+	"accede/accedepgx"
+	"accede/accedesql"
+
+	_ "github.com/lib/pq"
+)
+
+const insert = "INSERT INTO entry (id) VALUES ($1)"
+
+var (
+	db       *sql.DB
+	verifier *accede.Verifier
+	client   = &http.Client{Transport: accede.StrictTransport(nil)}
+)
+
+func inTx(ctx context.Context, work func(*sql.Tx) error) error {
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	if err := work(tx); err != nil {
+		return err
+	}
+	return tx.Commit()
+}
+
+func save(ctx context.Context, id string) error {
+	return inTx(ctx, func(tx *sql.Tx) error {
+		_, err := tx.ExecContext(ctx, insert, id)
+		return err
+	})
+}
+
+func post(ctx context.Context, url string, body []byte) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	request.Header.Set("Content-Type", "application/json")
+	response, err := client.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if response.StatusCode >= http.StatusBadRequest {
+		return fmt.Errorf("status %d: %s", response.StatusCode, text)
+	}
+	return err
+}
+
+// take responds before it commits, and only logs a failure after that.
+func take(w http.ResponseWriter, r *http.Request) error {
+	responded := false
+	err := inTx(r.Context(), func(tx *sql.Tx) error {
+		_, err := tx.Exec(insert, r.FormValue("id"))
+		if responded = err == nil; responded {
+			fmt.Fprintln(w, "taken")
+			w.(http.Flusher).Flush()
+		}
+		return err
+	})
+	if responded && err != nil {
+		log.Print(err)
+		return nil
+	}
+	return err
+}
+
+func order(_ http.ResponseWriter, r *http.Request) error {
+	return inTx(r.Context(), func(tx *sql.Tx) error {
+		return accede.Transaction(r.Context(), "order", func(ctx context.Context) error {
+			if _, err := tx.ExecContext(ctx, insert, r.FormValue("id")); err != nil {
+				return err
+			}
+			return post(ctx, r.FormValue("url"), nil)
+		})
+	})
+}
+
+func hook(_ http.ResponseWriter, r *http.Request) error {
+	id := r.FormValue("id")
+	if err := save(r.Context(), id); err != nil {
+		return err
+	}
+	return accede.AfterCommit(r.Context(), func(ctx context.Context) error { return save(ctx, id+"-hook") })
+}
+
+func stream(w http.ResponseWriter, r *http.Request) error {
+	size, err := strconv.Atoi(r.FormValue("bytes"))
+	if err != nil {
+		return err
+	}
+	for chunk := range slices.Chunk(bytes.Repeat([]byte("x"), size), 64<<10) {
+		w.Write(chunk)
+		w.(http.Flusher).Flush()
+	}
+	if err := save(r.Context(), r.FormValue("id")); err != nil {
+		return err
+	}
+	_, err = io.WriteString(w, "done")
+	return err
+}
+
+func open(url string) (*sql.DB, error) {
+	if !slices.Contains(os.Args, "pgx") {
+		return accedesql.Open("postgres", url)
+	}
+	pool, err := accedepgx.NewPool(context.Background(), url+"&pool_max_conns=20")
+	if err != nil {
+		return nil, err
+	}
+	return accedepgx.OpenDB(pool), nil
+}
+
+func main() {
+	var err error
+	if db, err = open(os.Getenv("DATABASE_URL") + "?sslmode=disable&options=-c%20accede.xid%3Drequired"); err != nil {
+		log.Fatal(err)
+	}
+	if verifier, err = accede.NewVerifier(os.Getenv("WEBHOOK_SECRET")); err != nil {
+		log.Fatal(err)
+	}
+	routes := http.NewServeMux()
+	routes.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
+	for path, handle := range map[string]func(http.ResponseWriter, *http.Request) error{
+		"/take": take, "/order": order, "/hook": hook, "/stream": stream, "/run": runSteps,
+	} {
+		routes.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
+			if err := handle(w, r); err != nil {
+				http.Error(w, err.Error(), http.StatusInternalServerError)
+			}
+		})
+	}
+	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), accede.Middleware{LocalByDefault: true}.Handler(routes)))
+}

@@ -1,0 +1,166 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"io"
+	"log"
+	"net/http"
+	"time"
+
+	"accede"
+)
+
+// run is one request to /run.
+type run struct {
+	Notes []string `json:"notes"`
+	Error string   `json:"error,omitempty"`
+
+	request *http.Request
+	body    []byte
+	pending []*sql.Tx
+}
+
+func runSteps(w http.ResponseWriter, r *http.Request) (err error) {
+	current := run{Notes: []string{}, request: r}
+	if current.body, err = io.ReadAll(r.Body); err != nil {
+		return err
+	}
+	var steps []any
+	if err := json.Unmarshal(current.body, &steps); err != nil {
+		return err
+	}
+	err = current.steps(r.Context(), steps)
+	for _, tx := range current.pending {
+		tx.Commit()
+	}
+	w.Header().Set("Content-Type", "application/json")
+	if err != nil {
+		log.Print(err)
+		current.Error = nameOf(err)
+		w.WriteHeader(http.StatusInternalServerError)
+	}
+	return json.NewEncoder(w).Encode(current)
+}
+
+func nameOf(err error) string {
+	var rolledBack *accede.RolledBackError
+	var coded interface{ SQLState() string }
+	switch {
+	case errors.As(err, &rolledBack):
+		return "RolledBackError:" + rolledBack.Code()
+	case errors.As(err, new(*accede.BeginError)):
+		return "BeginError"
+	case errors.As(err, new(*accede.OutcomeUnknownError)):
+		return "OutcomeUnknownError"
+	case errors.As(err, new(*accede.MessageError)):
+		return "MessageError"
+	case errors.As(err, new(*accede.VerificationError)):
+		return "VerificationError"
+	case errors.As(err, &coded):
+		return coded.SQLState()
+	}
+	return "failed"
+}
+
+func (r *run) steps(ctx context.Context, steps []any) error {
+	for _, each := range steps {
+		step := each.([]any)
+		if err := r.step(ctx, step[0].(string), step[1:]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *run) step(ctx context.Context, name string, args []any) error {
+	inner := func(ctx context.Context) error { return r.steps(ctx, args[0].([]any)) }
+	hook := func(ctx context.Context) error { return save(ctx, args[0].(string)) }
+	switch name {
+	case "transaction":
+		return accede.Transaction(ctx, "scenario", inner, accede.WithTimeout(30*time.Second))
+	case "local":
+		return inner(accede.Local(ctx))
+	case "retry":
+		return accede.Retry(ctx, inner)
+	case "lose":
+		return inner(context.Background())
+	case "catch":
+		if err := inner(ctx); err != nil {
+			r.Notes = append(r.Notes, nameOf(err))
+		}
+		return nil
+	case "after_commit":
+		return accede.AfterCommit(ctx, hook)
+	case "after_rollback":
+		return accede.AfterRollback(ctx, hook)
+	case "roll_back_only":
+		return accede.RollBackOnly(ctx, "asked")
+	case "fail":
+		return errors.New("the step failed")
+	case "call":
+		body, _ := json.Marshal(args[1])
+		return post(ctx, args[0].(string), body)
+	case "outcome":
+		return r.outcome(ctx, args[0].(string))
+	case "add":
+		_, err := db.ExecContext(ctx, "UPDATE account SET balance = balance + $1 WHERE id = $2", int(args[1].(float64)), args[0])
+		return err
+	}
+	return r.entryStep(ctx, name, args[0].(string))
+}
+
+func (r *run) entryStep(ctx context.Context, name, id string) error {
+	switch name {
+	case "write":
+		return save(ctx, id)
+	case "count":
+		var count string
+		return r.note(&count, db.QueryRowContext(ctx, "SELECT count(*) FROM entry WHERE id = $1", id).Scan(&count))
+	case "pending":
+		tx, err := db.BeginTx(ctx, nil)
+		if err == nil {
+			r.pending = append(r.pending, tx)
+			_, err = tx.Exec("SELECT add_entry($1)", id)
+		}
+		return err
+	case "publish":
+		return inTx(ctx, func(tx *sql.Tx) error {
+			_, err := accede.Publish(ctx, tx, accede.PostgreSQL, accede.Message{Topic: "entry.saved", Body: id})
+			return err
+		})
+	case "receive":
+		result, request := "duplicate", r.request.WithContext(ctx)
+		request.Body = io.NopCloser(bytes.NewReader(r.body))
+		return r.note(&result, inTx(ctx, func(tx *sql.Tx) error {
+			message, err := accede.Receive(request, tx, accede.PostgreSQL, verifier, "scenarios")
+			if message != nil {
+				result = "received"
+				_, err = tx.Exec(insert, id)
+			}
+			return err
+		}))
+	}
+	return errors.New("unknown step " + name)
+}
+
+func (r *run) outcome(ctx context.Context, text string) error {
+	xid, err := accede.ParseXID(text)
+	if err != nil {
+		return err
+	}
+	outcome, err := accede.OutcomeOf(ctx, xid)
+	name := map[accede.Outcome]string{accede.Active: "ACTIVE", accede.Committed: "COMMITTED", accede.RolledBack: "ROLLED_BACK"}[outcome]
+	return r.note(&name, err)
+}
+
+// note adds a step's result unless it has failed.
+func (r *run) note(result *string, err error) error {
+	if err == nil {
+		r.Notes = append(r.Notes, *result)
+	}
+	return err
+}
