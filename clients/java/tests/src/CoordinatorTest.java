@@ -2,12 +2,14 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Accede;
 import accede.BeginException;
 import accede.OutcomeUnknownException;
 import accede.RolledBackException;
 import accede.Xid;
+import accede.XidContext;
 import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpHandler;
 import com.sun.net.httpserver.HttpServer;
@@ -26,8 +28,10 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
+import java.util.regex.Pattern;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -219,5 +223,43 @@ class CoordinatorTest {
             Support.assertContains(part, message);
             assertFalse(message.contains("secret"), message);
         });
+    }
+
+    @Test
+    void hooksOfAnUnknownOutcomeRunOnceItIsKnown() throws Exception {
+        var accede = losing("Commit", () -> true).commitTimeout(Duration.ofSeconds(2)).build();
+        var ran = new CountDownLatch(1);
+        assertThrows(OutcomeUnknownException.class,
+                () -> accede.transaction("unknown", () -> XidContext.afterCommit(ran::countDown)));
+        ran.await();
+    }
+
+    @Test
+    void waitForTheUndoIsBoundedAndKeepsTheException() throws IOException {
+        var polls = new AtomicInteger();
+        var builder = Accede.builder().coordinator(serve(exchange -> {
+            polls.addAndGet(exchange.getRequestURI().getPath().endsWith("GetOutcome") ? 1 : 0);
+            respond(exchange, 200, "{'xid': '7', 'status': 'STATUS_ROLLING_BACK', 'decision': 'DECISION_ROLL_BACK'}"
+                    .replace('\'', '"'));
+        }));
+        assertThrows(RolledBackException.class, () -> commit(builder.undoWait(Duration.ZERO).build()));
+        assertEquals(0, polls.get());
+        assertThrows(RolledBackException.class, () -> commit(builder.undoWait(Duration.ofSeconds(1)).build()));
+        assertTrue(polls.get() > 0);
+    }
+
+    @Test
+    void eachRollbackReasonOfTheProtocolHasAText() throws IOException {
+        Path file = Path.of(System.getProperty("repository"), "proto/proto/accede/v1/common.proto");
+        String proto = Files.readString(file);
+        String codes = proto.substring(proto.indexOf("message RollBackReason"));
+        var found = Pattern.compile("([A-Z_]+) = ").matcher(codes.substring(0, codes.indexOf('}'))).results().toList();
+        assertFalse(found.isEmpty());
+        for (var code : found) {
+            var error = assertThrows(RolledBackException.class, () -> commitWith(
+                    "'decision': 'DECISION_ROLL_BACK', 'reason': {'code': '" + code.group(1) + "'}"));
+            assertEquals(code.group(1), error.code());
+            assertFalse(error.getMessage().contains(error.code()), error.getMessage());
+        }
     }
 }

@@ -9,6 +9,7 @@ import java.util.Arrays;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.UUID;
+import org.mariadb.jdbc.MariaDbDataSource;
 import org.postgresql.ds.PGSimpleDataSource;
 
 /** The rows of one test, and its pool of connections to the proxy. */
@@ -40,6 +41,11 @@ final class Customers implements AutoCloseable {
         driver.setUser(login[0]);
         driver.setPassword(login[login.length - 1]);
         return driver;
+    }
+
+    static MariaDbDataSource mariaDb() throws SQLException {
+        return new MariaDbDataSource(
+                Support.variable("ACCEDE_TEST_MARIADB_URL").replace("mysql://root@", "jdbc:mariadb://") + "?user=root");
     }
 
     String email(String name) {

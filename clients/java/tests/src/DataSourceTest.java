@@ -11,6 +11,8 @@ import com.zaxxer.hikari.HikariDataSource;
 import java.io.StringReader;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.concurrent.Callable;
+import java.util.concurrent.FutureTask;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -218,5 +220,57 @@ class DataSourceTest {
             rows.source.close();
             assertTrue(rows.pool.isClosed());
         }
+    }
+
+    @Test
+    void statementInFlightRollsTheTransactionBack() throws Exception {
+        try (var rows = new Customers(1, true); var direct = Customers.driver("ACCEDE_TEST_DIRECT_URL").getConnection();
+                var blocker = direct.createStatement()) {
+            blocker.execute("SELECT pg_advisory_lock(55)");
+            var write = new FutureTask<>(() -> {
+                try (var connection = rows.source.getConnection()) {
+                    return connection.createStatement().execute("INSERT INTO customer (email) SELECT '"
+                            + rows.email("late") + "' FROM pg_advisory_xact_lock(55)");
+                }
+            });
+            Support.assertRollsBack("still running", () -> {
+                new Thread(XidContext.carry(write)).start();
+                Support.await("the write waits", () -> blocker.executeQuery(
+                        "SELECT FROM pg_locks WHERE objid = 55 AND NOT granted").next());
+            });
+            blocker.execute("SELECT pg_advisory_unlock(55)");
+            Support.assertSqlState("40000", write::get);
+            rows.expect();
+        }
+    }
+
+    @Test
+    void refusalThatClosesTheConnectionStillCountsAsPending() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            Support.assertRollsBack("still open", () -> {
+                rows.insert(connection, "lost");
+                Support.assertSqlState("0A000", () -> connection.createStatement().execute("NOTIFY all_of_them"));
+            });
+        }
+    }
+
+    @Test
+    void finishedScopeReadsButCannotWriteEvenWithoutRequired() throws Exception {
+        var source = new XidDataSource(Customers.driver("ACCEDE_TEST_PROXY_URL"));
+        try (var rows = new Customers(1, true); var connection = source.getConnection()) {
+            Callable<Void> work = () -> {
+                connection.createStatement().execute("SELECT count(*) FROM customer");
+                Support.assertSqlState("0A000", () -> rows.insert(connection, "late"));
+                return null;
+            };
+            Support.ACCEDE.transaction("leaks", () -> XidContext.carry(work)).call();
+            rows.expect();
+        }
+    }
+
+    @Test
+    void otherDatabasesAreRefused() throws Exception {
+        var error = assertThrows(SQLException.class, new XidDataSource(Customers.mariaDb())::getConnection);
+        Support.assertContains("MariaDB cannot join", error.getMessage());
     }
 }

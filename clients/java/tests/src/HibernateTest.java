@@ -1,7 +1,12 @@
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import accede.XidContext;
 import jakarta.persistence.Entity;
 import jakarta.persistence.GeneratedValue;
 import jakarta.persistence.GenerationType;
 import jakarta.persistence.Id;
+import java.util.List;
+import java.util.function.BiConsumer;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 import org.hibernate.ConnectionAcquisitionMode;
@@ -70,5 +75,50 @@ class HibernateTest {
             Support.assertSqlState("0A000", () -> session.inTransaction(local -> create(session, rows, "lost")));
             rows.expect("kept");
         }
+    }
+
+    /** Stores a customer, and returns its id. */
+    private static int existing(Customers rows, String name) {
+        var customer = new Customer();
+        customer.email = rows.email(name);
+        Support.ACCEDE.transaction("creates", () -> factory.inTransaction(session -> session.persist(customer)));
+        return customer.id;
+    }
+
+    @Test
+    void unflushedChangeInAnEnclosingTransactionRollsBack() throws Exception {
+        try (var rows = new Customers(1, true)) {
+            int id = existing(rows, "old");
+            List<BiConsumer<Session, Customer>> changes =
+                    List.of(Session::remove, (session, customer) -> customer.email = rows.email("new"));
+            for (var change : changes) {
+                try (var session = factory.openSession()) {
+                    var local = session.beginTransaction();
+                    var customer = session.find(Customer.class, id);
+                    Support.assertRollsBack("not flushed", () -> change.accept(session, customer));
+                    assertTrue(local.getRollbackOnly());
+                    local.rollback();
+                }
+            }
+            rows.expect("old");
+        }
+    }
+
+    @Test
+    void enclosingTransactionThatWritesNothingInsideKeepsWorking() throws Exception {
+        try (var rows = new Customers(1, true)) {
+            int id = existing(rows, "old");
+            XidContext.local(() -> factory.inTransaction(session -> {
+                Support.ACCEDE.transaction("reads", () -> session.find(Customer.class, id));
+                session.find(Customer.class, id).email = rows.email("changed before");
+                Support.ACCEDE.transaction("leaves it alone", () -> existing(rows, "inner"));
+            }));
+            rows.expect("changed before", "inner");
+        }
+    }
+
+    @Test
+    void statelessSessionWorks() {
+        Support.ACCEDE.transaction("reads", () -> factory.inStatelessSession(each -> each.get(Customer.class, 1)));
     }
 }

@@ -2,35 +2,24 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import accede.Xid;
 import accede.XidContext;
-import accede.XidFilter;
 import accede.XidHttpClient;
-import jakarta.servlet.DispatcherType;
-import jakarta.servlet.Filter;
 import jakarta.servlet.ServletException;
 import jakarta.servlet.http.HttpServlet;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
-import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
-import java.nio.file.Path;
-import java.util.EnumSet;
 import java.util.List;
-import java.util.logging.Logger;
-import org.apache.catalina.startup.Tomcat;
 import org.junit.jupiter.api.AfterAll;
-import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.io.TempDir;
 
 class HttpTest {
     private static final String TEXT = "000c1f40a2e00001";
     private static final Xid XID = Xid.parse(TEXT);
-    private static final Logger TOMCAT_LOG = Logger.getLogger("org.apache");
-    private static final Tomcat TOMCAT = new Tomcat();
-    private static final Customers ROWS = new Customers(1, true);
+    /** With one thread, so that an XID left on it shows in the next request. */
+    private static final Container CONTAINER = new Container(new Service(), 1);
     private static final HttpClient CLIENT =
             new XidHttpClient(HttpClient.newBuilder().followRedirects(HttpClient.Redirect.NORMAL).build());
 
@@ -42,7 +31,6 @@ class HttpTest {
                 throws IOException, ServletException {
             try {
                 switch (request.getPathInfo()) {
-                    case "/insert" -> ROWS.insert(request.getParameter("name"));
                     case "/fail" -> throw new ServletException("broken");
                     case "/redirect" -> response.sendRedirect("echo", 307);
                     case "/dispatch" -> request.startAsync().dispatch("/any/echo");
@@ -60,39 +48,13 @@ class HttpTest {
         }
     }
 
-    @BeforeAll
-    static void start(@TempDir Path directory) throws Exception {
-        TOMCAT_LOG.setUseParentHandlers(false);
-        TOMCAT.setBaseDir(directory.toString());
-        TOMCAT.setPort(0);
-        TOMCAT.getConnector().setProperty("address", "127.0.0.1");
-        // So that an XID left on a thread shows in the next request.
-        TOMCAT.getConnector().setProperty("maxThreads", "1");
-        var context = TOMCAT.addContext("", null);
-        context.addServletContainerInitializer((classes, servlets) -> {
-            var service = servlets.addServlet("service", new Service());
-            service.setAsyncSupported(true);
-            service.addMapping("/any/*", "/strict/*", "/unfiltered/*");
-            for (String path : List.of("any", "strict")) {
-                Filter filter = path.equals("any") ? new XidFilter() : XidFilter.strict();
-                var registration = servlets.addFilter(path, filter);
-                registration.setAsyncSupported(true);
-                registration.addMappingForUrlPatterns(EnumSet.allOf(DispatcherType.class), true, "/" + path + "/*");
-            }
-        }, null);
-        TOMCAT.start();
-    }
-
     @AfterAll
     static void stop() throws Exception {
-        TOMCAT.stop();
-        TOMCAT.destroy();
-        ROWS.close();
+        CONTAINER.stop();
     }
 
     private static HttpRequest request(String method, String path, String... headers) {
-        var address = URI.create("http://127.0.0.1:" + TOMCAT.getConnector().getLocalPort() + path);
-        var request = HttpRequest.newBuilder(address).method(method, HttpRequest.BodyPublishers.noBody());
+        var request = HttpRequest.newBuilder(CONTAINER.url(path)).method(method, HttpRequest.BodyPublishers.noBody());
         return (headers.length == 0 ? request : request.headers(headers)).build();
     }
 
@@ -117,6 +79,10 @@ class HttpTest {
             assertEquals(400, response.statusCode());
             Support.assertContains("16 hex digits", response.body());
         }
+        for (String value : List.of("", "-1", "1.5", "4294967296", "9".repeat(30))) {
+            var response = post("/any/echo", Xid.HEADER, TEXT, Xid.DEADLINE_HEADER, value);
+            Support.assertContains("not a number", response.body());
+        }
         var response = post("/any/echo", Xid.HEADER, TEXT, "tx_xid", "000c1f40a2e00002");
         assertEquals(400, response.statusCode());
         Support.assertContains("two transactions", response.body());
@@ -140,6 +106,7 @@ class HttpTest {
         assertEquals(TEXT, post("/any/dispatch", Xid.HEADER, TEXT).body());
         assertEquals(List.of(TEXT), post("/any/start", Xid.HEADER, TEXT).headers().allValues("task"));
         assertEquals(TEXT, post("/any/forward").body());
+        assertEquals(TEXT, post("/any/forward", Xid.HEADER, TEXT).body());
     }
 
     @Test
@@ -148,12 +115,5 @@ class HttpTest {
         var request = request("POST", "/any/redirect", "X-Accede-Xid", old, "TX_XID", old);
         var response = XidContext.with(XID, () -> CLIENT.sendAsync(request, HttpResponse.BodyHandlers.ofString()));
         assertEquals(TEXT, response.join().body());
-    }
-
-    @Test
-    void writesOfTheCalledServiceFollowTheDecision() throws Exception {
-        Support.rollBack(() -> assertEquals(200, post("/strict/insert?name=undone").statusCode()));
-        Support.ACCEDE.transaction("calls", () -> post("/strict/insert?name=kept"));
-        ROWS.expect("kept");
     }
 }

@@ -6,11 +6,14 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Message;
+import accede.MessageException;
 import accede.Messages;
 import accede.Received;
 import accede.SignedRequest;
 import accede.VerificationException;
 import accede.Verifier;
+import accede.XidContext;
+import accede.XidDataSource;
 import com.sun.net.httpserver.HttpServer;
 import java.net.InetSocketAddress;
 import java.net.URI;
@@ -48,7 +51,6 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
-import org.mariadb.jdbc.MariaDbDataSource;
 
 class MessagesTest {
     private static final String AWKWARD = "C:\\tmp \\x41 \"quoted\": it's %41 ? + \n\u00e9\u4e16\ud83d\ude00";
@@ -72,9 +74,7 @@ class MessagesTest {
                     return work.execute(connection);
                 }));
             }
-            DataSource source = this == DIRECT ? Customers.driver("ACCEDE_TEST_DIRECT_URL") : new MariaDbDataSource(
-                    Support.variable("ACCEDE_TEST_MARIADB_URL").replace("mysql://root@", "jdbc:mariadb://")
-                    + "?user=root");
+            DataSource source = this == DIRECT ? Customers.driver("ACCEDE_TEST_DIRECT_URL") : Customers.mariaDb();
             try (var connection = source.getConnection()) {
                 connection.setAutoCommit(false);
                 T result = work.execute(connection);
@@ -313,8 +313,37 @@ class MessagesTest {
             fails(IllegalStateException.class, "not in a transaction",
                     () -> Messages.record(connection, UUID.randomUUID(), "s"));
             connection.setAutoCommit(false);
-            Support.rollBack(() -> fails(IllegalStateException.class, "global transaction", publish));
             Messages.publish(connection, largest);
         }
+    }
+
+    @ParameterizedTest
+    @EnumSource(names = {"DIRECT", "MARIADB"})
+    void connectionThatCannotJoinIsRefusedInAGlobalTransaction(Stack stack) {
+        Support.rollBack(() -> {
+            fails(MessageException.class, "cannot join",
+                    () -> stack.inTransaction(connection -> Messages.publish(connection, Message.text("t", ""))));
+            fails(MessageException.class, "cannot join",
+                    () -> stack.inTransaction(connection -> Messages.record(connection, UUID.randomUUID(), "s")));
+        });
+    }
+
+    @Test
+    void wrapperWithoutTheProxyCannotPublishInAGlobalTransaction() throws Exception {
+        try (var connection = new XidDataSource(Customers.driver("ACCEDE_TEST_DIRECT_URL")).getConnection()) {
+            connection.setAutoCommit(false);
+            Support.rollBack(() -> assertThrows(SQLException.class, () -> {
+                Messages.publish(connection, Message.text("t", ""));
+                connection.commit();
+            }));
+        }
+    }
+
+    @Test
+    void finishedScopeCannotPublish() throws Exception {
+        Callable<UUID> publish = () -> factory.fromTransaction(
+                session -> session.doReturningWork(connection -> Messages.publish(connection, Message.text("t", ""))));
+        fails(MessageException.class, "too late",
+                Support.ACCEDE.transaction("leaks", () -> XidContext.carry(publish))::call);
     }
 }

@@ -5,6 +5,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Accede;
 import accede.Action;
+import accede.Outcome;
+import accede.RolledBackException;
 import accede.Xid;
 import accede.XidContext;
 import java.io.IOException;
@@ -41,7 +43,17 @@ final class Support {
     }
 
     static String why(Xid xid) throws Exception {
-        return new String(cli(Path.of("."), "tx why " + xid).getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+        return output("tx why " + xid);
+    }
+
+    /** Begins a transaction as another service would. */
+    static Xid begin() throws IOException {
+        return Xid.parse(output("tx begin").lines().filter(line -> line.matches("[0-9a-f]{16}")).findFirst()
+                .orElseThrow());
+    }
+
+    private static String output(String arguments) throws IOException {
+        return new String(cli(Path.of("."), arguments).getInputStream().readAllBytes(), StandardCharsets.UTF_8);
     }
 
     static void await(String what, Callable<Boolean> isDone) throws Exception {
@@ -58,6 +70,19 @@ final class Support {
             action.run();
             throw SOLD_OUT;
         })));
+    }
+
+    /** Runs the action in a transaction, which must roll back although the action returns. Returns the detail. */
+    static String assertRollsBack(String reason, Action<Exception> action) {
+        return assertRolledBack(reason, () -> ACCEDE.transaction("returns", action));
+    }
+
+    static String assertRolledBack(String reason, Executable code) {
+        var error = assertThrows(RolledBackException.class, code);
+        assertEquals("REQUESTED", error.code());
+        assertContains(reason, error.detail());
+        assertEquals(Outcome.ROLLED_BACK, ACCEDE.outcome(error.xid()));
+        return error.detail();
     }
 
     static void assertContains(String part, String text) {

@@ -1,4 +1,5 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -7,12 +8,16 @@ import static org.junit.jupiter.api.Assertions.fail;
 
 import accede.Accede;
 import accede.BeginException;
+import accede.Outcome;
+import accede.OutcomeUnknownException;
 import accede.RolledBackException;
 import accede.Xid;
 import accede.XidContext;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
 
 class TransactionTest {
@@ -65,7 +70,6 @@ class TransactionTest {
     void nestedTransactionJoinsUnlessSuspended() throws Exception {
         Xid outer = accede.transaction("outer", () -> {
             assertEquals(Support.xid(), accede.transaction("joined", Support::xid));
-            Support.rollBack(() -> { });
             XidContext.suspend(() -> Support.rollBack(() -> xid = Support.xid()));
             return Support.xid();
         });
@@ -94,5 +98,41 @@ class TransactionTest {
     private void assertCannotBegin(String part, String name, Duration timeout) {
         var error = assertThrows(BeginException.class, () -> accede.transaction(name, timeout, () -> fail()));
         Support.assertContains(part, error.getMessage());
+    }
+
+    @Test
+    void firstReasonForRollbackOnlyWins() {
+        assertEquals("first", Support.assertRollsBack("first", () -> {
+            Xid own = Support.xid();
+            // A thread that was handed only the XID.
+            CompletableFuture.runAsync(() -> XidContext.with(own, () -> XidContext.rollBackOnly("first"))).join();
+            XidContext.rollBackOnly("second");
+        }));
+        assertThrows(IllegalStateException.class, () -> XidContext.rollBackOnly("outside"));
+    }
+
+    @Test
+    void rollbackOnlyInABorrowedTransactionIsNotLost() throws Exception {
+        Support.assertRolledBack("borrowed",
+                () -> XidContext.with(Support.begin(), () -> XidContext.rollBackOnly("borrowed")));
+    }
+
+    @Test
+    void finishedTransactionIsNotJoined() throws Exception {
+        Callable<Xid> begin = () -> accede.transaction("next", Support::xid);
+        Callable<Xid> leaked = accede.transaction("leaks", () -> {
+            xid = Support.xid();
+            return XidContext.carry(begin);
+        });
+        assertNotEquals(xid, leaked.call());
+    }
+
+    @Test
+    void transactionCanBeEndedAndLookedUpByItsXid() throws Exception {
+        xid = Support.begin();
+        assertEquals("active", accede.outcome(xid).toString());
+        assertEquals("rolled back", accede.rollBack(xid, "by hand", Duration.ofSeconds(30)).toString());
+        assertEquals(Outcome.COMMITTED, accede.rollBack(accede.transaction("commits", Support::xid), "too late"));
+        assertThrows(OutcomeUnknownException.class, () -> accede.outcome(new Xid(7)));
     }
 }

@@ -6,10 +6,8 @@ import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.time.Duration;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
-import java.util.function.Predicate;
 
 /** Begins and ends global transactions. It is thread-safe; create one and share it. */
 public final class Accede {
@@ -20,22 +18,28 @@ public final class Accede {
     private static final Duration ROLL_BACK_PATIENCE = Duration.ofSeconds(5);
     /** The coordinator keeps no more bytes than this. */
     private static final int MAX_REASON_LENGTH = 512;
-    private static final String STILL_OPEN = "a local transaction that wrote or failed in it was still open at its end;"
-            + " begin and commit it inside the lambda, and do not call transaction inside @Transactional";
+    private static final Duration OUTCOME_PATIENCE = Duration.ofSeconds(5);
+    private static final long FIRST_UNDO_PAUSE_MS = 2;
+    private static final long LONGEST_UNDO_PAUSE_MS = 200;
 
-    /** Set by the JDBC wrapper, so that a service without a database needs no driver. */
-    private static volatile Predicate<Xid> hasOpenWrite = xid -> false;
+    /** Created when a called service first needs a coordinator, because most never do. */
+    private static Accede fromEnvironment;
 
     private final Coordinator coordinator;
     private final Duration commitTimeout;
+    private final Duration undoWait;
 
-    private Accede(Coordinator coordinator, Duration commitTimeout) {
+    private Accede(Coordinator coordinator, Duration commitTimeout, Duration undoWait) {
         this.coordinator = coordinator;
         this.commitTimeout = commitTimeout;
+        this.undoWait = undoWait;
     }
 
-    static void checkOpenWritesWith(Predicate<Xid> check) {
-        hasOpenWrite = check;
+    static synchronized Accede orDefault(Accede client) {
+        if (client == null && fromEnvironment == null) {
+            fromEnvironment = fromEnvironment();
+        }
+        return client != null ? client : fromEnvironment;
     }
 
     /** Returns a client with the settings in the environment. */
@@ -66,36 +70,30 @@ public final class Accede {
     /**
      * Runs the work in a global transaction, and returns its value if that committed. Whatever the work throws rolls
      * the transaction back and reaches the caller unchanged. If the thread is already in a transaction, the work joins
-     * it, and whoever began that transaction ends it.
+     * it, and whoever began that transaction ends it. A failure of the work then makes it roll back, even if the caller
+     * catches it.
      *
      * @param timeout how long the transaction may stay undecided before the coordinator rolls it back
      * @throws BeginException if the work did not run
-     * @throws RolledBackException if the work succeeded, but the transaction rolled back
+     * @throws RolledBackException if the work returned, but the transaction rolled back, for example because it was
+     *     rollback-only or a local transaction with writes was still open
      * @throws OutcomeUnknownException if the transaction may or may not have committed
      * @throws CancellationException if the thread is interrupted when the work returns, which rolls back
      */
     public <T, E extends Exception> T transaction(String name, Duration timeout, Work<T, E> work) throws E {
-        if (XidContext.current().isPresent()) {
-            return work.run();
+        Scope outer = XidContext.scope();
+        if (!outer.isJoinable()) {
+            long start = System.nanoTime();
+            Xid xid = begin(name, timeout);
+            return new Transaction(Scope.of(xid, timeout.minusNanos(System.nanoTime() - start), this)).run(work);
         }
-        Xid xid = begin(name, timeout);
-        T value;
         try {
-            value = XidContext.with(xid, work);
-            if (Thread.currentThread().isInterrupted()) {
-                throw new CancellationException("the thread of transaction " + xid + " was interrupted");
-            }
+            return work.run();
         } catch (Throwable failure) {
-            rollBack(xid, Objects.requireNonNullElse(failure.getMessage(), failure.getClass().getName()));
+            XidContext.rollBackOnly(outer,
+                    "the inner transaction \"" + name + "\" failed: " + Transaction.describe(failure));
             throw failure;
         }
-        // The coordinator learns of a branch at its local commit. It would commit without this one.
-        if (hasOpenWrite.test(xid)) {
-            rollBack(xid, STILL_OPEN);
-            throw new RolledBackException(xid, "REQUESTED", STILL_OPEN);
-        }
-        commit(xid);
-        return value;
     }
 
     private Xid begin(String name, Duration timeout) {
@@ -119,30 +117,118 @@ public final class Accede {
      * @throws OutcomeUnknownException if the transaction may or may not have committed
      */
     public void commit(Xid xid) {
-        Map<String, String> outcome;
-        try {
-            outcome = coordinator.call("Commit", Map.of("xid", Long.toString(xid.bits())), commitTimeout);
-        } catch (IOException error) {
-            throw new OutcomeUnknownException(xid, error);
-        }
-        if (Coordinator.ROLL_BACK.equals(outcome.get("decision"))) {
-            throw new RolledBackException(xid, outcome.getOrDefault("code", ""), outcome.getOrDefault("detail", ""));
+        Answer answer = requestCommit(xid);
+        if (answer.outcome() == Outcome.ROLLED_BACK) {
+            throw answer.asException(xid);
         }
     }
 
-    /** Only logs its failures, because the caller gets the exception of its own work. */
-    private void rollBack(Xid xid, String reason) {
+    Answer requestCommit(Xid xid) {
+        try {
+            return new Answer(coordinator.call("Commit", Map.of("xid", Long.toString(xid.bits())), commitTimeout));
+        } catch (IOException error) {
+            throw new OutcomeUnknownException(xid, error);
+        }
+    }
+
+    /**
+     * Returns what has been decided about a transaction.
+     *
+     * @throws OutcomeUnknownException if the coordinator cannot be reached, or does not know the transaction
+     */
+    public Outcome outcome(Xid xid) {
+        try {
+            return ask(xid, OUTCOME_PATIENCE).outcome();
+        } catch (IOException error) {
+            throw new OutcomeUnknownException(xid, error);
+        }
+    }
+
+    Answer ask(Xid xid, Duration patience) throws IOException {
+        return new Answer(coordinator.call("GetOutcome", Map.of("xid", Long.toString(xid.bits())), patience));
+    }
+
+    /** Requests the rollback of a transaction, without waiting for its undo. */
+    public Outcome rollBack(Xid xid, String reason) {
+        return rollBack(xid, reason, Duration.ZERO);
+    }
+
+    /**
+     * Requests the rollback of a transaction, and returns its outcome, which is a commit if that came first.
+     *
+     * @param wait how long to wait until its rows are restored
+     * @throws OutcomeUnknownException if the coordinator did not confirm a decision
+     */
+    public Outcome rollBack(Xid xid, String reason, Duration wait) {
+        try {
+            Answer answer = requestRollBack(xid, reason);
+            awaitUndo(xid, answer, wait);
+            return answer.outcome();
+        } catch (IOException error) {
+            throw new OutcomeUnknownException(xid, error);
+        }
+    }
+
+    private Answer requestRollBack(Xid xid, String reason) throws IOException {
         String line = reason.substring(0, Math.min(reason.length(), MAX_REASON_LENGTH))
                 .replaceAll("[\\s\\p{Cc}]+", " ").strip();
+        var request = Map.of("xid", Long.toString(xid.bits()), "reason", line);
+        return new Answer(coordinator.call("RollBack", request, ROLL_BACK_PATIENCE));
+    }
+
+    /** Only logs its failures, because the caller gets the exception of its own work. */
+    Optional<Answer> tryRollBack(Xid xid, String reason) {
         try {
-            var request = Map.of("xid", Long.toString(xid.bits()), "reason", line);
-            if (Coordinator.COMMIT.equals(coordinator.call("RollBack", request, ROLL_BACK_PATIENCE).get("decision"))) {
+            Answer answer = requestRollBack(xid, reason);
+            if (answer.outcome() == Outcome.COMMITTED) {
                 LOG.log(Level.ERROR, "cannot roll back transaction {0}, because another client committed it", xid);
             }
+            return Optional.of(answer);
         } catch (IOException error) {
             LOG.log(Level.WARNING, "cannot confirm the rollback of transaction {0}; it rolls back at its timeout: {1}",
                     xid, error.getMessage());
+            return Optional.empty();
         }
+    }
+
+    void awaitUndo(Xid xid, Answer known) {
+        awaitUndo(xid, known, undoWait);
+    }
+
+    private void awaitUndo(Xid xid, Answer known, Duration wait) {
+        if (known.outcome() != Outcome.ROLLED_BACK || wait.isZero()) {
+            return;
+        }
+        long end = System.nanoTime() + wait.toNanos();
+        Answer answer = known;
+        try {
+            for (long pause = FIRST_UNDO_PAUSE_MS; !answer.isUndone() && !answer.isStuck();
+                    pause = Math.min(2 * pause, LONGEST_UNDO_PAUSE_MS)) {
+                Duration left = Duration.ofNanos(end - System.nanoTime()).minusMillis(pause);
+                if (Thread.currentThread().isInterrupted()) {
+                    return;
+                }
+                if (left.toMillis() <= 0) {
+                    break;
+                }
+                Coordinator.pause(pause);
+                answer = ask(xid, left);
+            }
+        } catch (IOException unreachable) {
+            // Reported like any other undo that was not seen to end.
+        }
+        if (!answer.isUndone()) {
+            LOG.log(Level.WARNING, "transaction {0} has rolled back, but its undo {1}; run `accede tx why {0}`",
+                    xid, answer.isStuck() ? "is stuck" : "has not ended yet");
+        }
+    }
+
+    /**
+     * Waits until this process has run the hooks of transactions that other processes decide, and returns whether
+     * that happened in time. Call it before you close what those hooks use.
+     */
+    public static boolean awaitHooks(Duration timeout) {
+        return OutcomePoller.awaitIdle(timeout);
     }
 
     /** The settings of a client. Each defaults to the environment variable that its method names. */
@@ -154,6 +240,7 @@ public final class Accede {
         private String token = variable("ACCEDE_CLIENT_TOKEN").orElse(null);
         private Path tokenFile = fileVariable("ACCEDE_CLIENT_TOKEN_FILE");
         private Duration commitTimeout = Duration.ofSeconds(30);
+        private Duration undoWait = Duration.ofSeconds(5);
 
         private Builder() {
         }
@@ -207,6 +294,12 @@ public final class Accede {
             return this;
         }
 
+        /** Sets how long a transaction that rolls back waits until its rows are restored. Zero turns that off. */
+        public Builder undoWait(Duration wait) {
+            undoWait = wait;
+            return this;
+        }
+
         /**
          * Returns the client, which connects when it is first used.
          *
@@ -220,7 +313,8 @@ public final class Accede {
                 Credentials.token(text, file);
                 var members = Addresses.parse(addresses, text != null || file != null);
                 var tls = Credentials.tls(ca, certificate, key);
-                return new Accede(new Coordinator(members, () -> Credentials.token(text, file), tls), commitTimeout);
+                var coordinator = new Coordinator(members, () -> Credentials.token(text, file), tls);
+                return new Accede(coordinator, commitTimeout, undoWait);
             } catch (IOException | GeneralSecurityException error) {
                 throw new IllegalArgumentException(error.getMessage(), error);
             }

@@ -22,9 +22,6 @@ import javax.net.ssl.SSLContext;
  * that an interrupted thread can still roll back, and learns the outcome of a commit.
  */
 final class Coordinator {
-    static final String COMMIT = "DECISION_COMMIT";
-    static final String ROLL_BACK = "DECISION_ROLL_BACK";
-
     private static final long FIRST_PAUSE_MS = 20;
     private static final long LONGEST_PAUSE_MS = 1_000;
     private static final long SHORTEST_ATTEMPT_MS = 1_000;
@@ -65,7 +62,7 @@ final class Coordinator {
             } catch (IOException error) {
                 var failure = new IOException("the coordinator at " + address + ": " + error.getMessage(), error);
                 if (error instanceof Refused) {
-                    throw failure;
+                    throw error instanceof UnknownXid ? new UnknownXid(failure.getMessage()) : failure;
                 }
                 int next = (at + 1) % count;
                 current.compareAndSet(at, next);
@@ -74,10 +71,14 @@ final class Coordinator {
                 if (end - nowMs() <= wait + FIRST_PAUSE_MS) {
                     throw failure;
                 }
-                new CompletableFuture<Void>().completeOnTimeout(null, wait, TimeUnit.MILLISECONDS).join();
+                pause(wait);
                 pause = Math.min(pause + wait, LONGEST_PAUSE_MS);
             }
         }
+    }
+
+    static void pause(long milliseconds) {
+        new CompletableFuture<Void>().completeOnTimeout(null, milliseconds, TimeUnit.MILLISECONDS).join();
     }
 
     private HttpResponse<String> post(URI address, String method, Map<String, String> fields, long timeoutMs)
@@ -112,6 +113,9 @@ final class Coordinator {
         if (status != 200) {
             String message = answer.getOrDefault("message", "the request failed") + " (HTTP " + status + ")";
             String refusal = answer.get("refusal");
+            if ("NOT_BEGUN".equals(refusal) || "FORGOTTEN".equals(refusal)) {
+                throw new UnknownXid(message);
+            }
             boolean isTransient =
                     refusal != null ? TRANSIENT_REFUSALS.contains(refusal) : status >= 500 || status == 429;
             throw isTransient ? new IOException(message) : new Refused(message);
@@ -119,8 +123,7 @@ final class Coordinator {
         if (!answer.getOrDefault("xid", "").matches("[1-9][0-9]{0,18}")) {
             throw new IOException("the response names no transaction; check the address");
         }
-        String decision = answer.get("decision");
-        if (!method.equals("Begin") && !COMMIT.equals(decision) && !ROLL_BACK.equals(decision)) {
+        if ((method.equals("Commit") || method.equals("RollBack")) && new Answer(answer).outcome() == Outcome.ACTIVE) {
             throw new IOException("the transaction is not decided yet");
         }
         return answer;
@@ -131,10 +134,19 @@ final class Coordinator {
     }
 
     /** A response that a retry would not change. */
-    private static final class Refused extends IOException {
+    private static class Refused extends IOException {
         private static final long serialVersionUID = 1;
 
         Refused(String message) {
+            super(message);
+        }
+    }
+
+    /** The coordinator has never begun the transaction, or has forgotten it. */
+    static final class UnknownXid extends Refused {
+        private static final long serialVersionUID = 1;
+
+        UnknownXid(String message) {
             super(message);
         }
     }

@@ -7,24 +7,19 @@ import java.util.UUID;
 
 /**
  * Publishes and receives reliable messages in a connection's local transaction. Each method throws
- * {@link IllegalStateException} if the connection is in auto-commit mode.
+ * {@link MessageException} if the connection is in auto-commit mode, or if the thread is in a global transaction that
+ * the connection cannot join.
  */
 public final class Messages {
     private Messages() {
     }
 
     /**
-     * Adds a message to the local transaction, and returns its id. On MySQL and MariaDB, call this after the write to
-     * the row that the key stands for, or the messages of that key may be reordered. With Hibernate, flush first.
-     *
-     * @throws IllegalStateException inside a global transaction
+     * Adds a message to the local transaction, and returns its id. Inside a global transaction, the message is sent
+     * only if that commits too. On MySQL and MariaDB, call this after the write to the row that the key stands for, or
+     * the messages of that key may be reordered. With Hibernate, flush first.
      */
     public static UUID publish(Connection connection, Message message) throws SQLException {
-        XidContext.current().ifPresent(xid -> {
-            throw new IllegalStateException("cannot publish inside the global transaction " + xid + ", because the"
-                    + " message would not wait for its decision; publish in a local transaction after it has"
-                    + " committed");
-        });
         requireTransaction(connection);
         var id = UUID.randomUUID();
         String sql = "INSERT INTO accede_outbox (message_id, topic, ordering_key, headers, body) VALUES ("
@@ -45,6 +40,12 @@ public final class Messages {
         // MySQL's INSERT IGNORE would truncate a long name instead of refusing it.
         Message.checkName("subscription name", subscription);
         requireTransaction(connection);
+        if (XidContext.current().isEmpty() && XidConnection.isPostgreSql(connection)) {
+            try (var statement = connection.createStatement()) {
+                // Lets the handler write on a connection with accede.xid=required.
+                statement.execute("SET LOCAL accede.xid = ''");
+            }
+        }
         String into = "INTO accede_inbox (message_id, subscription) VALUES (" + idPlaceholder(connection) + ", ?)";
         boolean isMySql = connection.getMetaData().getDatabaseProductName().matches("MySQL|MariaDB");
         String sql = isMySql ? "INSERT IGNORE " + into : "INSERT " + into + " ON CONFLICT DO NOTHING";
@@ -67,13 +68,22 @@ public final class Messages {
     }
 
     private static String idPlaceholder(Connection connection) throws SQLException {
-        return connection.getMetaData().getDatabaseProductName().equals("PostgreSQL") ? "CAST(? AS uuid)" : "?";
+        return XidConnection.isPostgreSql(connection) ? "CAST(? AS uuid)" : "?";
     }
 
     private static void requireTransaction(Connection connection) throws SQLException {
         if (connection.getAutoCommit()) {
-            throw new IllegalStateException("the connection is not in a transaction, so the message and your changes"
+            throw new MessageException("the connection is not in a transaction, so the message and your changes"
                     + " would not commit together; call setAutoCommit(false), or use your transaction's connection");
+        }
+        Scope scope = XidContext.scope();
+        if (scope.isClosed()) {
+            throw new MessageException("it is too late for a message in the global transaction " + scope.xid
+                    + ", because its code has returned or its request has responded; use afterCommit or local");
+        }
+        if (scope.xid != null && !connection.isWrapperFor(Checkout.class)) {
+            throw new MessageException("this connection cannot join the global transaction " + scope.xid + ", so the"
+                    + " message would not follow its decision; use an XidDataSource on PostgreSQL");
         }
     }
 }

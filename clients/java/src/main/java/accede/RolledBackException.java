@@ -16,14 +16,21 @@ public final class RolledBackException extends AccedeException {
         this.detail = detail;
     }
 
+    static RolledBackException requested(Xid xid, String detail) {
+        return new RolledBackException(xid, "REQUESTED", detail);
+    }
+
     private static String describe(String reason) {
         return switch (reason) {
             case "REQUESTED" -> "the application requested it";
             case "TIMED_OUT" -> "it timed out before a decision";
             case "BRANCH_UNFINISHED" -> "a branch never reported its local commit";
+            case "LEASE_ENDED" -> "the process that began it died or was disconnected";
             case "LOCAL_COMMIT_UNKNOWN" -> "a service could not determine whether its local commit succeeded";
             case "STEP_FAILED" -> "a step of its saga failed";
             case "BRANCH_FAILED" -> "a branch could be neither prepared nor committed";
+            case "LOCK_LOST" -> "a named lock under which it began was released or lost";
+            case "", "CODE_UNSPECIFIED" -> "the coordinator gave no reason";
             default -> reason;
         };
     }
@@ -34,6 +41,11 @@ public final class RolledBackException extends AccedeException {
     }
 
     /** Returns a code of the protocol, such as {@code TIMED_OUT} or {@code REQUESTED}. */
+    public String code() {
+        return reason;
+    }
+
+    /** Returns the same as {@link #code}. */
     public String reason() {
         return reason;
     }

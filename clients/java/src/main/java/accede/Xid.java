@@ -16,6 +16,9 @@ public record Xid(long bits) implements Serializable {
     /** The name of the HTTP header that carries the XID. */
     public static final String HEADER = "x-accede-xid";
 
+    /** The name of the HTTP header that carries the milliseconds left until the transaction times out. */
+    public static final String DEADLINE_HEADER = "x-accede-deadline-ms";
+
     /** Seata's clients send this header instead. It is accepted, but never sent. */
     static final String SEATA_HEADER = "tx_xid";
 

@@ -3,30 +3,41 @@ package accede;
 import java.lang.reflect.Method;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.SQLFeatureNotSupportedException;
 import java.sql.Statement;
 
-/** Wraps a connection and its statements, so that each statement joins the transaction of the thread that runs it. */
+/** Wraps a connection and its statements, and passes the calls that concern transactions to their {@link Checkout}. */
 final class XidConnection extends Forwarder {
-    private final Connection connection;
+    private final Checkout checkout;
     /** The wrapped connection, if this forwards to one of its statements. */
     private final Connection owner;
 
-    private XidConnection(Object target, Connection connection, Connection owner) {
+    private XidConnection(Object target, Checkout checkout, Connection owner) {
         super(target);
-        this.connection = connection;
+        this.checkout = checkout;
         this.owner = owner;
     }
 
-    static Connection wrap(Connection connection) throws SQLException {
+    static Connection wrap(Connection connection, XidDataSource.Container container) throws SQLException {
         try {
+            if (!isPostgreSql(connection)) {
+                throw new SQLFeatureNotSupportedException(connection.getMetaData().getDatabaseProductName()
+                        + " cannot join a global transaction; an XidDataSource needs PostgreSQL behind accede proxy",
+                        "0A000");
+            }
+            var checkout = new Checkout(connection, container);
             // For what bypasses the wrapper, such as metadata queries and large objects.
-            ProxySession.join(connection);
+            checkout.join();
+            return new XidConnection(connection, checkout, null).as(Connection.class);
         } catch (SQLException error) {
             try (connection) {
                 throw error;
             }
         }
-        return new XidConnection(connection, connection, null).as(Connection.class);
+    }
+
+    static boolean isPostgreSql(Connection connection) throws SQLException {
+        return connection.getMetaData().getDatabaseProductName().equals("PostgreSQL");
     }
 
     @Override
@@ -35,30 +46,32 @@ final class XidConnection extends Forwarder {
         if (name.equals("unwrap") && ((Class<?>) arguments[0]).isInstance(wrapper)) {
             return wrapper;
         }
-        // HikariCP closes a connection after the proxy's refusal (0A000), which rolls back. If this call failed too,
-        // Spring would report that failure instead of the refusal.
-        if (name.equals("rollback") && arguments == null && connection.isClosed()) {
-            return null;
+        if (name.equals("isWrapperFor") && arguments[0] == Checkout.class) {
+            return true;
         }
-        // The driver's own interfaces can write too, for example with COPY.
-        if (name.startsWith("execute") || name.equals("unwrap")) {
-            ProxySession.join(connection);
-        } else if (name.equals("close") && owner == null) {
-            leave();
-        }
-        Object result = forward(method, arguments);
+        Object result = route(name, arguments, () -> forward(method, arguments), wrapper);
         if (Statement.class.isAssignableFrom(method.getReturnType())) {
-            return new XidConnection(result, connection, (Connection) wrapper).as(method.getReturnType());
+            return new XidConnection(result, checkout, (Connection) wrapper).as(method.getReturnType());
         }
         return name.equals("getConnection") ? owner : result;
     }
 
-    /** Keeps the XID from code that takes connections from the same pool without the wrapper. */
-    private void leave() {
-        try {
-            XidContext.suspend(() -> ProxySession.join(connection));
-        } catch (SQLException broken) {
-            // The work is done, and the connection must still be closed. Its next user sets the XID again.
+    private Object route(String name, Object[] arguments, Checkout.Call call, Object wrapper) throws Throwable {
+        // The driver's own interfaces can write too, for example with COPY.
+        if (name.startsWith("execute") || name.equals("unwrap")) {
+            return checkout.execute(call);
         }
+        if (owner != null) {
+            return call.run();
+        }
+        return switch (name) {
+            case "commit" -> checkout.commit(call);
+            // Turning auto-commit on commits.
+            case "setAutoCommit" -> (boolean) arguments[0] && !((Connection) wrapper).getAutoCommit()
+                    ? checkout.commit(call) : call.run();
+            case "rollback" -> arguments == null ? checkout.rollBack(call) : call.run();
+            case "close" -> checkout.close(call);
+            default -> call.run();
+        };
     }
 }

@@ -1,31 +1,57 @@
 package accede;
 
+import java.lang.System.Logger.Level;
+import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 
-/** The transaction of the current thread, and ways to pass it to other threads. */
+/** The transaction of the current thread: what code inside it can ask for, and ways to pass it to other threads. */
 public final class XidContext {
+    private static final System.Logger LOG = System.getLogger(XidContext.class.getName());
     // Not inheritable: a pool's thread would keep the XID of whichever task caused its creation.
-    private static final ThreadLocal<Xid> CURRENT = new ThreadLocal<>();
+    private static final ThreadLocal<Scope> CURRENT = new ThreadLocal<>();
 
     private XidContext() {
     }
 
     /** Returns the XID of the current thread's transaction, if there is one. */
     public static Optional<Xid> current() {
-        return Optional.ofNullable(CURRENT.get());
+        return Optional.ofNullable(scope().xid);
     }
 
-    /** Runs the work in the given transaction, or in none if {@code xid} is null. */
+    /** Returns the headers that make a request part of the current transaction, or none outside a transaction. */
+    public static Map<String, String> outgoingHeaders() {
+        return Headers.write(scope());
+    }
+
+    /**
+     * Runs the work in the given transaction, or in none if {@code xid} is null.
+     *
+     * @throws RolledBackException if the work returned after {@link #rollBackOnly}, and no enclosing call or request
+     *     can report that
+     */
     public static <T, E extends Exception> T with(Xid xid, Work<T, E> work) throws E {
-        Xid outer = swap(xid);
-        try {
-            return work.run();
-        } finally {
-            swap(outer);
+        Scope outer = scope();
+        Scope known = xid == null ? Scope.NONE : xid.equals(outer.xid) ? outer : Transaction.scopeOf(xid);
+        if (known != null) {
+            return in(known, work);
         }
+        Scope scope = Scope.borrowing(xid, outer.client);
+        T value;
+        try {
+            value = in(scope, work);
+        } finally {
+            scope.finishUnchecked();
+            OutcomePoller.watch(scope);
+        }
+        if (scope.rollBackReason() != null) {
+            Accede.orDefault(scope.client).tryRollBack(xid, scope.rollBackReason());
+            throw RolledBackException.requested(xid, scope.rollBackReason());
+        }
+        return value;
     }
 
     /** Runs the action in the given transaction, or in none if {@code xid} is null. */
@@ -33,28 +59,92 @@ public final class XidContext {
         with(xid, action.asWork());
     }
 
-    /** Runs the work outside any transaction. The caller's transaction resumes afterward. */
+    /** Runs the work outside any transaction, as if the XID were lost. For writes, use {@link #local(Work)}. */
     public static <T, E extends Exception> T suspend(Work<T, E> work) throws E {
         return with(null, work);
     }
 
-    /** Runs the action outside any transaction. The caller's transaction resumes afterward. */
+    /** Runs the action outside any transaction, as if the XID were lost. For writes, use {@link #local(Action)}. */
     public static <E extends Exception> void suspend(Action<E> action) throws E {
         with(null, action);
     }
 
+    /**
+     * Runs work whose writes belong to no global transaction. They pass {@code accede.xid=required}, and their commit
+     * waits for rows that are undecided. The caller's transaction resumes afterward.
+     */
+    public static <T, E extends Exception> T local(Work<T, E> work) throws E {
+        return in(Scope.LOCAL, work);
+    }
+
+    /** Runs an action whose writes belong to no global transaction. */
+    public static <E extends Exception> void local(Action<E> action) throws E {
+        local(action.asWork());
+    }
+
+    /**
+     * Runs the work, and again after SQLSTATE 40001 or 40P01, until the transaction's deadline, or for ten seconds
+     * without one. The work must begin and end its own local transaction, or it is not repeated.
+     */
+    public static <T, E extends Exception> T retry(Work<T, E> work) throws E {
+        return Retry.run(scope(), work);
+    }
+
+    /** Runs the action, and again after SQLSTATE 40001 or 40P01. */
+    public static <E extends Exception> void retry(Action<E> action) throws E {
+        retry(action.asWork());
+    }
+
+    /**
+     * Makes the transaction roll back even if its code returns. A called service then responds with 424. The first
+     * reason wins.
+     *
+     * @throws IllegalStateException outside a transaction
+     */
+    public static void rollBackOnly(String reason) {
+        Scope scope = scope();
+        if (scope.xid == null) {
+            throw new IllegalStateException("rollBackOnly was called outside a transaction; check that this thread"
+                    + " has not lost it");
+        }
+        rollBackOnly(scope, Objects.requireNonNull(reason));
+    }
+
+    static void rollBackOnly(Scope scope, String reason) {
+        boolean isNew = scope.rollBackReason() == null;
+        scope.rollBackOnly(reason);
+        if (isNew && scope.isFinished()) {
+            LOG.log(Level.ERROR, "transaction {0} was asked to roll back after its code had returned or its request"
+                    + " had responded, which may be too late: {1}", scope.xid, reason);
+        }
+    }
+
+    /**
+     * Runs the action once the transaction has committed, or at once outside a transaction. It runs as in
+     * {@link #local(Action)}, and its errors are only logged. A crash loses it; {@link Messages#publish} does not.
+     *
+     * @throws IllegalStateException if 10,000 hooks are waiting in this process, which makes the transaction roll back
+     */
+    public static void afterCommit(Action<?> action) {
+        Hook.register(scope(), Outcome.COMMITTED, action);
+    }
+
+    /** Like {@link #afterCommit}, for a rollback. Outside a transaction, the action never runs. */
+    public static void afterRollback(Action<?> action) {
+        Hook.register(scope(), Outcome.ROLLED_BACK, action);
+    }
+
     /** Returns a task that runs in the caller's current transaction, or in none, on any thread. */
     public static Runnable carry(Runnable task) {
-        Xid xid = CURRENT.get();
+        Scope scope = scope();
         Action<RuntimeException> action = task::run;
-        return () -> with(xid, action);
+        return () -> in(scope, action.asWork());
     }
 
     /** Returns a task that runs in the caller's current transaction, or in none, on any thread. */
     public static <T> Callable<T> carry(Callable<T> task) {
-        Xid xid = CURRENT.get();
-        Work<T, Exception> work = task::call;
-        return () -> with(xid, work);
+        Scope scope = scope();
+        return () -> in(scope, task::call);
     }
 
     /** Wraps a pool so that each task runs in the transaction of the thread that submits it. */
@@ -67,18 +157,53 @@ public final class XidContext {
      * {@link java.util.concurrent.CompletableFuture}, which are submitted by whichever thread completes the one before.
      */
     public static Executor pinned(Executor executor) {
-        Xid xid = CURRENT.get();
-        return task -> with(xid, () -> executor.execute(carry(task)));
+        Scope scope = scope();
+        return task -> in(scope, () -> {
+            executor.execute(carry(task));
+            return null;
+        });
     }
 
-    /** Sets the current thread's XID, and returns the previous one, which the caller must restore. */
-    static Xid swap(Xid xid) {
-        Xid outer = CURRENT.get();
-        if (xid == null) {
+    /** Returns the current thread's context, for a framework that has callbacks before and after a task. */
+    public static Snapshot capture() {
+        return new Snapshot(scope());
+    }
+
+    static Scope scope() {
+        return Objects.requireNonNullElse(CURRENT.get(), Scope.NONE);
+    }
+
+    static <T, E extends Exception> T in(Scope scope, Work<T, E> work) throws E {
+        Scope outer = swap(scope);
+        try {
+            return work.run();
+        } finally {
+            swap(outer);
+        }
+    }
+
+    /** Sets the current thread's scope, and returns the previous one, which the caller must restore. */
+    static Scope swap(Scope scope) {
+        Scope outer = scope();
+        if (scope == Scope.NONE) {
             CURRENT.remove();
         } else {
-            CURRENT.set(xid);
+            CURRENT.set(scope);
         }
         return outer;
+    }
+
+    /** A thread's context at one moment. */
+    public static final class Snapshot {
+        private final Scope scope;
+
+        private Snapshot(Scope scope) {
+            this.scope = scope;
+        }
+
+        /** Makes this the current thread's context. Returns the previous one, which the caller must install again. */
+        public Snapshot install() {
+            return new Snapshot(swap(scope));
+        }
     }
 }

@@ -15,21 +15,45 @@ import javax.sql.DataSource;
  * was obtained before that transaction began. It needs the PostgreSQL JDBC driver, connected to {@code accede proxy}.
  */
 public final class XidDataSource implements DataSource, Closeable {
+    /** A framework that hands out only the wrapper, never the pool itself. */
+    public interface Container {
+        /** Whether statements in no transaction count as {@link XidContext#local(Work)}, as migrations need. */
+        boolean isStarting();
+
+        /** Called in the committing thread after each local commit. */
+        void committed();
+    }
+
     private final DataSource source;
+    private final Container container;
 
     /** Wraps a pool or another data source. */
     public XidDataSource(DataSource source) {
-        this.source = Objects.requireNonNull(source);
+        this(source, null);
+    }
+
+    /** Wraps a data source for a framework's integration, such as the Spring Boot starter. */
+    public XidDataSource(DataSource source, Container container) {
+        // Two wrappers with different containers would tell the proxy different things.
+        this.source = source instanceof XidDataSource wrapper ? wrapper.source : Objects.requireNonNull(source);
+        this.container = container;
     }
 
     @Override
     public Connection getConnection() throws SQLException {
-        return XidConnection.wrap(source.getConnection());
+        return XidConnection.wrap(source.getConnection(), container);
     }
 
     @Override
     public Connection getConnection(String user, String password) throws SQLException {
-        return XidConnection.wrap(source.getConnection(user, password));
+        return XidConnection.wrap(source.getConnection(user, password), container);
+    }
+
+    /** Connects, and returns whether the database is PostgreSQL behind {@code accede proxy}. */
+    public boolean canJoin() throws SQLException {
+        try (var connection = source.getConnection()) {
+            return XidConnection.isPostgreSql(connection) && new ProxySession(connection).isProxied();
+        }
     }
 
     /** Closes the wrapped data source, if it can be closed. */

@@ -8,37 +8,51 @@ import jakarta.servlet.ServletException;
 import jakarta.servlet.ServletRequest;
 import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletRequest;
-import jakarta.servlet.http.HttpServletRequestWrapper;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
-import java.lang.reflect.Method;
 import java.util.Collections;
+import java.util.Objects;
 import java.util.Set;
 
 /**
- * Runs each request in the transaction that its headers name, or in none. It responds with 400 if the XID is malformed
+ * Runs each request in the transaction that its headers name, or in none. It responds with 400 if a header is malformed
  * or the request names two transactions.
+ *
+ * <p>Under an XID it holds the response until the application is done, and replaces a success by 424 if the request's
+ * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
+ * are refused.
  *
  * <p>For asynchronous requests, register it with async support and for the dispatcher types REQUEST and ASYNC. Tasks
  * passed to {@link AsyncContext#start} run in the transaction of the thread that passes them.
  */
 public final class XidFilter implements Filter {
     private static final Set<String> SAFE_METHODS = Set.of("GET", "HEAD", "OPTIONS", "TRACE");
+    private static final String EXCHANGE = Exchange.class.getName();
 
-    private final boolean isStrict;
+    private final Admission admission;
 
     /** Creates a filter that also accepts requests without an XID. */
     public XidFilter() {
-        this(false);
+        this(Admission.ANY);
     }
 
-    private XidFilter(boolean isStrict) {
-        this.isStrict = isStrict;
+    private XidFilter(Admission admission) {
+        this.admission = admission;
     }
 
     /** Returns a filter that refuses a request without an XID, unless its method is GET, HEAD, OPTIONS or TRACE. */
     public static XidFilter strict() {
-        return new XidFilter(true);
+        return new XidFilter(Admission.STRICT);
+    }
+
+    /** Returns a copy that runs a request without an XID as in {@link XidContext#local(Work)}. */
+    public XidFilter localByDefault() {
+        return new XidFilter(admission.localByDefault());
+    }
+
+    /** Returns a copy whose requests' hooks ask this client for outcomes, instead of the environment's. */
+    public XidFilter client(Accede accede) {
+        return new XidFilter(admission.with(Objects.requireNonNull(accede)));
     }
 
     @Override
@@ -51,62 +65,30 @@ public final class XidFilter implements Filter {
             return;
         }
         var http = (HttpServletRequest) request;
-        Xid xid;
-        try {
-            xid = Xid.fromHeaders(name -> Collections.list(http.getHeaders(name))).orElse(null);
-        } catch (IllegalArgumentException invalid) {
-            refuse(response, invalid.getMessage());
+        if (request.getAttribute(EXCHANGE) instanceof Exchange exchange) {
+            exchange.dispatch(AsyncRequest.wrap(http, exchange), response, chain);
             return;
         }
-        if (xid == null && isStrict && !SAFE_METHODS.contains(http.getMethod())) {
-            refuse(response, "this service requires a transaction, and the request has no header " + Xid.HEADER
-                    + "; nothing was done. Make the call inside a transaction, with a client that sends the header");
+        Scope scope;
+        try {
+            scope = admission.admit(
+                    name -> Collections.list(http.getHeaders(name)), SAFE_METHODS.contains(http.getMethod()));
+        } catch (IllegalArgumentException refused) {
+            HeldResponse.sendText((HttpServletResponse) response, HttpServletResponse.SC_BAD_REQUEST,
+                    refused.getMessage());
             return;
         }
-        Xid outer = XidContext.swap(xid);
+        if (scope.xid != null) {
+            var exchange = new Exchange(scope, (HttpServletResponse) response);
+            request.setAttribute(EXCHANGE, exchange);
+            exchange.dispatch(AsyncRequest.wrap(http, exchange), exchange.response, chain);
+            return;
+        }
+        Scope outer = XidContext.swap(scope);
         try {
-            chain.doFilter(new Request(http), response);
+            chain.doFilter(AsyncRequest.wrap(http, null), response);
         } finally {
             XidContext.swap(outer);
-        }
-    }
-
-    private static void refuse(ServletResponse response, String text) throws IOException {
-        ((HttpServletResponse) response).setStatus(HttpServletResponse.SC_BAD_REQUEST);
-        response.setContentType("text/plain; charset=utf-8");
-        response.getWriter().println(text);
-    }
-
-    private static final class Request extends HttpServletRequestWrapper {
-        Request(HttpServletRequest request) {
-            super(request);
-        }
-
-        @Override
-        public AsyncContext startAsync() {
-            return carrying(super.startAsync());
-        }
-
-        @Override
-        public AsyncContext startAsync(ServletRequest request, ServletResponse response) {
-            return carrying(super.startAsync(request, response));
-        }
-
-        @Override
-        public AsyncContext getAsyncContext() {
-            return carrying(super.getAsyncContext());
-        }
-
-        private static AsyncContext carrying(AsyncContext context) {
-            return new Forwarder(context) {
-                @Override
-                Object handle(Object wrapper, Method method, Object[] arguments) throws Throwable {
-                    if (method.getName().equals("start")) {
-                        arguments[0] = XidContext.carry((Runnable) arguments[0]);
-                    }
-                    return forward(method, arguments);
-                }
-            }.as(AsyncContext.class);
         }
     }
 }

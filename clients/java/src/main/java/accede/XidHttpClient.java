@@ -11,44 +11,102 @@ import java.net.http.HttpResponse.BodyHandler;
 import java.net.http.HttpResponse.PushPromiseHandler;
 import java.net.http.WebSocket;
 import java.time.Duration;
+import java.util.Arrays;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
+import java.util.stream.Collectors;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLParameters;
 
 /** An HTTP client that adds the XID of the sending thread to each request. */
 public final class XidHttpClient extends HttpClient {
     private final HttpClient client;
+    /** The error statuses that do not roll back, or null if this client is not strict. */
+    private final Set<Integer> allowed;
 
-    /** Wraps a client. On Java 21 or later, close that client rather than the wrapper. */
+    /** Wraps a client, and leaves failures to the caller. On Java 21 or later, close that client, not the wrapper. */
     public XidHttpClient(HttpClient client) {
+        this(client, null);
+    }
+
+    private XidHttpClient(HttpClient client, Set<Integer> allowed) {
         this.client = Objects.requireNonNull(client);
+        this.allowed = allowed;
+    }
+
+    /**
+     * Wraps a client so that the transaction rolls back after a status from 400 on, other than the allowed ones, and
+     * after an error, a timeout or a cancellation. The caller still gets the response or the exception.
+     */
+    public static XidHttpClient strict(HttpClient client, int... allowed) {
+        return new XidHttpClient(client, Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet()));
     }
 
     private static HttpRequest withXid(HttpRequest request) {
-        return XidContext.current()
-                .map(xid -> HttpRequest.newBuilder(request, (name, value) -> !name.equalsIgnoreCase(Xid.SEATA_HEADER))
-                        .setHeader(Xid.HEADER, xid.toString())
-                        .build())
-                .orElse(request);
+        Map<String, String> own = XidContext.outgoingHeaders();
+        if (own.isEmpty()) {
+            return request;
+        }
+        var copy = HttpRequest.newBuilder(
+                request, (name, value) -> Headers.NAMES.stream().noneMatch(name::equalsIgnoreCase));
+        own.forEach(copy::header);
+        return copy.build();
+    }
+
+    private boolean isWatched() {
+        return allowed != null && XidContext.current().isPresent();
     }
 
     @Override
     public <T> HttpResponse<T> send(HttpRequest request, BodyHandler<T> body) throws IOException, InterruptedException {
-        return client.send(withXid(request), body);
+        if (!isWatched()) {
+            return client.send(withXid(request), body);
+        }
+        var call = StrictCall.begin(request.method(), request.uri());
+        try {
+            HttpResponse<T> response = client.send(withXid(request), WatchedBody.of(body, call));
+            call.responded(response.statusCode(), allowed);
+            return response;
+        } catch (Throwable error) {
+            call.failed(error);
+            throw error;
+        }
     }
 
     @Override
     public <T> CompletableFuture<HttpResponse<T>> sendAsync(HttpRequest request, BodyHandler<T> body) {
-        return client.sendAsync(withXid(request), body);
+        return sendAsync(request, body, null);
     }
 
     @Override
     public <T> CompletableFuture<HttpResponse<T>> sendAsync(
             HttpRequest request, BodyHandler<T> body, PushPromiseHandler<T> pushes) {
-        return client.sendAsync(withXid(request), body, pushes);
+        if (!isWatched()) {
+            return client.sendAsync(withXid(request), body, pushes);
+        }
+        var call = StrictCall.begin(request.method(), request.uri());
+        try {
+            var result = client.sendAsync(withXid(request), WatchedBody.of(body, call), pushes).thenApply(response -> {
+                call.responded(response.statusCode(), allowed);
+                return response;
+            });
+            // On the caller's own future, which it may also cancel or let time out. A caller that wakes before this
+            // has run finds the call still in flight, which rolls back too.
+            result.whenComplete((response, error) -> {
+                if (error != null) {
+                    call.failed(error instanceof CompletionException ? error.getCause() : error);
+                }
+            });
+            return result;
+        } catch (RuntimeException error) {
+            call.failed(error);
+            throw error;
+        }
     }
 
     @Override

@@ -21,7 +21,7 @@ public final class Booking {
             Database.open("postgres://postgres@127.0.0.1:6544/booking?options=-c%20accede.xid%3Drequired");
     private static final String WALLET = "http://127.0.0.1:8081";
     private static final Accede ACCEDE = Accede.fromEnvironment();
-    private static final HttpClient CLIENT = new XidHttpClient(HttpClient.newHttpClient());
+    private static final HttpClient CLIENT = XidHttpClient.strict(HttpClient.newHttpClient());
     private static final ObjectMapper JSON = new ObjectMapper();
 
     /** The body of POST /book. The transaction stays open for {@code seconds} after the payment. */
@@ -45,7 +45,7 @@ public final class Booking {
         });
     }
 
-    /** Calls the wallet. The client sends the XID of the current thread. */
+    /** Calls the wallet. The client sends the XID of the current thread, and a failed call rolls back. */
     static void pay(String owner, int euros) throws IOException, InterruptedException {
         String body = JSON.writeValueAsString(Map.of("owner", owner, "euros", euros));
         var request = HttpRequest.newBuilder(URI.create(WALLET + "/pay"))

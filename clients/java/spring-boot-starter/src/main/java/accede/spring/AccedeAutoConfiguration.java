@@ -1,0 +1,173 @@
+package accede.spring;
+
+import accede.Accede;
+import accede.XidDataSource;
+import accede.XidFilter;
+import jakarta.servlet.DispatcherType;
+import org.springframework.aop.Advisor;
+import org.springframework.aop.config.AopConfigUtils;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.config.BeanDefinition;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.support.BeanDefinitionRegistry;
+import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnWebApplication;
+import org.springframework.boot.web.servlet.FilterRegistrationBean;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.ImportBeanDefinitionRegistrar;
+import org.springframework.context.annotation.Role;
+import org.springframework.core.Ordered;
+import org.springframework.core.env.Environment;
+import org.springframework.core.type.AnnotationMetadata;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.function.SingletonSupplier;
+import org.springframework.web.servlet.config.annotation.AsyncSupportConfigurer;
+import org.springframework.web.servlet.config.annotation.WebMvcConfigurer;
+
+/** Hooks each part of Spring that is on the class path. {@code accede.enabled=false} turns all of it off. */
+@AutoConfiguration
+@ConditionalOnProperty(name = "accede.enabled", matchIfMissing = true)
+@Import(AccedeAutoConfiguration.Proxying.class)
+public final class AccedeAutoConfiguration {
+    AccedeAutoConfiguration() {
+    }
+
+    @Bean
+    @ConditionalOnMissingBean
+    static Accede accede(Environment environment) {
+        var settings = AccedeProperties.of(environment);
+        var builder = Accede.builder();
+        if (settings.coordinator() != null && !settings.coordinator().isEmpty()) {
+            builder.coordinator(settings.coordinator());
+        }
+        if (settings.undoWait() != null) {
+            builder.undoWait(settings.undoWait());
+        }
+        return builder.build();
+    }
+
+    @Bean
+    @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+    static Advisor accedeGlobalTransactions(ObjectProvider<Accede> accede, Environment environment) {
+        return GlobalTransactionAdvisor.create(SingletonSupplier.of(accede::getObject), environment);
+    }
+
+    @Bean
+    @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+    static Phases accedePhases() {
+        return new Phases();
+    }
+
+    @Bean
+    static DataSources accedeDataSources(ConfigurableListableBeanFactory beans, Environment environment,
+            Phases phases) {
+        var settings = AccedeProperties.of(environment);
+        boolean defers = settings.deferAfterCommit() && ClassUtils.isPresent(
+                "org.springframework.transaction.TransactionManager", beans.getBeanClassLoader());
+        return new DataSources(beans, settings, new XidDataSource.Container() {
+            @Override
+            public boolean isStarting() {
+                return phases.isStarting();
+            }
+
+            @Override
+            public void committed() {
+                if (defers) {
+                    DeferredSynchronization.replaceAll();
+                }
+            }
+        });
+    }
+
+    @Bean
+    static AsyncMethods accedeAsyncMethods() {
+        return new AsyncMethods();
+    }
+
+    /** Makes {@link GlobalTransaction} work even with {@code spring.aop.auto=false}. */
+    static final class Proxying implements ImportBeanDefinitionRegistrar {
+        @Override
+        public void registerBeanDefinitions(AnnotationMetadata metadata, BeanDefinitionRegistry registry) {
+            AopConfigUtils.registerAutoProxyCreatorIfNecessary(registry);
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.transaction.ConfigurableTransactionManager")
+    @ConditionalOnProperty(name = "accede.defer-after-commit", matchIfMissing = true)
+    static class Transactions {
+        @Bean
+        static TransactionManagers accedeTransactionManagers() {
+            return new TransactionManagers();
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnWebApplication(type = ConditionalOnWebApplication.Type.SERVLET)
+    static class Servlets {
+        /** Before Spring Session and Spring Security, whose filters write. */
+        private static final int ORDER = Ordered.HIGHEST_PRECEDENCE + 10;
+
+        @Bean
+        @ConditionalOnMissingBean(value = XidFilter.class, parameterizedContainer = FilterRegistrationBean.class)
+        FilterRegistrationBean<XidFilter> accedeFilter(Accede accede, Environment environment) {
+            var settings = AccedeProperties.of(environment);
+            XidFilter filter = (settings.strict() ? XidFilter.strict() : new XidFilter()).client(accede);
+            var bean = new FilterRegistrationBean<>(settings.localByDefault() ? filter.localByDefault() : filter);
+            bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC);
+            bean.setOrder(ORDER);
+            return bean;
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.web.servlet.DispatcherServlet")
+    static class Mvc implements WebMvcConfigurer {
+        @Override
+        public void configureAsyncSupport(AsyncSupportConfigurer configurer) {
+            configurer.registerCallableInterceptors(new AsyncHandlers());
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.web.client.RestClient")
+    static class Rest {
+        @Bean
+        static RestClients accedeRestClients(Environment environment) {
+            return new RestClients(AccedeProperties.of(environment));
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "feign.Capability")
+    static class FeignClients {
+        @Bean
+        @ConditionalOnMissingBean
+        StrictCapability accedeFeignCapability(Environment environment) {
+            return new StrictCapability(AccedeProperties.of(environment).allowed());
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory")
+    static class SpringCloud {
+        @Bean
+        static CircuitBreakers accedeCircuitBreakers() {
+            return new CircuitBreakers();
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "io.github.resilience4j.circuitbreaker.CircuitBreakerRegistry")
+    static class Resilience4j {
+        @Bean
+        static OpenCircuits accedeOpenCircuits() {
+            return new OpenCircuits();
+        }
+    }
+}

@@ -1,0 +1,37 @@
+package accede.spring;
+
+import java.time.Duration;
+import java.util.Set;
+import org.springframework.boot.context.properties.bind.Binder;
+import org.springframework.boot.context.properties.bind.DefaultValue;
+import org.springframework.core.env.Environment;
+
+/**
+ * The settings under {@code accede}.
+ *
+ * @param coordinator the coordinator's addresses, separated by commas
+ * @param undoWait how long a transaction that rolls back waits until its rows are restored
+ * @param strict whether a request without an XID is refused, unless its method is safe
+ * @param localByDefault whether a request without an XID may write
+ * @param deferAfterCommit whether after-commit listeners and synchronizations wait for the global commit
+ * @param allowedStatuses the error statuses of outgoing calls that do not roll the transaction back
+ * @param outsideDataSources the names of the data source beans that deliberately join no transaction
+ */
+record AccedeProperties(
+        String coordinator,
+        Duration undoWait,
+        boolean strict,
+        @DefaultValue("true") boolean localByDefault,
+        @DefaultValue("true") boolean deferAfterCommit,
+        @DefaultValue Set<Integer> allowedStatuses,
+        @DefaultValue Set<String> outsideDataSources) {
+
+    /** Post-processors need the settings before Spring can offer them as a bean. */
+    static AccedeProperties of(Environment environment) {
+        return Binder.get(environment).bindOrCreate("accede", AccedeProperties.class);
+    }
+
+    int[] allowed() {
+        return allowedStatuses.stream().mapToInt(status -> status).toArray();
+    }
+}

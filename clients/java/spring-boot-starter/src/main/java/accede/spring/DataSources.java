@@ -1,0 +1,121 @@
+package accede.spring;
+
+import accede.XidDataSource;
+import java.lang.System.Logger.Level;
+import java.sql.SQLException;
+import java.util.Collections;
+import java.util.IdentityHashMap;
+import java.util.LinkedHashMap;
+import java.util.Map;
+import java.util.Set;
+import javax.sql.DataSource;
+import org.springframework.aop.scope.ScopedObject;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.annotation.AnnotatedBeanDefinition;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.util.ClassUtils;
+
+/** Hooks each data source bean, and fails the start-up if one of them cannot join a transaction. */
+final class DataSources implements BeanPostProcessor, SmartInitializingSingleton {
+    private static final System.Logger LOG = System.getLogger(DataSources.class.getName());
+    private static final boolean HAS_SPRING_JDBC = ClassUtils.isPresent(
+            "org.springframework.jdbc.datasource.DelegatingDataSource", DataSources.class.getClassLoader());
+
+    private final ConfigurableListableBeanFactory beans;
+    private final AccedeProperties settings;
+    private final XidDataSource.Container container;
+    /** The beans that are hooked or deliberately outside. */
+    private final Set<Object> handled = Collections.synchronizedSet(Collections.newSetFromMap(new IdentityHashMap<>()));
+    private final Map<String, XidDataSource> unchecked = new LinkedHashMap<>();
+    private boolean hasStarted;
+
+    DataSources(ConfigurableListableBeanFactory beans, AccedeProperties settings, XidDataSource.Container container) {
+        this.beans = beans;
+        this.settings = settings;
+        this.container = container;
+    }
+
+    @Override
+    public Object postProcessAfterInitialization(Object bean, String name) {
+        // The target of a scoped proxy is a bean of its own.
+        if (!(bean instanceof DataSource source) || bean instanceof ScopedObject) {
+            return bean;
+        }
+        if (settings.outsideDataSources().contains(name) || isOnlyForMigrations(name) || isHandled(source)) {
+            handled.add(bean);
+            return bean;
+        }
+        // This also replaces an application's own wrapper, which knows nothing of the start-up or of listeners.
+        var hooked = new XidDataSource(source, container);
+        checkSoon(name, hooked);
+        Object proxy = bean instanceof XidDataSource ? hooked : Proxies.intercepting(bean, call -> {
+            Object[] login = call.getArguments();
+            if (!call.getMethod().getName().equals("getConnection")) {
+                return call.proceed();
+            }
+            return login.length == 0
+                    ? hooked.getConnection() : hooked.getConnection((String) login[0], (String) login[1]);
+        });
+        handled.add(proxy);
+        return proxy;
+    }
+
+    private boolean isOnlyForMigrations(String name) {
+        return beans.containsBeanDefinition(name)
+                && beans.getBeanDefinition(name) instanceof AnnotatedBeanDefinition definition
+                && !definition.isPrimary() && definition.getFactoryMethodMetadata() != null
+                && beans.getBeanNamesForType(DataSource.class, true, false).length > 1
+                && definition.getFactoryMethodMetadata().getAnnotations().stream().anyMatch(annotation ->
+                        annotation.getType().getSimpleName().matches("(Flyway|Liquibase)DataSource"));
+    }
+
+    /** Whether all its connections come from beans that are handled. Hooking it too would defeat a lazy one. */
+    private boolean isHandled(DataSource source) {
+        if (handled.contains(source)) {
+            return true;
+        }
+        if (HAS_SPRING_JDBC && source instanceof DelegatingDataSource delegating) {
+            return isHandled(delegating.getTargetDataSource());
+        }
+        return HAS_SPRING_JDBC && source instanceof AbstractRoutingDataSource routing
+                && !routing.getResolvedDataSources().isEmpty()
+                && routing.getResolvedDataSources().values().stream().allMatch(this::isHandled)
+                && (routing.getResolvedDefaultDataSource() == null
+                        || isHandled(routing.getResolvedDefaultDataSource()));
+    }
+
+    private synchronized void checkSoon(String name, XidDataSource source) {
+        if (hasStarted) {
+            check(name, source);
+        } else {
+            unchecked.put(name, source);
+        }
+    }
+
+    /** Not earlier: connecting starts a pool, which other beans may still configure. */
+    @Override
+    public synchronized void afterSingletonsInstantiated() {
+        hasStarted = true;
+        unchecked.forEach(DataSources::check);
+        unchecked.clear();
+    }
+
+    private static void check(String name, XidDataSource source) {
+        boolean canJoin;
+        try {
+            canJoin = source.canJoin();
+        } catch (SQLException | RuntimeException error) {
+            // A service may start before its database, and a routing data source may need a request.
+            LOG.log(Level.WARNING, "cannot check that the data source \"{0}\" leads to accede proxy: {1}", name, error);
+            return;
+        }
+        if (!canJoin) {
+            throw new IllegalStateException("the data source \"" + name + "\" is not PostgreSQL behind accede proxy,"
+                    + " so its writes would survive a global rollback. Point it at the proxy, or accept that with"
+                    + " accede.outside-data-sources=" + name);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+package accede.spring;
+
+import accede.Accede;
+import java.time.Duration;
+import org.springframework.boot.context.event.ApplicationReadyEvent;
+import org.springframework.context.ApplicationListener;
+import org.springframework.context.SmartLifecycle;
+
+/** Knows whether the application is starting, and lets waiting hooks run before it closes its pools. */
+final class Phases implements SmartLifecycle, ApplicationListener<ApplicationReadyEvent> {
+    private static final Duration STOP_WAIT = Duration.ofSeconds(2);
+
+    /** It goes on to call the runners after the server has begun to take requests. Null once they are done. */
+    private volatile Thread startingThread = Thread.currentThread();
+    private volatile boolean hasCreatedBeans;
+    private volatile boolean isRunning;
+
+    /** Migrations and Hibernate may start in any thread, but only while no request or message can arrive. */
+    boolean isStarting() {
+        return !hasCreatedBeans || Thread.currentThread() == startingThread;
+    }
+
+    @Override
+    public void onApplicationEvent(ApplicationReadyEvent event) {
+        startingThread = null;
+    }
+
+    /** The first to start, and the last to stop. */
+    @Override
+    public int getPhase() {
+        return Integer.MIN_VALUE;
+    }
+
+    @Override
+    public void start() {
+        hasCreatedBeans = true;
+        isRunning = true;
+    }
+
+    @Override
+    public void stop() {
+        Accede.awaitHooks(STOP_WAIT);
+        isRunning = false;
+    }
+
+    @Override
+    public boolean isRunning() {
+        return isRunning;
+    }
+}

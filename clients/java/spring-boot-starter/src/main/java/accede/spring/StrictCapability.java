@@ -1,0 +1,113 @@
+package accede.spring;
+
+import accede.StrictCall;
+import accede.XidContext;
+import feign.Capability;
+import feign.Client;
+import feign.Feign;
+import feign.InvocationHandlerFactory;
+import feign.InvocationHandlerFactory.MethodHandler;
+import feign.Request;
+import feign.Response;
+import java.lang.reflect.Method;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.stream.Collectors;
+
+/**
+ * Makes a Feign client send the XID, and roll the transaction back after a failed call. Only the last attempt of a call
+ * counts. The starter adds it to each {@code @FeignClient}.
+ */
+public final class StrictCapability implements Capability {
+    private static final ThreadLocal<Attempt> LAST = new ThreadLocal<>();
+
+    private final Set<Integer> allowed;
+
+    /** Creates a capability for which these error statuses are no failure. */
+    public StrictCapability(int... allowed) {
+        this.allowed = Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet());
+    }
+
+    @Override
+    public Client enrich(Client client) {
+        return (request, options) -> {
+            Attempt attempt = LAST.get();
+            if (attempt == null) {
+                return client.execute(request, options);
+            }
+            attempt.request = request;
+            attempt.status = 0;
+            Response response = client.execute(withXid(request), options);
+            attempt.status = response.status();
+            return response;
+        };
+    }
+
+    private static Request withXid(Request request) {
+        var headers = new TreeMap<String, Collection<String>>(String.CASE_INSENSITIVE_ORDER);
+        headers.putAll(request.headers());
+        XidContext.outgoingHeaders().forEach((name, value) -> headers.put(name, List.of(value)));
+        return Request.create(request.httpMethod(), request.url(), headers, request.body(), request.charset(),
+                request.requestTemplate());
+    }
+
+    @Override
+    public InvocationHandlerFactory enrich(InvocationHandlerFactory factory) {
+        return (target, handlers) -> {
+            Map<Method, MethodHandler> watched = new LinkedHashMap<>();
+            // A default method only calls the others.
+            handlers.forEach((method, handler) -> watched.put(method,
+                    method.isDefault() ? handler : watching(Feign.configKey(target.type(), method), handler)));
+            return factory.create(target, watched);
+        };
+    }
+
+    private MethodHandler watching(String name, MethodHandler handler) {
+        return arguments -> {
+            if (XidContext.current().isEmpty()) {
+                return handler.invoke(arguments);
+            }
+            var call = StrictCall.begin(name);
+            // An interceptor may call another client, for example for a token.
+            Attempt outer = LAST.get();
+            var attempt = new Attempt();
+            LAST.set(attempt);
+            Throwable failure = null;
+            try {
+                return handler.invoke(arguments);
+            } catch (Throwable error) {
+                failure = error;
+                throw error;
+            } finally {
+                LAST.set(outer);
+                end(call, attempt, failure);
+            }
+        };
+    }
+
+    private void end(StrictCall call, Attempt attempt, Throwable failure) {
+        boolean isAllowed = allowed.contains(attempt.status);
+        if (attempt.status >= 400 && !isAllowed) {
+            call.failed("status " + attempt.status + attempt.where());
+        } else if (failure != null && !isAllowed) {
+            call.failed(failure.getClass().getName() + attempt.where());
+        } else {
+            call.succeeded();
+        }
+    }
+
+    /** The latest request of a call, and its status or 0. */
+    private static final class Attempt {
+        private Request request;
+        private int status;
+
+        String where() {
+            return request == null ? "" : " for " + StrictCall.name(request.httpMethod().name(), request.url());
+        }
+    }
+}

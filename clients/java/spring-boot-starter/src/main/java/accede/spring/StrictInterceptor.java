@@ -1,0 +1,114 @@
+package accede.spring;
+
+import accede.StrictCall;
+import accede.Work;
+import accede.XidContext;
+import java.io.FilterInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.util.Arrays;
+import java.util.Set;
+import java.util.stream.Collectors;
+import org.springframework.core.Ordered;
+import org.springframework.http.HttpHeaders;
+import org.springframework.http.HttpRequest;
+import org.springframework.http.HttpStatusCode;
+import org.springframework.http.client.ClientHttpRequestExecution;
+import org.springframework.http.client.ClientHttpRequestInterceptor;
+import org.springframework.http.client.ClientHttpResponse;
+
+/**
+ * Makes a {@code RestClient} or {@code RestTemplate} send the XID, and roll the transaction back after a failed call.
+ * The starter adds it to clients that are beans or come from Spring Boot's builders. Add it to any other client as
+ * the first interceptor, so that it sees only the last attempt of one that retries.
+ */
+public final class StrictInterceptor implements ClientHttpRequestInterceptor, Ordered {
+    private static final String ALLOWED = StrictInterceptor.class.getName();
+
+    private final Set<Integer> allowed;
+
+    /** Creates an interceptor for which these error statuses are no failure. It replaces the starter's own. */
+    public StrictInterceptor(int... allowed) {
+        this.allowed = Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet());
+    }
+
+    @Override
+    public int getOrder() {
+        return HIGHEST_PRECEDENCE;
+    }
+
+    @Override
+    public ClientHttpResponse intercept(HttpRequest request, byte[] body, ClientHttpRequestExecution execution)
+            throws IOException {
+        if (XidContext.current().isEmpty()) {
+            return execution.execute(request, body);
+        }
+        XidContext.outgoingHeaders().forEach(request.getHeaders()::set);
+        // With two of these on a client, the later one is the application's own, so its statuses count.
+        boolean isFirst = request.getAttributes().put(ALLOWED, allowed) == null;
+        if (!isFirst) {
+            return execution.execute(request, body);
+        }
+        var call = StrictCall.begin(request.getMethod().name(), request.getURI());
+        try {
+            ClientHttpResponse response = execution.execute(request, body);
+            call.responded(response.getStatusCode().value(), allowedFor(request));
+            return new Response(response, call);
+        } catch (Throwable error) {
+            call.failed(error);
+            throw error;
+        }
+    }
+
+    @SuppressWarnings("unchecked")
+    private static Set<Integer> allowedFor(HttpRequest request) {
+        return (Set<Integer>) request.getAttributes().get(ALLOWED);
+    }
+
+    /** Fails the call if its body breaks off. */
+    private record Response(ClientHttpResponse response, StrictCall call) implements ClientHttpResponse {
+        @Override
+        public HttpStatusCode getStatusCode() throws IOException {
+            return response.getStatusCode();
+        }
+
+        @Override
+        public String getStatusText() throws IOException {
+            return response.getStatusText();
+        }
+
+        @Override
+        public HttpHeaders getHeaders() {
+            return response.getHeaders();
+        }
+
+        @Override
+        public void close() {
+            response.close();
+        }
+
+        @Override
+        public InputStream getBody() throws IOException {
+            return new FilterInputStream(response.getBody()) {
+                @Override
+                public int read() throws IOException {
+                    return watching(in::read);
+                }
+
+                @Override
+                public int read(byte[] buffer, int start, int length) throws IOException {
+                    return watching(() -> in.read(buffer, start, length));
+                }
+            };
+        }
+
+        private int watching(Work<Integer, IOException> read) throws IOException {
+            try {
+                return read.run();
+            } catch (IOException error) {
+                call.failed(error);
+                throw error;
+            }
+        }
+    }
+}

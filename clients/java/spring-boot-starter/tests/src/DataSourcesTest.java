@@ -1,0 +1,59 @@
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import accede.XidDataSource;
+import accede.spring.AccedeAutoConfiguration;
+import java.util.Map;
+import java.util.function.Consumer;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.core.env.MapPropertySource;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+
+class DataSourcesTest {
+    private static AnnotationConfigApplicationContext start(DataSource source, String outside) {
+        return start(outside, app -> app.registerBean("reports", DataSource.class, () -> source));
+    }
+
+    private static AnnotationConfigApplicationContext start(
+            String outside, Consumer<AnnotationConfigApplicationContext> addBeans) {
+        var app = new AnnotationConfigApplicationContext();
+        app.getEnvironment().getPropertySources()
+                .addFirst(new MapPropertySource("test", Map.of("accede.outside-data-sources", outside)));
+        app.register(AccedeAutoConfiguration.class);
+        addBeans.accept(app);
+        app.refresh();
+        return app;
+    }
+
+    @Test
+    void databaseThatCannotJoinFailsTheStartUnlessItIsNamed() throws Exception {
+        for (DataSource source : new DataSource[] {Customers.mariaDb(), Customers.driver("ACCEDE_TEST_DIRECT_URL")}) {
+            var error = assertThrows(IllegalStateException.class, () -> start(source, ""));
+            Support.assertContains("accede.outside-data-sources=reports", error.getMessage());
+            try (var app = start(source, "reports")) {
+                assertSame(source, app.getBean("reports"));
+            }
+        }
+    }
+
+    @Test
+    void applicationsOwnWrappersKeepWorking() throws Exception {
+        try (var rows = new Customers(1, true); var app = start("", beans -> {
+            beans.registerBean("pool", DataSource.class, () -> rows.pool);
+            beans.registerBean("own", DataSource.class, () -> new XidDataSource((DataSource) beans.getBean("pool")));
+            beans.registerBean("lazy", DataSource.class,
+                    () -> new LazyConnectionDataSourceProxy((DataSource) beans.getBean("pool")));
+        })) {
+            for (String name : new String[] {"own", "lazy"}) {
+                var jdbc = new JdbcTemplate(app.getBean(name, DataSource.class));
+                Support.rollBack(() -> jdbc.update(Customers.INSERT, rows.email("undone")));
+                Support.ACCEDE.transaction(name, () -> jdbc.update(Customers.INSERT, rows.email(name)));
+            }
+            assertSame(LazyConnectionDataSourceProxy.class, app.getBean("lazy").getClass());
+            rows.expect("own", "lazy");
+        }
+    }
+}

@@ -1,0 +1,243 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import accede.Action;
+import accede.Xid;
+import accede.XidContext;
+import accede.spring.LocalSynchronization;
+import accede.spring.StrictInterceptor;
+import io.github.resilience4j.circuitbreaker.CircuitBreaker;
+import io.github.resilience4j.circuitbreaker.CircuitBreakerRegistry;
+import jakarta.persistence.EntityManager;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.function.UnaryOperator;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.restclient.RestTemplateBuilder;
+import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.client.RestClient;
+import org.springframework.web.client.RestTemplate;
+import shop.Customer;
+import shop.Orders;
+import shop.Shop;
+import shop.Stock;
+import shop.Wallet;
+
+@SuppressWarnings("removal")
+class StarterTest {
+    private static final Customers SEEDS = new Customers(1, true);
+    private static final Peer PEER = new Peer();
+    private static ConfigurableApplicationContext app;
+    private static Orders orders;
+
+    /** Only names the test's rows. */
+    private final Customers rows = new Customers(1, true);
+    private final List<String> heard = new ArrayList<>();
+
+    @BeforeAll
+    static void start() {
+        var proxy = Customers.proxy();
+        app = new SpringApplicationBuilder(Shop.class).properties(
+                "spring.main.web-application-type=none", "spring.main.banner-mode=off", "logging.level.root=error",
+                "spring.datasource.url=" + proxy.getUrl(),
+                "spring.datasource.username=" + proxy.getUser(), "spring.datasource.password=" + proxy.getPassword(),
+                "spring.jpa.hibernate.ddl-auto=update", "spring.flyway.baseline-on-migrate=true",
+                "prefix=" + SEEDS.email(""), "peer=" + PEER.url(""),
+                "spring.flyway.placeholders.prefix=${prefix}", "spring.liquibase.parameters.prefix=${prefix}",
+                "spring.cloud.openfeign.circuitbreaker.enabled=true",
+                "resilience4j.timelimiter.configs.default.timeout-duration=30s",
+                "accede.allowed-statuses=404").run();
+        orders = app.getBean(Orders.class);
+    }
+
+    @AfterAll
+    static void stop() {
+        app.close();
+        PEER.close();
+    }
+
+    private void save(String name, Runnable onInsert) {
+        app.getBean(EntityManager.class).persist(new Customer(rows.email(name), onInsert));
+    }
+
+    private void save(String name) {
+        save(name, () -> { });
+    }
+
+    private int insert(String name) {
+        return app.getBean(JdbcTemplate.class).update(Customers.INSERT, rows.email(name));
+    }
+
+    private static void inLocalTransaction(Runnable work) {
+        app.getBean(TransactionTemplate.class).executeWithoutResult(status -> work.run());
+    }
+
+    @Test
+    void migrationsAndRunnersMayWriteAtTheStartButNotLater() throws Exception {
+        SEEDS.expect("flyway", "liquibase", "runner");
+        app.getBean(JdbcTemplate.class).execute("SELECT FROM from_flyway, from_liquibase, ticket");
+        Support.assertSqlState("0A000", () -> insert("lost"));
+    }
+
+    @Test
+    void globalTransactionAppliesOutsideTransactional() throws Exception {
+        var xids = new ArrayList<Xid>();
+        orders.place(() -> {
+            save("kept");
+            xids.add(Support.xid());
+            assertTrue(Long.parseLong(XidContext.outgoingHeaders().get(Xid.DEADLINE_HEADER)) <= 45_000);
+        });
+        Support.assertContains("(Orders.place) has committed", Support.why(xids.get(0)));
+        // Spring commits the local transaction after a checked exception.
+        assertSame(Support.SOLD_OUT, assertThrows(Exception.class, () -> orders.place(() -> {
+            save("undone");
+            throw Support.SOLD_OUT;
+        })));
+        rows.expect("kept");
+    }
+
+    @Test
+    void unfinishedFutureRollsBack() {
+        orders.promise(CompletableFuture.completedFuture(1));
+        Support.assertRolledBack("future", () -> orders.promise(new CompletableFuture<>()));
+    }
+
+    @Test
+    void enclosingTransactionalCannotSaveWhatWasRolledBack() throws Exception {
+        assertThrows(RuntimeException.class, () -> inLocalTransaction(
+                () -> Support.assertRollsBack("not flushed", () -> save("unflushed"))));
+        rows.expect();
+    }
+
+    @Test
+    void asyncMethodJoinsWhileItIsAwaited() throws Exception {
+        Support.rollBack(() -> orders.later(() -> insert("undone")).get());
+        var release = new CountDownLatch(1);
+        var late = Support.ACCEDE.transaction("detaches", () -> orders.later(() -> {
+            release.await();
+            return insert("late");
+        }));
+        release.countDown();
+        Support.assertSqlState("0A000", late::get);
+        assertNull(orders.later(Support::xid).get());
+        XidContext.local(() -> orders.later(() -> insert("local")).get());
+        rows.expect("local");
+    }
+
+    private void listen() {
+        app.publishEvent(new Orders.Placed(heard));
+        TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+            @Override
+            public void afterCommit() {
+                heard.add("synchronization");
+            }
+        });
+        TransactionSynchronizationManager.registerSynchronization(new LocalSynchronization() {
+            @Override
+            public void afterCommit() {
+                heard.add("local");
+            }
+        });
+    }
+
+    @Test
+    void listenersWaitForTheGlobalOutcome() throws Exception {
+        Support.ACCEDE.transaction("commits", () -> {
+            inLocalTransaction(this::listen);
+            assertEquals(List.of("local"), heard);
+        });
+        assertEquals(List.of("local", "commit", "synchronization"), heard);
+        heard.clear();
+        Support.rollBack(() -> inLocalTransaction(() -> save("registers in the flush", this::listen)));
+        assertEquals(List.of("local", "rollback"), heard);
+    }
+
+    static Stream<UnaryOperator<String>> clients() {
+        UnaryOperator<String> feign = app.getBean(Stock.class)::take;
+        return Stream.of(feign, calling(app.getBean(RestClient.class)),
+                calling(app.getBean(RestClient.Builder.class).build()), calling(app.getBean(RestTemplate.class)),
+                calling(app.getBean(RestTemplateBuilder.class).build()));
+    }
+
+    private static UnaryOperator<String> calling(RestClient client) {
+        return answer -> client.post().uri(PEER.url(answer)).retrieve().body(String.class);
+    }
+
+    private static UnaryOperator<String> calling(RestTemplate template) {
+        return answer -> template.postForObject(PEER.url(answer), "", String.class);
+    }
+
+    private static Action<Exception> swallowing(UnaryOperator<String> client, String answer) {
+        return () -> assertThrows(RuntimeException.class, () -> client.apply(answer));
+    }
+
+    @ParameterizedTest
+    @MethodSource("clients")
+    void clientsSendTheXidAndAreStrict(UnaryOperator<String> client) throws Exception {
+        assertEquals("null", client.apply("200"));
+        Support.ACCEDE.transaction("calls", () -> {
+            assertEquals(Support.xid().toString(), client.apply("200"));
+            swallowing(client, "404").run();
+            XidContext.local(swallowing(client, "409"));
+        });
+        String detail = Support.assertRollsBack("status 409", swallowing(client, "409"));
+        Support.assertContains("POST " + PEER.url("409"), detail);
+        Support.assertRollsBack("Exception", swallowing(client, "hang-up"));
+        Support.assertRollsBack("Exception", swallowing(client, "cut"));
+    }
+
+    @Test
+    void clientsOwnInterceptorChoosesTheAllowedStatuses() throws Exception {
+        var client = app.getBean(RestClient.Builder.class).requestInterceptor(new StrictInterceptor(409)).build();
+        Support.ACCEDE.transaction("allows", swallowing(calling(client), "409"));
+        assertFalse(Support.assertRollsBack("404", swallowing(calling(client), "404?secret")).contains("secret"));
+    }
+
+    @Test
+    void onlyTheLastAttemptOfAFeignCallCounts() {
+        Support.ACCEDE.transaction("retries", () -> app.getBean(Stock.class).take("busy"));
+    }
+
+    @Test
+    void fallbackRollsBackAlsoWithAnOpenCircuit() {
+        var wallet = app.getBean(Wallet.class);
+        Support.ACCEDE.transaction("pays", () -> assertEquals(Support.xid().toString(), wallet.pay("200")));
+        Support.assertRollsBack("status 400", () -> assertEquals("fallback", wallet.pay("400")));
+        var registry = app.getBean(CircuitBreakerRegistry.class);
+        registry.circuitBreaker("annotated");
+        registry.getAllCircuitBreakers().forEach(CircuitBreaker::transitionToOpenState);
+        try {
+            Support.assertRollsBack("is open", () -> assertEquals("fallback", wallet.pay("200")));
+            Support.assertRollsBack("annotated is open", () -> assertEquals("skipped", orders.guarded()));
+            assertEquals("fallback", wallet.pay("200"));
+        } finally {
+            registry.getAllCircuitBreakers().forEach(CircuitBreaker::reset);
+        }
+    }
+
+    @Test
+    void circuitBreakerCarriesTheScopeForAnyClient() {
+        var breaker = app.getBean(CircuitBreakerFactory.class).create("own");
+        Support.ACCEDE.transaction("carries", () -> assertEquals(Support.xid(), breaker.run(Support::xid)));
+        Support.assertRollsBack("its fallback ran", () -> breaker.run(() -> {
+            throw new IllegalStateException();
+        }, error -> "hidden"));
+    }
+}

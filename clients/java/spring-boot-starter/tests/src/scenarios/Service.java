@@ -1,0 +1,30 @@
+package scenarios;
+
+import java.net.URI;
+import java.util.Map;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+
+/** The service of clients/testing/scenarios. It has the starter on its class path, and no setting for it. */
+@SpringBootApplication(proxyBeanMethods = false)
+public final class Service {
+    private Service() {
+    }
+
+    /** Starts the service. */
+    public static void main(String[] arguments) {
+        var database = URI.create(System.getenv("DATABASE_URL"));
+        String[] login = database.getUserInfo().split(":");
+        var application = new SpringApplication(Service.class);
+        application.setDefaultProperties(Map.of(
+                "server.address", "127.0.0.1",
+                "server.port", System.getenv("PORT"),
+                "spring.datasource.url", "jdbc:postgresql://" + database.getHost() + ":" + database.getPort()
+                        + database.getPath() + "?options=-c%20accede.xid%3Drequired",
+                "spring.datasource.username", login[0],
+                "spring.datasource.password", login[1],
+                "spring.flyway.enabled", false,
+                "spring.liquibase.enabled", false));
+        application.run(arguments);
+    }
+}

@@ -1,0 +1,172 @@
+package scenarios;
+
+import accede.Accede;
+import accede.AccedeException;
+import accede.Message;
+import accede.MessageException;
+import accede.Messages;
+import accede.RolledBackException;
+import accede.SignedRequest;
+import accede.VerificationException;
+import accede.Verifier;
+import accede.Xid;
+import accede.XidContext;
+import jakarta.servlet.http.HttpServletRequest;
+import java.nio.charset.StandardCharsets;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.FutureTask;
+import javax.sql.DataSource;
+import org.springframework.boot.json.JsonParserFactory;
+import org.springframework.http.MediaType;
+import org.springframework.http.ResponseEntity;
+import org.springframework.jdbc.core.ConnectionCallback;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RequestBody;
+import org.springframework.web.bind.annotation.RestController;
+import org.springframework.web.client.RestClient;
+
+/** The route that runs a scenario's steps. */
+@RestController
+class Steps {
+    private final Verifier verifier = new Verifier(System.getenv("WEBHOOK_SECRET"));
+    private final Accede accede;
+    private final Entries entries;
+    private final DataSource source;
+    private final JdbcTemplate jdbc;
+    private final TransactionTemplate local;
+    private final RestClient client;
+
+    Steps(Accede accede, Entries entries, DataSource source, TransactionTemplate local, RestClient.Builder client) {
+        this.accede = accede;
+        this.entries = entries;
+        this.source = source;
+        this.jdbc = new JdbcTemplate(source);
+        this.local = local;
+        this.client = client.build();
+    }
+
+    @PostMapping("/run")
+    ResponseEntity<Map<String, ?>> run(@RequestBody byte[] body, HttpServletRequest request) {
+        var run = new Run(SignedRequest.of(request::getHeader, body));
+        try {
+            run.all(JsonParserFactory.getJsonParser().parseList(new String(body, StandardCharsets.UTF_8)));
+            return ResponseEntity.ok(Map.of("notes", run.notes));
+        } catch (Exception error) {
+            return ResponseEntity.internalServerError().body(Map.of("notes", run.notes, "error", name(error)));
+        } finally {
+            run.commitPending();
+        }
+    }
+
+    private static String name(Throwable error) {
+        if (error instanceof RolledBackException rolledBack) {
+            return "RolledBackError:" + rolledBack.code();
+        }
+        if (error instanceof AccedeException || error instanceof MessageException
+                || error instanceof VerificationException) {
+            return error.getClass().getSimpleName().replace("Exception", "Error");
+        }
+        if (error instanceof SQLException sql) {
+            return sql.getSQLState();
+        }
+        return error.getCause() == null ? "failed" : name(error.getCause());
+    }
+
+    private final class Run {
+        private final List<String> notes = new ArrayList<>();
+        private final List<Connection> pending = new ArrayList<>();
+        private final SignedRequest request;
+
+        Run(SignedRequest request) {
+            this.request = request;
+        }
+
+        void all(Object steps) throws Exception {
+            for (Object step : (List<?>) steps) {
+                one((List<?>) step);
+            }
+        }
+
+        private void one(List<?> step) throws Exception {
+            Object first = step.size() > 1 ? step.get(1) : null;
+            String id = String.valueOf(first);
+            switch ((String) step.get(0)) {
+                case "write" -> entries.save(new Entry(id));
+                case "add" -> jdbc.update("UPDATE account SET balance = balance + ? WHERE id = ?", step.get(2), id);
+                case "count" -> notes.add(String.valueOf(entries.countById(id)));
+                case "pending" -> leaveOpen(id);
+                case "publish" -> inTransaction(db -> Messages.publish(db, Message.text("entry.saved", id)));
+                case "receive" -> notes.add(inTransaction(db -> receive(db, id)));
+                case "call" -> client.post().uri(id).contentType(MediaType.APPLICATION_JSON).body(step.get(2))
+                        .retrieve().toBodilessEntity();
+                case "after_commit" -> XidContext.afterCommit(() -> entries.save(new Entry(id)));
+                case "after_rollback" -> XidContext.afterRollback(() -> entries.save(new Entry(id)));
+                case "outcome" -> notes.add(accede.outcome(Xid.parse(id)).name());
+                case "roll_back_only" -> XidContext.rollBackOnly("asked");
+                case "fail" -> throw new IllegalStateException("the scenario asked for it");
+                case "transaction" -> accede.transaction("scenario", Duration.ofSeconds(30), () -> all(first));
+                case "local" -> XidContext.local(() -> all(first));
+                case "retry" -> XidContext.retry(() -> all(first));
+                case "catch" -> catching(first);
+                case "lose" -> inBareThread(first);
+                default -> throw new AssertionError(step);
+            }
+        }
+
+        private <T> T inTransaction(ConnectionCallback<T> work) {
+            return local.execute(status -> jdbc.execute(work));
+        }
+
+        private String receive(Connection connection, String id) throws SQLException {
+            if (Messages.receive(connection, verifier, "scenarios", request).isEmpty()) {
+                return "duplicate";
+            }
+            entries.save(new Entry(id));
+            return "received";
+        }
+
+        private void catching(Object steps) {
+            try {
+                all(steps);
+            } catch (Exception error) {
+                notes.add(name(error));
+            }
+        }
+
+        private void inBareThread(Object steps) throws Exception {
+            var task = new FutureTask<>(() -> {
+                all(steps);
+                return null;
+            });
+            new Thread(task).start();
+            task.get();
+        }
+
+        private void leaveOpen(String id) throws SQLException {
+            Connection connection = source.getConnection();
+            pending.add(connection);
+            connection.setAutoCommit(false);
+            try (var select = connection.prepareStatement("SELECT add_entry(?)")) {
+                select.setString(1, id);
+                select.execute();
+            }
+        }
+
+        void commitPending() {
+            for (Connection connection : pending) {
+                try (connection) {
+                    connection.commit();
+                } catch (SQLException refused) {
+                    // The scenario looks at the table.
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+package shop;
+
+import accede.Action;
+import accede.spring.GlobalTransaction;
+import io.github.resilience4j.circuitbreaker.annotation.CircuitBreaker;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.stereotype.Service;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.event.TransactionPhase;
+import org.springframework.transaction.event.TransactionalEventListener;
+
+/** Runs the tests' code under each annotation. */
+@Service
+public class Orders {
+    /** An event, to which the listeners add what they have heard. */
+    public record Placed(List<String> heard) {
+    }
+
+    /** Runs the action in a global and a local transaction. */
+    @Transactional
+    @GlobalTransaction(timeout = "${patience:45s}")
+    public void place(Action<Exception> action) throws Exception {
+        action.run();
+    }
+
+    /** Returns the future from a global transaction. */
+    @GlobalTransaction
+    public CompletableFuture<?> promise(CompletableFuture<?> future) {
+        return future;
+    }
+
+    /** Runs the task in another thread. */
+    @Async
+    public <T> CompletableFuture<T> later(Callable<T> task) throws Exception {
+        return CompletableFuture.completedFuture(task.call());
+    }
+
+    /** Is guarded by Resilience4j's own annotation. */
+    @CircuitBreaker(name = "annotated", fallbackMethod = "skip")
+    public String guarded() {
+        return "called";
+    }
+
+    String skip(Throwable error) {
+        return "skipped";
+    }
+
+    @TransactionalEventListener
+    void committed(Placed event) {
+        event.heard().add("commit");
+    }
+
+    @TransactionalEventListener(phase = TransactionPhase.AFTER_ROLLBACK)
+    void rolledBack(Placed event) {
+        event.heard().add("rollback");
+    }
+}

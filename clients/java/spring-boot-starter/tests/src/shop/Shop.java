@@ -1,0 +1,43 @@
+package shop;
+
+import com.zaxxer.hikari.HikariDataSource;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.boot.CommandLineRunner;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.cloud.openfeign.EnableFeignClients;
+import org.springframework.context.annotation.Bean;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.scheduling.annotation.EnableAsync;
+import org.springframework.web.client.RestClient;
+import org.springframework.web.client.RestTemplate;
+
+/** The application of the starter's tests. */
+@SpringBootApplication(proxyBeanMethods = false)
+@EnableAsync
+@EnableFeignClients
+public class Shop {
+    /** Not Spring's, so no task decorator could reach it. */
+    @Bean
+    Executor taskExecutor() {
+        return Executors.newSingleThreadExecutor();
+    }
+
+    @Bean
+    RestClient ownClient() {
+        return RestClient.create();
+    }
+
+    @Bean
+    @SuppressWarnings("removal")
+    RestTemplate ownTemplate() {
+        return new RestTemplate();
+    }
+
+    /** Asks for the pool by its class, as some applications do. */
+    @Bean
+    CommandLineRunner seed(HikariDataSource pool, @Value("${prefix}") String prefix) {
+        return arguments -> new JdbcTemplate(pool).update("INSERT INTO customer (email) VALUES (?)", prefix + "runner");
+    }
+}

@@ -1,0 +1,42 @@
+package accede;
+
+import java.util.List;
+import java.util.function.Function;
+
+/** The settings of a server's middleware, which give each request its scope. The client may be null. */
+record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
+    static final Admission ANY = new Admission(false, false, null);
+    static final Admission STRICT = new Admission(true, false, null);
+
+    Admission localByDefault() {
+        return new Admission(isStrict, true, client);
+    }
+
+    Admission with(Accede accede) {
+        return new Admission(isStrict, isLocalByDefault, accede);
+    }
+
+    /** Throws an {@link IllegalArgumentException}, whose message is for the caller, if the request is refused. */
+    Scope admit(Function<String, List<String>> headers, boolean isSafeMethod) {
+        Xid xid = Xid.fromHeaders(headers).orElse(null);
+        if (xid != null) {
+            return Scope.of(xid, Headers.readTimeLeft(headers), client);
+        }
+        if (isStrict && !isSafeMethod) {
+            throw new IllegalArgumentException("this service requires a transaction, and the request has no header "
+                    + Xid.HEADER + "; nothing was done. Make the call inside a transaction, with a client that sends"
+                    + " the header");
+        }
+        return isLocalByDefault ? Scope.LOCAL : Scope.NONE;
+    }
+
+    /** Returns the text that replaces a successful response. */
+    static String objection(Scope scope, String reason) {
+        return "transaction " + scope.xid + " must roll back: " + reason;
+    }
+
+    static String failedAfterResponse(Throwable failure) {
+        // Without the message, which the application may not mean to show to its callers.
+        return "the service failed with " + failure.getClass().getName() + " after it had produced its response";
+    }
+}

@@ -1,0 +1,86 @@
+package accede;
+
+import jakarta.servlet.AsyncContext;
+import jakarta.servlet.AsyncEvent;
+import jakarta.servlet.AsyncListener;
+import jakarta.servlet.ServletRequest;
+import jakarta.servlet.ServletRequestWrapper;
+import jakarta.servlet.ServletResponse;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletRequestWrapper;
+import java.lang.reflect.Method;
+
+/** Carries a request's scope into its asynchronous parts, and tells its exchange when they begin and end. */
+final class AsyncRequest extends HttpServletRequestWrapper {
+    /** Null for a request without an XID. */
+    private final Exchange exchange;
+
+    private AsyncRequest(HttpServletRequest request, Exchange exchange) {
+        super(request);
+        this.exchange = exchange;
+    }
+
+    static HttpServletRequest wrap(HttpServletRequest request, Exchange exchange) {
+        boolean isWrapped = request instanceof AsyncRequest
+                || request instanceof ServletRequestWrapper wrapper && wrapper.isWrapperFor(AsyncRequest.class);
+        return isWrapped ? request : new AsyncRequest(request, exchange);
+    }
+
+    @Override
+    public AsyncContext startAsync() {
+        // Without arguments, the context would hand out the container's response, which is not held.
+        return exchange == null ? carrying(super.startAsync()) : startAsync(this, exchange.response);
+    }
+
+    @Override
+    public AsyncContext startAsync(ServletRequest request, ServletResponse response) {
+        AsyncContext context = super.startAsync(request, response);
+        if (exchange != null) {
+            exchange.asyncStarted(context);
+        }
+        return carrying(context);
+    }
+
+    @Override
+    public AsyncContext getAsyncContext() {
+        return carrying(super.getAsyncContext());
+    }
+
+    private AsyncContext carrying(AsyncContext context) {
+        return new Forwarder(context) {
+            @Override
+            Object handle(Object wrapper, Method method, Object[] arguments) throws Throwable {
+                String name = method.getName();
+                if (name.equals("start")) {
+                    Runnable task = XidContext.carry((Runnable) arguments[0]);
+                    arguments[0] = exchange == null ? task : (Runnable) () -> exchange.runPart(task);
+                } else if (exchange != null && name.equals("complete")) {
+                    exchange.complete();
+                    return null;
+                } else if (exchange != null && name.equals("addListener")) {
+                    arguments[0] = inScope((AsyncListener) arguments[0]);
+                }
+                return forward(method, arguments);
+            }
+        }.as(AsyncContext.class);
+    }
+
+    /** A listener that handles a timeout must complete through the wrapper too. */
+    private AsyncListener inScope(AsyncListener listener) {
+        return new Forwarder(listener) {
+            @Override
+            Object handle(Object wrapper, Method method, Object[] arguments) throws Throwable {
+                if (arguments != null && arguments[0] instanceof AsyncEvent event) {
+                    arguments[0] = new AsyncEvent(carrying(event.getAsyncContext()), event.getSuppliedRequest(),
+                            event.getSuppliedResponse(), event.getThrowable());
+                }
+                Scope outer = XidContext.swap(exchange.scope);
+                try {
+                    return forward(method, arguments);
+                } finally {
+                    XidContext.swap(outer);
+                }
+            }
+        }.as(AsyncListener.class);
+    }
+}

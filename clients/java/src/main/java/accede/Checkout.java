@@ -1,0 +1,210 @@
+package accede;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Set;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.BooleanSupplier;
+
+/**
+ * One use of a connection, from {@code getConnection} to {@code close}. It joins each statement to the scope of its
+ * thread, and is that scope's pending work while a statement runs or a local transaction holds writes.
+ */
+final class Checkout implements PendingWork {
+    /** A call to the driver. */
+    interface Call {
+        Object run() throws Throwable;
+    }
+
+    /** The SQLSTATEs of a write in a closed scope, in AT mode and in XA mode. */
+    private static final Set<String> REFUSALS = Set.of("0A000", "25006");
+
+    private final Connection connection;
+    private final ProxySession proxy;
+    /** Null if other code may use the same pool without the wrapper. */
+    private final XidDataSource.Container container;
+    /** Held during each call, so that a finishing scope sees the call and never asks the database in its middle. */
+    private final ReentrantLock busy = new ReentrantLock();
+    /** The state after the last call. A closed connection's own state may already be that of its next user. */
+    private volatile boolean wasInTransaction;
+    private final BooleanSupplier isInTransaction = () -> wasInTransaction;
+    /** The scope that last used the connection. */
+    private volatile Scope scope = Scope.NONE;
+    /** Whether a response was produced while the current local transaction was open. */
+    private volatile boolean isVouchedFor;
+
+    Checkout(Connection connection, XidDataSource.Container container) throws SQLException {
+        this.connection = connection;
+        this.container = container;
+        proxy = new ProxySession(connection);
+    }
+
+    /** Passes the current thread's XID to the proxy, and then makes the call. */
+    Object execute(Call call) throws Throwable {
+        Retry.noteUse(isInTransaction);
+        Scope current = XidContext.scope();
+        return locked(() -> {
+            try {
+                join(current);
+                return call.run();
+            } catch (SQLException error) {
+                if (current.isClosed() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
+                    // A streaming response must not look complete, whatever handles this error.
+                    current.rollBackOnly("a write was refused, because the response had already been released");
+                }
+                throw error;
+            }
+        });
+    }
+
+    void join() throws SQLException {
+        busy.lock();
+        try {
+            join(XidContext.scope());
+        } finally {
+            busy.unlock();
+        }
+    }
+
+    private void join(Scope current) throws SQLException {
+        // A pool has already handed the physical connection of a closed one to someone else.
+        if (connection.isClosed()) {
+            return;
+        }
+        boolean isOpen = current.track(this);
+        try {
+            proxy.tell(current.xid == null ? valueWithoutXid(current)
+                    : isOpen ? current.xid.toString() : ProxySession.CLOSED);
+        } catch (SQLException refused) {
+            // The local transaction holds writes of the previous scope, and so stays that scope's work.
+            if (current != scope) {
+                current.untrack(this);
+            }
+            throw refused;
+        }
+        moveTo(current);
+    }
+
+    private String valueWithoutXid(Scope current) {
+        boolean isLocal = current == Scope.LOCAL || container != null && container.isStarting();
+        return isLocal ? ProxySession.LOCAL : ProxySession.NO_XID;
+    }
+
+    private void moveTo(Scope next) {
+        if (next != scope) {
+            scope.untrack(this);
+            scope = next;
+            isVouchedFor = false;
+        }
+    }
+
+    Object commit(Call call) throws Throwable {
+        Retry.noteUse(isInTransaction);
+        Object result = locked(() -> {
+            // The driver reports success when the database answers COMMIT with a rollback.
+            boolean hasCommitted = false;
+            try {
+                boolean hadFailed = proxy.hasFailed();
+                Object value = call.run();
+                hasCommitted = !hadFailed;
+                return value;
+            } finally {
+                if (isVouchedFor && !hasCommitted) {
+                    scope.rollBackOnly("a local transaction failed to commit after the response was produced");
+                }
+                isVouchedFor = false;
+            }
+        });
+        if (container != null) {
+            container.committed();
+        }
+        return result;
+    }
+
+    Object rollBack(Call call) throws Throwable {
+        return locked(() -> {
+            noteRollBack();
+            // HikariCP closes a connection after the proxy's refusal (0A000), which rolls back. If this call failed
+            // too, Spring would report that failure instead of the refusal.
+            return connection.isClosed() ? null : call.run();
+        });
+    }
+
+    Object close(Call call) throws Throwable {
+        return locked(() -> {
+            noteRollBack();
+            leave();
+            moveTo(Scope.NONE);
+            return call.run();
+        });
+    }
+
+    private void noteRollBack() {
+        if (isVouchedFor && hasOpenWrite()) {
+            scope.rollBackOnly("a local transaction rolled back its writes after the response was produced");
+        }
+        isVouchedFor = false;
+        wasInTransaction = false;
+    }
+
+    /** Keeps the XID from code that takes connections from the same pool without the wrapper. */
+    private void leave() {
+        try {
+            // In a container, a request without an XID then needs no round trip of ours.
+            if (!connection.isClosed() && (container == null || !proxy.hasBeenTold(ProxySession.LOCAL))) {
+                proxy.tell(ProxySession.NO_XID);
+            }
+        } catch (SQLException broken) {
+            // The work is done, and the connection must still be closed. Its next user sets the XID again.
+        }
+    }
+
+    private Object locked(Call call) throws Throwable {
+        busy.lock();
+        try {
+            return call.run();
+        } finally {
+            if (!isClosed()) {
+                wasInTransaction = proxy.isInTransaction();
+            }
+            busy.unlock();
+        }
+    }
+
+    private boolean isClosed() {
+        try {
+            return connection.isClosed();
+        } catch (SQLException broken) {
+            return true;
+        }
+    }
+
+    /** A connection that broke in a local transaction counts until the application has rolled back or closed it. */
+    private boolean hasOpenWrite() {
+        return isClosed() ? wasInTransaction : proxy.hasOpenWrite();
+    }
+
+    @Override
+    public String describe() {
+        if (!busy.tryLock()) {
+            return "a statement was still running in another thread; wait for that thread";
+        }
+        try {
+            return hasOpenWrite() ? "a local transaction that wrote or failed in it was still open at its end; begin"
+                    + " and commit it inside the lambda or before the response is complete, and do not call"
+                    + " transaction inside @Transactional" : null;
+        } finally {
+            busy.unlock();
+        }
+    }
+
+    @Override
+    public boolean mayBlockUndo() {
+        return !isClosed() && proxy.isInTransaction();
+    }
+
+    @Override
+    public void responseProduced() {
+        isVouchedFor = !isClosed() && (proxy.isInTransaction() || !proxy.isAutoCommit());
+    }
+}

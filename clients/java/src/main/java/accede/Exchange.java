@@ -1,0 +1,174 @@
+package accede;
+
+import jakarta.servlet.AsyncContext;
+import jakarta.servlet.AsyncEvent;
+import jakarta.servlet.AsyncListener;
+import jakarta.servlet.DispatcherType;
+import jakarta.servlet.FilterChain;
+import jakarta.servlet.ServletException;
+import jakarta.servlet.ServletResponse;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
+import java.io.IOException;
+import java.lang.System.Logger.Level;
+
+/**
+ * An HTTP request under an XID, over all its dispatches and tasks. It ends when none of those parts is running, and
+ * the request is not asynchronous or has been completed.
+ */
+final class Exchange implements AsyncListener {
+    private static final System.Logger LOG = System.getLogger(XidFilter.class.getName());
+
+    final Scope scope;
+    final HeldResponse response;
+
+    private int runningParts;
+    /** Null unless the latest dispatch has made the request asynchronous. */
+    private AsyncContext async;
+    private boolean isCompleteRequested;
+    private boolean hasEnded;
+    /** Set when the next dispatch has only to abort the connection. */
+    private volatile boolean isAborting;
+
+    Exchange(Scope scope, HttpServletResponse response) {
+        this.scope = scope;
+        this.response = new HeldResponse(scope, response);
+    }
+
+    void dispatch(HttpServletRequest request, ServletResponse wrapped, FilterChain chain)
+            throws IOException, ServletException {
+        if (isAborting) {
+            throw abort();
+        }
+        synchronized (this) {
+            runningParts++;
+            if (request.getDispatcherType() == DispatcherType.ASYNC) {
+                async = null;
+            }
+        }
+        Scope outer = XidContext.swap(scope);
+        try {
+            chain.doFilter(request, wrapped);
+        } catch (Throwable failure) {
+            if (!replaceAfter(failure)) {
+                throw failure;
+            }
+        } finally {
+            XidContext.swap(outer);
+            synchronized (this) {
+                runningParts--;
+            }
+        }
+        endIfDone();
+    }
+
+    /** Returns whether the caller has been sent 424. Otherwise the container responds with 500, or aborts. */
+    private boolean replaceAfter(Throwable failure) throws IOException {
+        scope.rollBackOnly(Admission.failedAfterResponse(failure));
+        boolean isAsync;
+        synchronized (this) {
+            isAsync = async != null;
+        }
+        if (!isAsync && response.isReplaceable()) {
+            LOG.log(Level.ERROR, "a request in transaction " + scope.xid + " failed after it had produced its response",
+                    failure);
+            return true;
+        }
+        response.discard();
+        return false;
+    }
+
+    /** An exception after the response is committed is the only way that servlets have to abort a connection. */
+    private IOException abort() {
+        return new IOException("the response is aborted, because "
+                + Admission.objection(scope, scope.rollBackReason()));
+    }
+
+    synchronized void asyncStarted(AsyncContext context) {
+        async = context;
+        context.addListener(this);
+    }
+
+    /** Runs a task of {@link AsyncContext#start}, which may still commit after it has called {@code complete}. */
+    void runPart(Runnable task) {
+        synchronized (this) {
+            runningParts++;
+        }
+        try {
+            task.run();
+        } catch (Throwable failure) {
+            scope.rollBackOnly(Admission.failedAfterResponse(failure));
+            throw failure;
+        } finally {
+            synchronized (this) {
+                runningParts--;
+            }
+            endQuietly();
+        }
+    }
+
+    void complete() {
+        synchronized (this) {
+            isCompleteRequested = true;
+        }
+        endQuietly();
+    }
+
+    private void endQuietly() {
+        try {
+            endIfDone();
+        } catch (IOException error) {
+            LOG.log(Level.DEBUG, "cannot send the response", error);
+        }
+    }
+
+    private void endIfDone() throws IOException {
+        AsyncContext context;
+        synchronized (this) {
+            if (hasEnded || runningParts > 0 || async != null && !isCompleteRequested) {
+                return;
+            }
+            hasEnded = true;
+            context = async;
+        }
+        try {
+            isAborting = !response.end();
+        } finally {
+            if (context != null && isAborting) {
+                context.dispatch();
+            } else if (context != null) {
+                context.complete();
+            }
+        }
+        if (context == null && isAborting) {
+            throw abort();
+        }
+    }
+
+    @Override
+    public void onTimeout(AsyncEvent event) {
+        scope.rollBackOnly("the request timed out before the service was done with it");
+    }
+
+    @Override
+    public void onError(AsyncEvent event) {
+        scope.rollBackOnly("the request failed before the service was done with it");
+    }
+
+    /** Ends an exchange that the container has completed by itself. */
+    @Override
+    public void onComplete(AsyncEvent event) throws IOException {
+        synchronized (this) {
+            if (hasEnded) {
+                return;
+            }
+            hasEnded = true;
+        }
+        response.end();
+    }
+
+    @Override
+    public void onStartAsync(AsyncEvent event) {
+        // asyncStarted adds this listener again.
+    }
+}

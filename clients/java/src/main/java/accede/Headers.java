@@ -1,0 +1,43 @@
+package accede;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.function.Function;
+
+/** The headers that carry a scope to another service. */
+final class Headers {
+    /** A request in a transaction has only its own values of these. */
+    static final List<String> NAMES = List.of(Xid.HEADER, Xid.SEATA_HEADER, Xid.DEADLINE_HEADER);
+
+    private static final long MAX_DEADLINE_MS = 0xffff_ffffL;
+
+    private Headers() {
+    }
+
+    static Map<String, String> write(Scope scope) {
+        if (scope.xid == null) {
+            return Map.of();
+        }
+        return scope.timeLeft()
+                .map(left -> Map.of(Xid.HEADER, scope.xid.toString(),
+                        Xid.DEADLINE_HEADER, Long.toString(Math.max(0, left.toMillis()))))
+                .orElseGet(() -> Map.of(Xid.HEADER, scope.xid.toString()));
+    }
+
+    /** Returns the shortest time that the request names, or null. */
+    static Duration readTimeLeft(Function<String, List<String>> headers) {
+        return Objects.requireNonNullElse(headers.apply(Xid.DEADLINE_HEADER), List.<String>of()).stream()
+                .map(Headers::parseTimeLeft).min(Duration::compareTo).orElse(null);
+    }
+
+    private static Duration parseTimeLeft(String value) {
+        String digits = value.strip();
+        if (!digits.matches("0*[0-9]{1,10}") || Long.parseLong(digits) > MAX_DEADLINE_MS) {
+            throw new IllegalArgumentException(String.format("header %s: \"%.40s\" is not a number of milliseconds"
+                    + " between 0 and %s", Xid.DEADLINE_HEADER, value, MAX_DEADLINE_MS));
+        }
+        return Duration.ofMillis(Long.parseLong(digits));
+    }
+}

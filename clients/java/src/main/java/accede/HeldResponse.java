@@ -1,0 +1,302 @@
+package accede;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import jakarta.servlet.ServletOutputStream;
+import jakarta.servlet.http.HttpServletResponse;
+import jakarta.servlet.http.HttpServletResponseWrapper;
+import java.io.IOException;
+import java.io.PrintWriter;
+import java.lang.reflect.Method;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.locks.ReentrantLock;
+
+/**
+ * A response that is not committed until its scope has finished. The status and headers go straight to the container,
+ * which sends nothing before the body.
+ */
+final class HeldResponse extends HttpServletResponseWrapper {
+    private static final int FAILED_DEPENDENCY = 424;
+    private static final int MAX_HELD = 1 << 20;
+
+    private enum State {
+        HELD,
+        /** Released before the application was done. */
+        STREAMING,
+        /** Replaced by 424. */
+        REPLACED,
+        /** Sent, or left to the container's error handling. */
+        ENDED,
+    }
+
+    private final Scope scope;
+    private final HttpServletResponse container;
+    /** What outer filters had set, such as the headers for CORS. A replacement keeps them. */
+    private final Map<String, List<String>> earlierHeaders = new HashMap<>();
+    /** A timeout may end the response while another thread writes to it. */
+    private final ReentrantLock lock = new ReentrantLock();
+    private final HeldBody body = new HeldBody(this);
+    private volatile State state = State.HELD;
+    private volatile boolean isProduced;
+    /** A redirect, or another call that would commit the response. */
+    private volatile Action<IOException> ending;
+
+    HeldResponse(Scope scope, HttpServletResponse response) {
+        super(hiddenFromTomcat(response));
+        this.scope = scope;
+        container = response;
+        response.getHeaderNames().forEach(name -> earlierHeaders.put(name, List.copyOf(response.getHeaders(name))));
+    }
+
+    /** After a forward, Tomcat looks for its own response inside the wrappers, and makes it ignore all later output. */
+    private static HttpServletResponse hiddenFromTomcat(HttpServletResponse response) {
+        Object innermost = response;
+        while (innermost instanceof HttpServletResponseWrapper wrapper) {
+            innermost = wrapper.getResponse();
+        }
+        return !innermost.getClass().getName().startsWith("org.apache.catalina.") ? response : new Forwarder(response) {
+            @Override
+            Object handle(Object wrapper, Method method, Object[] arguments) throws Throwable {
+                return forward(method, arguments);
+            }
+        }.as(HttpServletResponse.class);
+    }
+
+    static void sendText(HttpServletResponse response, int status, String text) throws IOException {
+        byte[] bytes = (text + "\n").getBytes(UTF_8);
+        response.setStatus(status);
+        response.setContentType("text/plain; charset=utf-8");
+        response.setContentLength(bytes.length);
+        response.getOutputStream().write(bytes);
+    }
+
+    /** Whether the application has produced a success, which the caller has not seen, or has seen as 424. */
+    boolean isReplaceable() {
+        return state == State.REPLACED || state == State.HELD && isProduced && getStatus() < SC_BAD_REQUEST;
+    }
+
+    boolean isStreaming() {
+        return state == State.STREAMING;
+    }
+
+    /** Ends the response. Returns false if a success has been released that no longer holds. */
+    boolean end() throws IOException {
+        lock.lock();
+        try {
+            boolean holds = state != State.STREAMING || scope.rollBackReason() == null;
+            if (state == State.HELD) {
+                release(State.ENDED);
+            } else if (state == State.STREAMING && holds) {
+                state = State.ENDED;
+            }
+            return holds;
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Finishes the scope of a request that has failed, and leaves the response to the container. */
+    void discard() {
+        lock.lock();
+        try {
+            scope.finishUnchecked();
+            OutcomePoller.watch(scope);
+            body.clear();
+            ending = null;
+            if (state == State.HELD && !container.isCommitted()) {
+                container.setStatus(SC_INTERNAL_SERVER_ERROR);
+            }
+            state = State.ENDED;
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    private void release(State next) throws IOException {
+        String objection = scope.finish().orElse(null);
+        OutcomePoller.watch(scope);
+        if (objection != null) {
+            scope.work().forEach(PendingWork::abandon);
+        }
+        if (objection != null && container.getStatus() < SC_BAD_REQUEST && !container.isCommitted()) {
+            state = State.REPLACED;
+            body.clear();
+            container.reset();
+            earlierHeaders.forEach((name, values) -> {
+                container.setHeader(name, values.get(0));
+                values.stream().skip(1).forEach(value -> container.addHeader(name, value));
+            });
+            sendText(container, FAILED_DEPENDENCY, Admission.objection(scope, objection));
+            return;
+        }
+        // An error's body is complete whatever becomes of the scope.
+        state = container.getStatus() < SC_BAD_REQUEST ? next : State.ENDED;
+        if (state == State.STREAMING) {
+            // With a length, a body whose last byte is out would look complete even if the connection is aborted.
+            container.setContentLengthLong(-1);
+        }
+        body.send();
+        if (ending != null) {
+            ending.run();
+        }
+    }
+
+    /** Holds some output, or sends it if the response is released or must be released now. */
+    void output(int length, Action<IOException> hold, Action<IOException> send) throws IOException {
+        lock.lock();
+        try {
+            if (state == State.HELD) {
+                if (ending != null) {
+                    return;
+                }
+                noteProduced();
+                if (body.size() + (long) length <= MAX_HELD && !isEventStream()) {
+                    hold.run();
+                    return;
+                }
+            }
+            stream();
+            send.run();
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Releases the response before the application is done with it. */
+    void stream() throws IOException {
+        lock.lock();
+        try {
+            if (state == State.HELD) {
+                release(State.STREAMING);
+            }
+            if (state == State.REPLACED) {
+                throw new IOException(
+                        "the response was replaced, because " + Admission.objection(scope, scope.rollBackReason()));
+            }
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    private boolean isEventStream() {
+        String type = getContentType();
+        return type != null && type.regionMatches(true, 0, "text/event-stream", 0, "text/event-stream".length());
+    }
+
+    private void noteProduced() {
+        if (!isProduced) {
+            isProduced = true;
+            scope.work().forEach(PendingWork::responseProduced);
+        }
+    }
+
+    @Override
+    public ServletOutputStream getOutputStream() throws IOException {
+        return body.stream(super.getOutputStream());
+    }
+
+    @Override
+    public PrintWriter getWriter() throws IOException {
+        return body.writer(super.getWriter());
+    }
+
+    @Override
+    public void flushBuffer() throws IOException {
+        output(0, () -> { }, super::flushBuffer);
+    }
+
+    @Override
+    public boolean isCommitted() {
+        return ending != null || state == State.REPLACED || super.isCommitted();
+    }
+
+    @Override
+    public void resetBuffer() {
+        requireUnreleased();
+        super.resetBuffer();
+        body.clear();
+    }
+
+    @Override
+    public void reset() {
+        requireUnreleased();
+        super.reset();
+        body.clear();
+    }
+
+    /** An error handler resets the response first, which is the only sign that a stream has failed. */
+    private void requireUnreleased() {
+        if (state == State.STREAMING || state == State.REPLACED) {
+            scope.rollBackOnly("the service failed after its response had been released");
+            throw new IllegalStateException("the response has been released");
+        }
+    }
+
+    @Override
+    public void setStatus(int status) {
+        if (state == State.STREAMING && status >= SC_BAD_REQUEST) {
+            scope.rollBackOnly("the service set the status " + status + " after its response had been released");
+        }
+        if (state != State.REPLACED && ending == null) {
+            super.setStatus(status);
+        }
+    }
+
+    @Override
+    public void sendError(int status) throws IOException {
+        endWith(status, true, () -> super.sendError(status));
+    }
+
+    @Override
+    public void sendError(int status, String message) throws IOException {
+        endWith(status, true, () -> super.sendError(status, message));
+    }
+
+    @Override
+    public void sendRedirect(String location) throws IOException {
+        endWith(SC_FOUND, true, () -> super.sendRedirect(location));
+    }
+
+    @Override
+    public void sendRedirect(String location, int status) throws IOException {
+        endWith(status, true, () -> super.sendRedirect(location, status));
+    }
+
+    @Override
+    public void sendRedirect(String location, boolean clearBuffer) throws IOException {
+        endWith(SC_FOUND, clearBuffer, () -> super.sendRedirect(location, clearBuffer));
+    }
+
+    @Override
+    public void sendRedirect(String location, int status, boolean clearBuffer) throws IOException {
+        endWith(status, clearBuffer, () -> super.sendRedirect(location, status, clearBuffer));
+    }
+
+    private void endWith(int status, boolean clearsBody, Action<IOException> call) throws IOException {
+        lock.lock();
+        try {
+            requireUnreleased();
+            if (ending != null) {
+                throw new IllegalStateException("the response has been committed");
+            }
+            if (state == State.ENDED) {
+                call.run();
+                return;
+            }
+            if (clearsBody) {
+                body.clear();
+            }
+            setStatus(status);
+            noteProduced();
+            ending = status < SC_BAD_REQUEST ? call : () -> { };
+            // The container sends its error page only after the dispatch, and may have to complete the request for it.
+            if (status >= SC_BAD_REQUEST) {
+                call.run();
+            }
+        } finally {
+            lock.unlock();
+        }
+    }
+}

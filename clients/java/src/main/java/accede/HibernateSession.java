@@ -1,0 +1,63 @@
+package accede;
+
+import java.lang.ref.WeakReference;
+import java.util.function.Predicate;
+import org.hibernate.event.spi.EventSource;
+
+/** One thread's use of a Hibernate session. Only that thread may look at the session's entities. */
+final class HibernateSession implements OrmSessions.Session {
+    private final WeakReference<EventSource> reference;
+    private final Thread user = Thread.currentThread();
+
+    HibernateSession(EventSource session) {
+        reference = new WeakReference<>(session);
+    }
+
+    private boolean isOpenAnd(Predicate<EventSource> condition) {
+        EventSource session = reference.get();
+        try {
+            return session != null && session.isOpen() && condition.test(session);
+        } catch (RuntimeException cannotTell) {
+            return session.isOpen();
+        }
+    }
+
+    @Override
+    public boolean isOpen() {
+        return isOpenAnd(session -> true);
+    }
+
+    /**
+     * Outside a local transaction, as with open-in-view, a changed entity is not on its way to the database. Some
+     * entities also count as changed forever, because an attribute's type has no {@code equals}.
+     */
+    @Override
+    public boolean hasChanges() {
+        return isOpenAnd(session -> session.isTransactionInProgress()
+                ? session.isDirty() : session.getActionQueue().hasAnyQueuedActions());
+    }
+
+    @Override
+    public String describe() {
+        if (Thread.currentThread() != user) {
+            return isOpenAnd(EventSource::isTransactionInProgress)
+                    ? "a Hibernate transaction was still open in thread " + user.getName() + "; wait for that thread"
+                    : null;
+        }
+        return hasChanges() ? "a Hibernate session still had changes that were not flushed; begin and commit the"
+                + " local transaction inside the global one, and do not call transaction inside @Transactional" : null;
+    }
+
+    /** Otherwise a caller that catches the error would flush the changes as ordinary writes. */
+    @Override
+    public void abandon() {
+        EventSource session = reference.get();
+        if (Thread.currentThread() != user || session == null || !hasChanges()) {
+            return;
+        }
+        if (session.isTransactionInProgress()) {
+            session.markForRollbackOnly();
+        }
+        session.clear();
+    }
+}

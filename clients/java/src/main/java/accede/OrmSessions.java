@@ -1,0 +1,49 @@
+package accede;
+
+import java.util.Collections;
+import java.util.Map;
+import java.util.WeakHashMap;
+
+/** The ORM sessions that each thread has used. It names no ORM's classes, because a service may have none. */
+final class OrmSessions {
+    /** Made by the ORM's hook. It must refer to its session only weakly. */
+    interface Session extends PendingWork {
+        boolean isOpen();
+
+        boolean hasChanges();
+    }
+
+    private static final ThreadLocal<Map<Object, Session>> USED = new ThreadLocal<>();
+
+    private OrmSessions() {
+    }
+
+    /** Records that the current thread and scope use a session. */
+    static void use(Object key, Work<Session, RuntimeException> create) {
+        if (USED.get() == null) {
+            USED.set(new WeakHashMap<>());
+        }
+        Map<Object, Session> used = USED.get();
+        Session session = used.get(key);
+        if (session == null) {
+            used.values().removeIf(other -> !other.isOpen());
+            session = create.run();
+            used.put(key, session);
+        }
+        XidContext.scope().track(session);
+    }
+
+    /**
+     * Has a new scope check this thread's sessions that have no changes yet. No event tells when a setter changes an
+     * entity that was loaded earlier.
+     */
+    static void watchUnchanged(Scope scope) {
+        Map<Object, Session> used = USED.get() == null ? Collections.emptyMap() : USED.get();
+        // A copy, because the check may load entities.
+        for (Session session : used.values().toArray(Session[]::new)) {
+            if (session.isOpen() && !session.hasChanges()) {
+                scope.track(session);
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+package accede;
+
+import java.lang.System.Logger.Level;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Collections;
+import java.util.IdentityHashMap;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+import java.util.function.BooleanSupplier;
+
+/** One attempt of {@link XidContext#retry}, and the connections that it has used. */
+final class Retry {
+    private static final System.Logger LOG = System.getLogger(Retry.class.getName());
+    private static final ThreadLocal<Retry> CURRENT = new ThreadLocal<>();
+    private static final Duration PATIENCE_WITHOUT_DEADLINE = Duration.ofSeconds(10);
+    private static final long FIRST_PAUSE_NS = TimeUnit.MILLISECONDS.toNanos(5);
+    private static final long LONGEST_PAUSE_NS = TimeUnit.MILLISECONDS.toNanos(250);
+
+    private final Retry outer = CURRENT.get();
+    /** For each connection, whether its local transaction began before this attempt. */
+    private final Map<BooleanSupplier, Boolean> used = new IdentityHashMap<>();
+
+    private Retry() {
+    }
+
+    /** Called before each use of a connection, always with the same test of whether it is in a local transaction. */
+    static void noteUse(BooleanSupplier isInTransaction) {
+        for (Retry attempt = CURRENT.get(); attempt != null; attempt = attempt.outer) {
+            attempt.used.computeIfAbsent(isInTransaction, BooleanSupplier::getAsBoolean);
+        }
+    }
+
+    static <T, E extends Exception> T run(Scope scope, Work<T, E> work) throws E {
+        long end = System.nanoTime() + scope.timeLeft().orElse(PATIENCE_WITHOUT_DEADLINE).toNanos();
+        for (long longest = FIRST_PAUSE_NS;; longest = Math.min(2 * longest, LONGEST_PAUSE_NS)) {
+            var attempt = new Retry();
+            CURRENT.set(attempt);
+            try {
+                return work.run();
+            } catch (Exception error) {
+                long pause = ThreadLocalRandom.current().nextLong(longest);
+                boolean isWorthIt = isConflict(error, Collections.newSetFromMap(new IdentityHashMap<>()))
+                        && scope.rollBackReason() == null && !scope.isClosed() && end - System.nanoTime() > pause;
+                if (!isWorthIt || !attempt.canRestart() || !sleep(pause)) {
+                    throw error;
+                }
+            } finally {
+                CURRENT.set(attempt.outer);
+            }
+        }
+    }
+
+    private static boolean isConflict(Throwable error, Set<Throwable> seen) {
+        if (error == null || !seen.add(error)) {
+            return false;
+        }
+        return error instanceof SQLException sql && ("40001".equals(sql.getSQLState())
+                || "40P01".equals(sql.getSQLState()) || isConflict(sql.getNextException(), seen))
+                || isConflict(error.getCause(), seen);
+    }
+
+    private boolean canRestart() {
+        if (used.containsValue(true) || used.keySet().stream().anyMatch(BooleanSupplier::getAsBoolean)) {
+            LOG.log(Level.WARNING, "retry cannot repeat a part of a local transaction; begin and end the local"
+                    + " transaction inside retry, and do not call retry inside @Transactional");
+            return false;
+        }
+        return true;
+    }
+
+    private static boolean sleep(long nanoseconds) {
+        try {
+            Thread.sleep(nanoseconds / 1_000_000, (int) (nanoseconds % 1_000_000));
+            return true;
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
+    }
+}

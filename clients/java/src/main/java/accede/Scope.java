@@ -1,0 +1,130 @@
+package accede;
+
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+
+/**
+ * What the threads of one transaction, or of one request in it, share. Whoever creates a scope calls {@link #finish}
+ * and then passes its hooks on.
+ */
+final class Scope {
+    /** In no transaction. A database with {@code accede.xid=required} refuses its writes. */
+    static final Scope NONE = new Scope(null, null, null, false);
+    /** Deliberately outside any transaction. */
+    static final Scope LOCAL = new Scope(null, null, null, false);
+
+    /** Null in {@link #NONE} and {@link #LOCAL}, which never change. */
+    final Xid xid;
+    /** Null for the client that the environment describes. */
+    final Accede client;
+
+    /** On the clock of {@link System#nanoTime}, or null if it is unknown. */
+    private final Long deadline;
+    private final boolean closesWhenFinished;
+    private final Set<PendingWork> work = new LinkedHashSet<>();
+    private final List<Hook> hooks = new ArrayList<>();
+    private volatile boolean isFinished;
+    private volatile String rollBackReason;
+
+    private Scope(Xid xid, Duration timeLeft, Accede client, boolean closesWhenFinished) {
+        this.xid = xid;
+        this.deadline = timeLeft == null ? null : Long.valueOf(System.nanoTime() + timeLeft.toNanos());
+        this.client = client;
+        this.closesWhenFinished = closesWhenFinished;
+    }
+
+    /** Returns the scope of a transaction or a request. The time left may be null. */
+    static Scope of(Xid xid, Duration timeLeft, Accede client) {
+        return new Scope(xid, timeLeft, client, true);
+    }
+
+    /** Returns a scope for {@link XidContext#with}, whose tasks may still write after that call has returned. */
+    static Scope borrowing(Xid xid, Accede client) {
+        return new Scope(xid, null, client, false);
+    }
+
+    Optional<Duration> timeLeft() {
+        return Optional.ofNullable(deadline).map(end -> Duration.ofNanos(end - System.nanoTime()));
+    }
+
+    boolean isFinished() {
+        return isFinished;
+    }
+
+    /** Whether writes are refused, because they would come too late for the decision. */
+    boolean isClosed() {
+        return isFinished && closesWhenFinished;
+    }
+
+    boolean isJoinable() {
+        return xid != null && !isClosed();
+    }
+
+    /** Returns null unless the scope is rollback-only. */
+    String rollBackReason() {
+        return rollBackReason;
+    }
+
+    synchronized void rollBackOnly(String reason) {
+        if (xid != null && rollBackReason == null) {
+            rollBackReason = reason;
+        }
+    }
+
+    /** Has the work checked when the scope finishes. Returns false if the scope is not joinable. */
+    boolean track(PendingWork item) {
+        if (xid == null) {
+            return false;
+        }
+        synchronized (this) {
+            if (!isFinished) {
+                work.add(item);
+            }
+            return !isClosed();
+        }
+    }
+
+    void untrack(PendingWork item) {
+        if (xid != null) {
+            synchronized (this) {
+                work.remove(item);
+            }
+        }
+    }
+
+    /** Returns a copy, because asking the work may take a round trip. */
+    synchronized List<PendingWork> work() {
+        return List.copyOf(work);
+    }
+
+    /** Finishes the scope, and returns why its transaction must not commit. */
+    Optional<String> finish() {
+        finishUnchecked();
+        if (rollBackReason == null) {
+            work().stream().map(PendingWork::describe).filter(Objects::nonNull).findFirst()
+                    .ifPresent(this::rollBackOnly);
+        }
+        return Optional.ofNullable(rollBackReason);
+    }
+
+    /** Finishes the scope without asking its work, for a transaction that fails anyway. */
+    synchronized void finishUnchecked() {
+        isFinished = true;
+    }
+
+    /** Keeps the hook until {@link #takeHooks}. Returns false if the scope is finished, so that it may be too late. */
+    synchronized boolean keep(Hook hook) {
+        return !isFinished && hooks.add(hook);
+    }
+
+    synchronized List<Hook> takeHooks() {
+        var taken = List.copyOf(hooks);
+        hooks.clear();
+        return taken;
+    }
+}

@@ -1,0 +1,88 @@
+package accede;
+
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** A transaction that this process has begun, and therefore ends. */
+final class Transaction {
+    /** Lets a thread that was handed only the XID share the owner's scope. */
+    private static final Map<Xid, Scope> RUNNING = new ConcurrentHashMap<>();
+
+    private final Scope scope;
+    private final Xid xid;
+    private final Accede accede;
+
+    Transaction(Scope scope) {
+        this.scope = scope;
+        xid = scope.xid;
+        accede = scope.client;
+    }
+
+    /** Returns null unless this process is running the transaction. */
+    static Scope scopeOf(Xid xid) {
+        return RUNNING.get(xid);
+    }
+
+    static String describe(Throwable failure) {
+        return failure.getMessage() != null ? failure.getMessage() : failure.getClass().getName();
+    }
+
+    <T, E extends Exception> T run(Work<T, E> work) throws E {
+        T value;
+        Optional<String> objection;
+        RUNNING.put(xid, scope);
+        try {
+            OrmSessions.watchUnchanged(scope);
+            value = XidContext.in(scope, work);
+            if (Thread.currentThread().isInterrupted()) {
+                throw new CancellationException("the thread of transaction " + xid + " was interrupted");
+            }
+            objection = scope.finish();
+        } catch (Throwable failure) {
+            scope.finishUnchecked();
+            rollBack(describe(failure),
+                    failure instanceof CancellationException || failure instanceof InterruptedException);
+            throw failure;
+        } finally {
+            RUNNING.remove(xid);
+        }
+        if (objection.isPresent()) {
+            rollBack(objection.get(), false);
+            throw RolledBackException.requested(xid, objection.get());
+        }
+        commit();
+        return value;
+    }
+
+    private void commit() {
+        Answer answer;
+        try {
+            answer = accede.requestCommit(xid);
+        } catch (OutcomeUnknownException unknown) {
+            OutcomePoller.watch(scope);
+            throw unknown;
+        }
+        settle(answer, false);
+        if (answer.outcome() == Outcome.ROLLED_BACK) {
+            throw answer.asException(xid);
+        }
+    }
+
+    private void rollBack(String reason, boolean isCancelled) {
+        scope.work().forEach(PendingWork::abandon);
+        accede.tryRollBack(xid, reason)
+                .ifPresentOrElse(answer -> settle(answer, isCancelled), () -> OutcomePoller.watch(scope));
+    }
+
+    private void settle(Answer answer, boolean isCancelled) {
+        List<Hook> hooks = scope.takeHooks();
+        if (answer.outcome() == Outcome.ROLLED_BACK && !isCancelled
+                && scope.work().stream().noneMatch(PendingWork::mayBlockUndo)) {
+            accede.awaitUndo(xid, answer);
+        }
+        Hook.settle(xid, hooks, answer.outcome());
+    }
+}

@@ -1,0 +1,50 @@
+import accede.XidFilter;
+import jakarta.servlet.DispatcherType;
+import jakarta.servlet.Servlet;
+import java.io.IOException;
+import java.net.URI;
+import java.nio.file.Files;
+import java.util.EnumSet;
+import java.util.Map;
+import java.util.logging.Logger;
+import org.apache.catalina.LifecycleException;
+import org.apache.catalina.startup.Tomcat;
+
+/** A Tomcat that serves one servlet under /any, /strict and /unfiltered. */
+final class Container {
+    private static final Logger TOMCAT_LOG = Logger.getLogger("org.apache");
+
+    private final Tomcat tomcat = new Tomcat();
+
+    Container(Servlet servlet, int threads) {
+        TOMCAT_LOG.setUseParentHandlers(false);
+        try {
+            tomcat.setBaseDir(Files.createTempDirectory("tomcat").toString());
+            tomcat.setPort(0);
+            tomcat.getConnector().setProperty("address", "127.0.0.1");
+            tomcat.getConnector().setProperty("maxThreads", String.valueOf(threads));
+            tomcat.addContext("", null).addServletContainerInitializer((classes, servlets) -> {
+                var service = servlets.addServlet("service", servlet);
+                service.setAsyncSupported(true);
+                service.addMapping("/any/*", "/strict/*", "/unfiltered/*");
+                Map.of("any", new XidFilter(), "strict", XidFilter.strict().localByDefault()).forEach((path, each) -> {
+                    var filter = servlets.addFilter(path, each);
+                    filter.setAsyncSupported(true);
+                    filter.addMappingForUrlPatterns(EnumSet.allOf(DispatcherType.class), true, "/" + path + "/*");
+                });
+            }, null);
+            tomcat.start();
+        } catch (IOException | LifecycleException error) {
+            throw new IllegalStateException(error);
+        }
+    }
+
+    URI url(String path) {
+        return URI.create("http://127.0.0.1:" + tomcat.getConnector().getLocalPort() + path);
+    }
+
+    void stop() throws LifecycleException {
+        tomcat.stop();
+        tomcat.destroy();
+    }
+}

@@ -1,0 +1,180 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import accede.Xid;
+import accede.XidClientInterceptor;
+import accede.XidContext;
+import accede.XidServerInterceptor;
+import io.grpc.CallOptions;
+import io.grpc.Channel;
+import io.grpc.ClientInterceptor;
+import io.grpc.ClientInterceptors;
+import io.grpc.ManagedChannel;
+import io.grpc.MethodDescriptor;
+import io.grpc.MethodDescriptor.MethodType;
+import io.grpc.Server;
+import io.grpc.ServerInterceptors;
+import io.grpc.ServerServiceDefinition;
+import io.grpc.Status;
+import io.grpc.StatusRuntimeException;
+import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
+import io.grpc.stub.ClientCalls;
+import io.grpc.stub.ServerCalls;
+import io.grpc.stub.StreamObserver;
+import java.io.ByteArrayInputStream;
+import java.io.InputStream;
+import java.net.InetSocketAddress;
+import java.nio.charset.StandardCharsets;
+import java.util.Scanner;
+import java.util.concurrent.CountDownLatch;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+
+class GrpcTest {
+    private static final MethodDescriptor.Marshaller<String> TEXT = new MethodDescriptor.Marshaller<>() {
+        @Override
+        public InputStream stream(String value) {
+            return new ByteArrayInputStream(value.getBytes(StandardCharsets.UTF_8));
+        }
+
+        @Override
+        public String parse(InputStream stream) {
+            return new Scanner(stream, StandardCharsets.UTF_8).nextLine();
+        }
+    };
+    private static final MethodDescriptor<String, String> UNARY = method("Take", MethodType.UNARY);
+    private static final MethodDescriptor<String, String> STREAM = method("Watch", MethodType.SERVER_STREAMING);
+    private static final ClientInterceptor STRICT = XidClientInterceptor.strict(Status.Code.NOT_FOUND);
+
+    private final Customers rows = new Customers(2, false);
+    private Server server;
+    private ManagedChannel channel;
+
+    private interface Handler {
+        void handle(String request, StreamObserver<String> response) throws Exception;
+    }
+
+    private static MethodDescriptor<String, String> method(String name, MethodType type) {
+        return MethodDescriptor.newBuilder(TEXT, TEXT).setFullMethodName("Stock/" + name).setType(type).build();
+    }
+
+    private void serve(XidServerInterceptor interceptor, Handler handler) throws Exception {
+        ServerCalls.ServerStreamingMethod<String, String> method = (request, response) -> {
+            try {
+                handler.handle(request, response);
+            } catch (Exception error) {
+                throw new IllegalStateException(error);
+            }
+        };
+        var service = ServerServiceDefinition.builder("Stock")
+                .addMethod(UNARY, ServerCalls.asyncUnaryCall(method::invoke))
+                .addMethod(STREAM, ServerCalls.asyncServerStreamingCall(method)).build();
+        server = NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+                .addService(ServerInterceptors.intercept(service, interceptor)).build().start();
+        channel = NettyChannelBuilder.forAddress(new InetSocketAddress("127.0.0.1", server.getPort()))
+                .usePlaintext().build();
+    }
+
+    @AfterEach
+    void stop() {
+        channel.shutdownNow();
+        server.shutdownNow();
+        rows.close();
+    }
+
+    private Channel through(ClientInterceptor interceptor) {
+        return ClientInterceptors.intercept(channel, interceptor);
+    }
+
+    private String call(ClientInterceptor interceptor, String request) {
+        return ClientCalls.blockingUnaryCall(through(interceptor), UNARY, CallOptions.DEFAULT, request);
+    }
+
+    private Status failure(ClientInterceptor interceptor, String request) {
+        return assertThrows(StatusRuntimeException.class, () -> call(interceptor, request)).getStatus();
+    }
+
+    private static void respond(StreamObserver<String> response, String text) {
+        response.onNext(text);
+        response.onCompleted();
+    }
+
+    @Test
+    void writesAfterTheResponseFollowTheDecision() throws Exception {
+        serve(new XidServerInterceptor().localByDefault(), (name, response) -> {
+            respond(response, XidContext.outgoingHeaders().getOrDefault(Xid.DEADLINE_HEADER, "none"));
+            rows.insert(name);
+        });
+        Support.rollBack(() -> call(STRICT, "undone"));
+        assertTrue(Long.parseLong(Support.ACCEDE.transaction("calls", () -> call(STRICT, "kept"))) <= 60_000);
+        rows.expect("kept");
+    }
+
+    @Test
+    void callWithoutAnXidIsLocalOnRequest() throws Exception {
+        serve(new XidServerInterceptor().localByDefault(), (name, response) -> {
+            rows.insert(name);
+            respond(response, "ok");
+        });
+        call(STRICT, "local");
+        rows.expect("local");
+    }
+
+    @Test
+    void successIsReplacedByAborted() throws Exception {
+        serve(XidServerInterceptor.strict(), (how, response) -> {
+            try (var connection = rows.source.getConnection()) {
+                rows.insert(connection, "dropped");
+                respond(response, "ok");
+                if (how.equals("asked")) {
+                    XidContext.rollBackOnly("asked");
+                } else if (how.equals("failed with")) {
+                    connection.commit();
+                    throw Support.SOLD_OUT;
+                }
+            }
+        });
+        for (String how : new String[] {"asked", "rolled back its writes", "failed with"}) {
+            Support.assertRollsBack("Stock/Take failed with status ABORTED",
+                    () -> Support.assertContains(how, failure(STRICT, how).getDescription()));
+        }
+        assertEquals(Status.Code.INVALID_ARGUMENT, failure(STRICT, "no XID").getCode());
+        rows.expect();
+    }
+
+    @Test
+    void allowedCodesAndOtherClientsCommit() throws Exception {
+        serve(new XidServerInterceptor(),
+                (code, response) -> response.onError(Status.Code.valueOf(code).toStatus().asException()));
+        Support.ACCEDE.transaction("calls", () -> {
+            assertEquals(Status.Code.NOT_FOUND, failure(STRICT, "NOT_FOUND").getCode());
+            assertEquals(Status.Code.INTERNAL, failure(new XidClientInterceptor(), "INTERNAL").getCode());
+        });
+    }
+
+    @Test
+    void streamIsNotHeldAndMayWriteUntilItsStatus() throws Exception {
+        var hasArrived = new CountDownLatch(1);
+        serve(new XidServerInterceptor(), (name, response) -> {
+            response.onNext("first");
+            hasArrived.await();
+            rows.insert(name);
+            response.onCompleted();
+        });
+        Support.ACCEDE.transaction("streams", () -> {
+            var messages =
+                    ClientCalls.blockingServerStreamingCall(through(STRICT), STREAM, CallOptions.DEFAULT, "kept");
+            messages.forEachRemaining(message -> hasArrived.countDown());
+        });
+        rows.expect("kept");
+    }
+
+    @Test
+    void callThatIsNotAwaitedRollsBack() throws Exception {
+        serve(new XidServerInterceptor(), (name, response) -> { });
+        Support.assertRollsBack("in flight",
+                () -> ClientCalls.futureUnaryCall(through(STRICT).newCall(UNARY, CallOptions.DEFAULT), "silent"));
+    }
+}

@@ -1,0 +1,282 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import accede.Action;
+import accede.Xid;
+import accede.XidContext;
+import jakarta.servlet.AsyncContext;
+import jakarta.servlet.ServletException;
+import jakarta.servlet.http.HttpServlet;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
+import java.io.IOException;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
+import java.net.http.HttpResponse.BodyHandlers;
+import java.sql.Connection;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CountDownLatch;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+import org.junit.jupiter.params.provider.ValueSource;
+
+class HeldResponseTest {
+    private static final int MIB = 1 << 20;
+    private static final HttpClient CLIENT = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
+    private static final Container CONTAINER = new Container(new Service(), 4);
+    private static volatile Handler handler;
+
+    private final Customers rows = new Customers(2, false);
+    private Xid xid;
+
+    interface Handler {
+        void handle(HttpServletRequest request, HttpServletResponse response) throws Exception;
+    }
+
+    private static final class Service extends HttpServlet {
+        private static final long serialVersionUID = 1;
+
+        @Override
+        protected void service(HttpServletRequest request, HttpServletResponse response) throws ServletException {
+            try {
+                handler.handle(request, response);
+            } catch (Exception error) {
+                throw new ServletException(error);
+            }
+        }
+    }
+
+    @BeforeEach
+    void begin() throws IOException {
+        xid = Support.begin();
+    }
+
+    @AfterEach
+    void end() {
+        Support.ACCEDE.rollBack(xid, "the test is over");
+        rows.close();
+    }
+
+    @AfterAll
+    static void stop() throws Exception {
+        CONTAINER.stop();
+    }
+
+    private HttpRequest request(Handler next) {
+        handler = next;
+        return HttpRequest.newBuilder(CONTAINER.url("/any/")).header(Xid.HEADER, xid.toString())
+                .POST(HttpRequest.BodyPublishers.noBody()).build();
+    }
+
+    private HttpResponse<String> post(Handler next) throws Exception {
+        return CLIENT.send(request(next), BodyHandlers.ofString());
+    }
+
+    private static void assertReplaced(String reason, HttpResponse<String> response) {
+        assertEquals(424, response.statusCode());
+        Support.assertContains(reason, response.body());
+        Support.assertContains("text/plain", response.headers().firstValue("content-type").orElse(""));
+    }
+
+    private static Runnable unchecked(Action<Exception> action) {
+        return () -> {
+            try {
+                action.run();
+            } catch (Exception error) {
+                throw new IllegalStateException(error);
+            }
+        };
+    }
+
+    /** Each would commit a response that is not held. */
+    static Stream<Handler> successes() {
+        return Stream.of(
+                (request, response) -> response.flushBuffer(),
+                (request, response) -> response.sendRedirect("/elsewhere"),
+                (request, response) -> response.sendRedirect("/elsewhere", 303),
+                (request, response) -> response.sendError(304),
+                (request, response) -> response.getOutputStream().write(new byte[MIB]),
+                (request, response) -> {
+                    response.setContentLength(2);
+                    response.getWriter().append("ok").close();
+                });
+    }
+
+    @ParameterizedTest
+    @MethodSource("successes")
+    void successIsReplacedIfItsLocalTransactionThenRollsBack(Handler respond) throws Exception {
+        var response = post((request, held) -> {
+            try (var connection = rows.source.getConnection()) {
+                rows.insert(connection, "dropped");
+                held.setHeader("receipt", "17");
+                respond.handle(request, held);
+            }
+        });
+        assertReplaced("rolled back its writes", response);
+        assertEquals(Optional.empty(), response.headers().firstValue("receipt"));
+    }
+
+    @ParameterizedTest
+    @MethodSource("successes")
+    void heldResponseArrivesAsItWouldWithoutAnXid(Handler respond) throws Exception {
+        var held = post(respond);
+        var plain = CLIENT.send(HttpRequest.newBuilder(CONTAINER.url("/unfiltered/")).build(), BodyHandlers.ofString());
+        assertEquals(plain.statusCode(), held.statusCode());
+        assertEquals(plain.headers().firstValue("location"), held.headers().firstValue("location"));
+        assertEquals(plain.body(), held.body());
+    }
+
+    @Test
+    void textKeepsItsEncoding() throws Exception {
+        assertEquals("für 😀", post((request, response) -> {
+            response.setContentType("text/plain; charset=utf-16");
+            response.getWriter().print("dropped");
+            response.resetBuffer();
+            response.getWriter().print("für 😀");
+        }).body());
+    }
+
+    @Test
+    void errorsAreNotReplaced() throws Exception {
+        var response = post((request, held) -> {
+            XidContext.rollBackOnly("asked");
+            held.sendError(409, "sold out");
+        });
+        assertEquals(409, response.statusCode());
+        Support.assertContains("sold out", response.body());
+    }
+
+    @Test
+    void failureAfterTheResponseReplacesIt() throws Exception {
+        assertReplaced("after it had produced its response", post((request, response) -> {
+            response.getWriter().append("ok").flush();
+            throw Support.SOLD_OUT;
+        }));
+    }
+
+    @Test
+    void swallowedCommitFailureReplacesTheResponse() throws Exception {
+        assertReplaced("failed to commit", post((request, response) -> {
+            try (var connection = rows.source.getConnection()) {
+                rows.insert(connection, "refused");
+                response.getWriter().print("ok");
+                Support.ACCEDE.rollBack(xid, "so that the commit fails");
+                Support.assertSqlState("40000", connection::commit);
+            }
+        }));
+    }
+
+    @Test
+    void rollbackBeforeTheResponseIsTheApplicationsBusiness() throws Exception {
+        assertEquals("ok", post((request, response) -> {
+            try (var connection = rows.source.getConnection()) {
+                rows.insert(connection, "dropped");
+                connection.rollback();
+                connection.createStatement().execute("SELECT 1");
+                response.getWriter().print("ok");
+            }
+        }).body());
+    }
+
+    @Test
+    void openWriteReplacesTheResponse() throws Exception {
+        try (Connection connection = rows.source.getConnection()) {
+            assertReplaced("still open", post((request, response) -> rows.insert(connection, "pending")));
+        }
+    }
+
+    @Test
+    void asyncTaskMayCommitAfterItHasCompleted() throws Exception {
+        assertEquals("ok", post((request, response) -> {
+            AsyncContext async = request.startAsync();
+            async.start(unchecked(() -> {
+                async.getResponse().getWriter().append("ok").flush();
+                async.complete();
+                rows.insert("kept");
+            }));
+        }).body());
+        Support.ACCEDE.commit(xid);
+        rows.expect("kept");
+    }
+
+    @Test
+    void asyncResponseFromAnotherThreadIsChecked() throws Exception {
+        assertReplaced("asked", post((request, response) -> {
+            AsyncContext async = request.startAsync();
+            new Thread(XidContext.carry(unchecked(() -> {
+                async.getResponse().flushBuffer();
+                XidContext.rollBackOnly("asked");
+                async.complete();
+            }))).start();
+        }));
+    }
+
+    @Test
+    void asyncTimeoutIsNoSuccess() throws Exception {
+        assertTrue(post((request, response) -> {
+            response.getWriter().append("ok").flush();
+            request.startAsync().setTimeout(1);
+        }).statusCode() >= 400);
+    }
+
+    @Test
+    void eventsAreReleasedAtOnceAndMayStillRead() throws Exception {
+        var hasArrived = new CountDownLatch(1);
+        var lines = CLIENT.send(request((request, response) -> {
+            response.setContentType("text/event-stream");
+            response.getWriter().append("first\n").flush();
+            hasArrived.await();
+            try (var connection = rows.source.getConnection()) {
+                response.getWriter().print(connection.createStatement().execute("SELECT FROM customer"));
+            }
+        }), BodyHandlers.ofLines()).body();
+        hasArrived.countDown();
+        assertEquals(List.of("first", "true"), lines.toList());
+    }
+
+    @Test
+    void streamIsCheckedWhenItIsReleased() throws Exception {
+        assertReplaced("asked", post((request, response) -> {
+            XidContext.rollBackOnly("asked");
+            response.getOutputStream().write(new byte[MIB + 1]);
+        }));
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void streamIsAbortedEvenIfItsRefusedWriteIsSwallowed(boolean isAsync) throws Exception {
+        var error = assertThrows(IOException.class, () -> post((request, response) -> {
+            AsyncContext async = isAsync ? request.startAsync() : null;
+            response.setContentLength(2 * MIB);
+            response.getOutputStream().write(new byte[2 * MIB]);
+            Support.assertSqlState("0A000", () -> rows.insert("late"));
+            response.getOutputStream().close();
+            if (isAsync) {
+                async.complete();
+            }
+        }));
+        assertFalse(error.getMessage().contains("no bytes"), error.getMessage());
+        rows.expect();
+    }
+
+    @Test
+    void requestWithoutAnXidIsNotHeld() throws Exception {
+        var hasArrived = new CountDownLatch(1);
+        handler = (request, response) -> {
+            response.flushBuffer();
+            hasArrived.await();
+        };
+        var body = CLIENT.send(HttpRequest.newBuilder(CONTAINER.url("/any/")).build(), BodyHandlers.ofLines()).body();
+        hasArrived.countDown();
+        assertEquals(0, body.count());
+    }
+}

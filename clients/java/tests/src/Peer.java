@@ -1,0 +1,61 @@
+import accede.Xid;
+import com.sun.net.httpserver.HttpExchange;
+import com.sun.net.httpserver.HttpServer;
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.net.InetSocketAddress;
+import java.nio.charset.StandardCharsets;
+import java.util.concurrent.atomic.AtomicBoolean;
+
+/**
+ * Stands for another service. It answers {@code /STATUS} with the XID that it has received. {@code /hang-up} and
+ * {@code /silent} get no response, {@code /cut} gets half of one, and {@code /busy} gets 503 every other time.
+ */
+final class Peer implements AutoCloseable {
+    private final HttpServer server;
+    private final AtomicBoolean wasBusy = new AtomicBoolean();
+
+    Peer() {
+        try {
+            server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
+        }
+        server.createContext("/", this::answer);
+        server.start();
+    }
+
+    String url(String answer) {
+        return "http://127.0.0.1:" + server.getAddress().getPort() + "/" + answer;
+    }
+
+    private void answer(HttpExchange exchange) throws IOException {
+        exchange.getRequestBody().readAllBytes();
+        String answer = exchange.getRequestURI().getPath().substring(1);
+        byte[] xid = String.valueOf(exchange.getRequestHeaders().getFirst(Xid.HEADER)).getBytes(StandardCharsets.UTF_8);
+        if (answer.equals("silent")) {
+            return;
+        }
+        if (answer.equals("hang-up")) {
+            throw new IOException("hanging up");
+        }
+        int status = answer.matches("[0-9]+") ? Integer.parseInt(answer) : 200;
+        if (answer.equals("busy") && !wasBusy.getAndSet(!wasBusy.get())) {
+            exchange.getResponseHeaders().set("Retry-After", "0");
+            status = 503;
+        }
+        exchange.getResponseHeaders().set("Connection", "close");
+        exchange.sendResponseHeaders(status, 0);
+        exchange.getResponseBody().write(xid);
+        exchange.getResponseBody().flush();
+        if (answer.equals("cut")) {
+            throw new IOException("hanging up before the last chunk");
+        }
+        exchange.close();
+    }
+
+    @Override
+    public void close() {
+        server.stop(0);
+    }
+}

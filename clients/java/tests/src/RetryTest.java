@@ -1,0 +1,73 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import accede.XidContext;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import org.junit.jupiter.api.Test;
+
+class RetryTest {
+    private int attempts;
+
+    private void failTwice(Connection connection) throws SQLException {
+        if (++attempts <= 2) {
+            connection.createStatement().execute("DO 'BEGIN RAISE SQLSTATE ''40001''; END'");
+        }
+    }
+
+    private void deadlock() {
+        attempts++;
+        throw new IllegalStateException(new SQLException("as an ORM wraps it", "40P01"));
+    }
+
+    @Test
+    void wholeLocalTransactionIsRepeated() throws Exception {
+        try (var rows = new Customers(1, false)) {
+            Support.ACCEDE.transaction("retries", () -> XidContext.retry(() -> {
+                try (var connection = rows.source.getConnection()) {
+                    rows.insert(connection, "attempt " + attempts);
+                    failTwice(connection);
+                    connection.commit();
+                }
+            }));
+            rows.expect("attempt 2");
+        }
+    }
+
+    @Test
+    void partOfALocalTransactionIsNotRepeated() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            Support.assertSqlState("40001", () -> XidContext.retry(() -> failTwice(connection)));
+            connection.rollback();
+            Support.rollBack(() -> {
+                rows.insert(connection, "would be lost");
+                Support.assertSqlState("40001", () -> XidContext.retry(() -> {
+                    try {
+                        failTwice(connection);
+                    } finally {
+                        connection.rollback();
+                    }
+                }));
+            });
+            assertEquals(2, attempts);
+        }
+    }
+
+    @Test
+    void stopsAtTheDeadline() {
+        assertThrows(IllegalStateException.class, () -> Support.ACCEDE.transaction(
+                "short", Duration.ofSeconds(2), () -> XidContext.retry(this::deadlock)));
+        assertTrue(attempts > 1);
+    }
+
+    @Test
+    void stopsOnceTheTransactionIsRollbackOnly() {
+        Support.assertRollsBack("asked", () -> {
+            XidContext.rollBackOnly("asked");
+            assertThrows(IllegalStateException.class, () -> XidContext.retry(this::deadlock));
+        });
+        assertEquals(1, attempts);
+    }
+}
