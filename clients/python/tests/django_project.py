@@ -19,7 +19,8 @@ pymysql.install_as_MySQLdb()
 settings.configure(
     ALLOWED_HOSTS=["*"],
     ROOT_URLCONF=__name__,
-    INSTALLED_APPS=["accede.django"],
+    SECRET_KEY="for tests",
+    INSTALLED_APPS=["accede.django", "django.contrib.sessions"],
     MIDDLEWARE=["accede.django.XidMiddleware"],
     DATABASES={
         "default": django_database(
@@ -85,7 +86,21 @@ async def async_view(request, email):
     return StreamingHttpResponse(body())
 
 
+def login_view(request):
+    request.session["user"] = "ann"
+    return HttpResponse()
+
+
+def scripted_view(request, name):
+    return SCRIPTS[name]()
+
+
+SCRIPTS = {}
+"""Tests add functions that return a response."""
+
 urlpatterns = [
+    path("login", login_view),
+    path("scripted/<name>", scripted_view),
     path("xid", xid_view),
     path("create/<email>", create_view),
     path("async/<email>", async_view),

@@ -10,19 +10,23 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import asyncpg
 import psycopg
 import requests
 import uvicorn
 from werkzeug.serving import make_server
 
-import accede
+import accede.asyncpg
+import accede.psycopg
 
 COORDINATOR = os.environ["ACCEDE_COORDINATOR"]
 PROXY_URL = os.environ["ACCEDE_TEST_PROXY_URL"]
 DIRECT_URL = os.environ["ACCEDE_TEST_DIRECT_URL"]
 MARIADB_URL = os.environ["ACCEDE_TEST_MARIADB_URL"]
 REQUIRED = "-c accede.xid=required"
+SETTINGS = {"accede.xid": "required"}
 PLAIN_WRITE = "SET LOCAL accede.xid = ''"
+CONFLICT = "DO $$ BEGIN RAISE serialization_failure USING MESSAGE = 'conflict'; END $$"
 XID, OTHER_XID = "000c1f40a2e00001", "000c1f40a2e00002"
 
 
@@ -37,6 +41,32 @@ def unique():
 def direct(statement, *parameters):
     with psycopg.connect(DIRECT_URL, autocommit=True) as connection:
         return connection.execute(statement, parameters or None).fetchall()
+
+
+def connect(**options):
+    return accede.psycopg.install(psycopg.connect(PROXY_URL, options=REQUIRED, **options))
+
+
+async def connect_asyncpg():
+    return accede.asyncpg.install(await asyncpg.connect(PROXY_URL, server_settings=SETTINGS))
+
+
+def insert(email):
+    """An INSERT that needs no driver's notation for parameters."""
+    return f"INSERT INTO customer (email) VALUES ('{email}')"
+
+
+def hidden_insert(email):
+    return f"WITH added AS ({insert(email)} RETURNING 1) SELECT * FROM added"
+
+
+@contextmanager
+def called():
+    """Plays a caller: gives the headers of a new transaction, which commits at the block's end."""
+    coordinator = accede.Coordinator()
+    xid = coordinator.begin("caller")
+    yield {"x-accede-xid": xid}
+    coordinator.commit(xid)
 
 
 def django_database(url, **options):
@@ -153,7 +183,7 @@ def http_server(respond):
             status, headers, value = response
             content = json.dumps(value).encode()
             self.send_response(status)
-            for name, text in {**headers, "content-length": len(content)}.items():
+            for name, text in {"content-length": len(content), **headers}.items():
                 self.send_header(name, text)
             self.end_headers()
             self.wfile.write(content)

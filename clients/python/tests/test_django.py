@@ -1,3 +1,7 @@
+import json
+import os
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -7,10 +11,26 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, call_command
 from django.db import DatabaseError, IntegrityError, NotSupportedError, connections
-from django.db.transaction import atomic
+from django.db.transaction import atomic, on_commit
 from django.test import override_settings
 from django_project import Customer, asgi_app, create, wsgi_app
-from support import XID, Crowd, asgi_server, direct, emails, ended, rolled_back, unique, wsgi_server
+from support import (
+    CONFLICT,
+    DIRECT_URL,
+    PROXY_URL,
+    REQUIRED,
+    XID,
+    Crowd,
+    asgi_server,
+    direct,
+    django_database,
+    emails,
+    ended,
+    hidden_insert,
+    rolled_back,
+    unique,
+    wsgi_server,
+)
 
 import accede.httpx
 
@@ -105,9 +125,9 @@ def test_a_cursor_follows_the_xid():
     assert emails(prefix) == {"3"}
 
 
-def test_copy_as_the_first_statement():
+def test_copy_on_a_cursor_from_before_the_transaction():
     prefix = unique()
-    with rolled_back(), connections["default"].cursor() as cursor:
+    with accede.local(), connections["default"].cursor() as cursor, rolled_back():
         with cursor.copy("COPY customer (email) FROM STDIN") as copy:
             copy.write_row([f"{prefix}1"])
         assert emails(prefix) == {"1"}
@@ -158,7 +178,7 @@ def test_connecting_inside_another_execute_wrapper():
     in_new_thread(work)
 
 
-def test_other_databases_are_left_alone():
+def test_other_databases_can_be_read():
     def ask(alias, query):
         with accede.use_xid(XID), connections[alias].cursor() as cursor:
             return cursor.execute(query).fetchone()
@@ -169,6 +189,75 @@ def test_other_databases_are_left_alone():
         assert in_new_thread(lambda: ask("direct", query)) == (None,)
 
 
+@pytest.mark.parametrize("alias", ["mariadb", "sqlite", "direct"])
+def test_a_database_that_cannot_join_refuses_writes(alias):
+    def work():
+        with connections[alias].cursor() as cursor:
+            cursor.execute("CREATE TEMPORARY TABLE words (word text)")
+            write = "/* SELECT */ INSERT INTO words VALUES ('a')"
+            with accede.use_xid(XID):
+                with atomic(alias), atomic(alias):
+                    cursor.execute("SELECT replace(word, 'insert', ';') FROM words")
+                for statement in (write, "WITH w AS (SELECT 1) DELETE FROM words"):
+                    with pytest.raises(NotSupportedError, match="ACCEDE_OUTSIDE_DATABASES"):
+                        cursor.execute(statement)
+                with pytest.raises(NotSupportedError, match=alias):
+                    cursor.callproc("anything")
+                with accede.local():
+                    cursor.execute(write)
+                with override_settings(ACCEDE_OUTSIDE_DATABASES=[alias]):
+                    cursor.execute(write)
+            cursor.execute("SELECT count(*) FROM words")
+            assert cursor.fetchone() == (2,)
+
+    with override_settings(ACCEDE_DATABASES=["default"]):
+        in_new_thread(work)
+
+
+@pytest.mark.parametrize(("server", "app"), [(wsgi_server, wsgi_app), (asgi_server, asgi_app)])
+def test_sessions_work_with_local_by_default(server, app, client):
+    with accede.local():
+        call_command("migrate", "sessions", verbosity=0)
+    subprocess.run([os.environ["ACCEDE_TEST_DAEMON"], "schema", "capture", DIRECT_URL], check=True)
+    sessions = "django.contrib.sessions.middleware.SessionMiddleware"
+    middleware = ["accede.django.XidMiddleware", sessions]
+    for is_on, status in [(False, 400), (True, 200)]:
+        with server(app(MIDDLEWARE=middleware, ACCEDE_LOCAL_BY_DEFAULT=is_on)) as url:
+            assert min(client.post(f"{url}/login").status_code, 400) == status
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_on_commit_waits_even_if_atomic_is_outside(commits):
+    ran = []
+    with override_settings(ACCEDE_DEFER_ON_COMMIT=True), atomic():
+        with accede.transaction("test") if commits else rolled_back():
+            on_commit(lambda: ran.append("outer"))
+            on_commit(lambda: ran.append("at once"), using="second")
+            assert ran == []
+        assert ran == ["at once"] * commits
+    assert ran == ["at once", "outer"] * commits
+
+
+def test_on_commit_is_local_without_the_setting():
+    ran = []
+    with rolled_back():
+        on_commit(lambda: ran.append(1))
+    assert ran
+
+
+def test_retry_does_not_repeat_inside_atomic(caplog):
+    @atomic
+    def work():
+        runs.append(1)
+        connections["default"].cursor().execute(CONFLICT)
+
+    runs = []
+    with atomic(), pytest.raises(DatabaseError, match="conflict"):
+        accede.retry(work)
+    assert runs == [1]
+    assert "cannot repeat" in caplog.text
+
+
 def test_wrong_settings_are_named():
     with (
         override_settings(ACCEDE_DATABASES=["sqlite"]),
@@ -177,3 +266,31 @@ def test_wrong_settings_are_named():
         apps.get_app_config("accede").ready()
     with pytest.raises(ImproperlyConfigured, match="INSTALLED_APPS"):
         wsgi_app(INSTALLED_APPS=[])
+
+
+WITH_PSYCOPG2 = """
+import json, sys
+sys.modules["psycopg"] = None
+import accede, django.conf
+from django.db import connection, transaction
+
+database = json.loads(sys.argv[1])
+django.conf.settings.configure(INSTALLED_APPS=["accede.django"], DATABASES={"default": database})
+django.setup()
+with accede.local():
+    cursor = connection.cursor()
+with transaction.atomic(), accede.transaction("reads"):
+    cursor.execute("SELECT 1")
+with accede.transaction("commits"), transaction.atomic():
+    cursor.execute(sys.argv[2])
+with transaction.atomic(), accede.transaction("is pending"):
+    cursor.execute(sys.argv[3])
+"""
+
+
+def test_psycopg2():
+    prefix, database = unique(), json.dumps(django_database(PROXY_URL, options=REQUIRED))
+    writes = [hidden_insert(f"{prefix}1"), hidden_insert(f"{prefix}2")]
+    command = [sys.executable, "-c", WITH_PSYCOPG2, database, *writes]
+    assert b"still open" in subprocess.run(command, capture_output=True, timeout=120).stderr
+    assert emails(prefix) == {"1"}

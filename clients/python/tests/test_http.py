@@ -1,21 +1,28 @@
 """The middleware for incoming requests, on real servers, and the hooks for outgoing ones."""
 
 import asyncio
+import inspect
 import io
-from contextlib import closing
+import itertools
+import threading
+from contextlib import closing, suppress
+from functools import partial
 from http.client import HTTPConnection
 from wsgiref.util import FileWrapper
 
+import aiohttp
 import httpx
 import pytest
 import requests
 from django_project import asgi_app, wsgi_app, xid_stream
+from requests.adapters import HTTPAdapter, Retry
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.responses import StreamingResponse
 from starlette.routing import Route
 from support import OTHER_XID, XID, asgi_server, ended, http_server, wsgi_server
 
+import accede.aiohttp
 import accede.asgi
 import accede.httpx
 import accede.requests
@@ -112,6 +119,7 @@ def test_bodies_that_one_thread_serves_in_turns_keep_their_transactions():
     def app(environ, start_response):
         try:
             with accede.transaction("stream"):
+                start_response("200 OK", [("Content-Type", "text/event-stream")])
                 while True:
                     yield accede.current_xid()
         finally:
@@ -169,3 +177,111 @@ def test_outgoing_requests_carry_the_current_transaction(send):
     with accede.use_xid(XID):
         assert send() == {HEADER: [XID], DEADLINE: None, "tx_xid": None}
     assert send()[HEADER] is None
+
+
+@pytest.fixture(scope="module")
+def peer():
+    """Responds with the status in its path. `/flaky` fails every other time."""
+    flaky = itertools.cycle([500, 200])
+
+    def respond(path, headers, body):
+        name = path[1:].partition("?")[0]
+        if name == "hangs-up":
+            return None
+        if name == "cut":
+            return 200, {"content-length": 99, "connection": "close"}, ""
+        if name == "moved":
+            return 307, {"location": "/409"}, ""
+        return next(flaky) if name == "flaky" else int(name), {}, ""
+
+    with http_server(respond) as url:
+        yield url
+
+
+def with_requests(url, stream=False):
+    with accede.requests.install(requests.Session(), strict=True, allow=[404]) as session:
+        session.trust_env = False
+        retry = Retry(1, allowed_methods=None, status_forcelist=[500])
+        session.mount("http://", HTTPAdapter(max_retries=retry if "flaky" in url else 0))
+        return session.post(url, stream=stream).content
+
+
+def with_httpx(url):
+    client = httpx.Client(trust_env=False, follow_redirects=True)
+    with accede.httpx.install(client, strict=True, allow=[404]), client.stream("POST", url) as got:
+        got.read()
+
+
+async def with_async_httpx(url):
+    client = httpx.AsyncClient(trust_env=False, follow_redirects=True)
+    async with accede.httpx.install(client, strict=True, allow=[404]):
+        await client.post(url)
+
+
+async def with_aiohttp(url):
+    session = accede.aiohttp.install(aiohttp.ClientSession(raise_for_status=True), allow=[404])
+    async with session, session.post(url) as response:
+        await response.read()
+
+
+def swallow(post, url):
+    with suppress(Exception):
+        if inspect.iscoroutine(result := post(url)):
+            asyncio.run(result)
+
+
+STRICT = [
+    with_requests,
+    partial(with_requests, stream=True),
+    with_httpx,
+    with_async_httpx,
+    with_aiohttp,
+]
+
+
+@pytest.mark.parametrize("post", STRICT)
+def test_a_strict_client_prevents_the_commit_after_a_failure(post, peer):
+    with accede.transaction("test"):
+        swallow(post, f"{peer}/200")
+        swallow(post, f"{peer}/404")
+    for path, reason in [
+        ("409", "409"),
+        ("moved", "409"),
+        ("hangs-up", "failed"),
+        ("cut", "failed"),
+    ]:
+        with (
+            pytest.raises(accede.RolledBackError, match=reason) as raised,
+            accede.transaction("test"),
+        ):
+            swallow(post, f"{peer.replace('//', '//ann:hunter@')}/{path}?key=hunter")
+        assert f"POST {peer}/" in raised.value.detail
+        assert "hunter" not in raised.value.detail
+
+
+def test_a_failure_that_urllib3_retries_still_counts(peer):
+    with pytest.raises(accede.RolledBackError, match="500"), accede.transaction("test"):
+        with_requests(f"{peer}/flaky")
+
+
+@pytest.mark.parametrize("post", [with_async_httpx, with_aiohttp])
+@pytest.mark.parametrize(("cancels", "reason"), [(True, "Cancelled"), (False, "still running")])
+def test_an_unfinished_call_prevents_the_commit(post, cancels, reason):
+    arrived, done = threading.Event(), threading.Event()
+
+    def respond(*request):
+        arrived.set()
+        done.wait(60)
+
+    @accede.transaction("test")
+    async def main(url):
+        call = asyncio.create_task(post(url))
+        await asyncio.to_thread(arrived.wait, 60)
+        if cancels:
+            call.cancel()
+            await asyncio.wait([call])
+
+    with http_server(respond) as url:
+        with pytest.raises(accede.RolledBackError, match=reason):
+            asyncio.run(main(url))
+        done.set()

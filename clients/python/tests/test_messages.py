@@ -4,7 +4,7 @@ import subprocess
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from functools import partial
 from urllib.parse import urlsplit
@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import django_project  # noqa: F401
 import pytest
 from django.core.handlers.wsgi import WSGIRequest
-from django.db import connections
+from django.db import DatabaseError, connections
 from django.db.transaction import atomic
 from sqlalchemy import (
     Column,
@@ -30,7 +30,6 @@ from sqlalchemy.orm import Session, declarative_base, scoped_session, sessionmak
 from standardwebhooks import Webhook
 from support import (
     MARIADB_URL,
-    PLAIN_WRITE,
     PROXY_URL,
     XID,
     AbortError,
@@ -152,14 +151,13 @@ def in_asyncio(driver):
 @contextmanager
 def in_django(alias):
     try:
-        with atomic(alias), connections[alias].cursor() as cursor:
+        scope = accede.local() if alias == "default" else nullcontext()
+        with scope, atomic(alias), connections[alias].cursor() as cursor:
 
             def run(sql):
                 cursor.execute(sql)
                 return cursor.description and cursor.fetchall()
 
-            if alias == "default":
-                run(PLAIN_WRITE)
             yield (
                 run,
                 partial(accede.django.publish, using=alias),
@@ -423,7 +421,7 @@ def test_limits_are_in_bytes_and_leave_the_transaction_usable():
         publish(session, **largest)
 
 
-def test_a_message_needs_a_local_transaction_and_no_global_one():
+def test_a_message_needs_a_local_transaction():
     for driver in ("postgresql+psycopg", "postgresql+psycopg2", "mysql+pymysql"):
         with Session(engine_for(driver, isolation_level="AUTOCOMMIT")) as session:
             with pytest.raises(MessageError, match="not in a transaction"):
@@ -441,7 +439,24 @@ def test_a_message_needs_a_local_transaction_and_no_global_one():
         async with engine.connect() as connection:
             with pytest.raises(MessageError, match="not in a transaction"):
                 await publish_async(connection, "t", "")
-            with accede.use_xid(XID), pytest.raises(MessageError, match=XID):
-                await publish_async(connection, "t", "")
 
     asyncio.run(in_autocommit())
+
+
+def test_a_global_transaction_needs_a_connection_that_joins_it():
+    for engine in (POSTGRES, MARIADB):
+        with accede.use_xid(XID), Session(engine) as session:
+            with pytest.raises(MessageError, match="cannot join"):
+                publish(session, "t", "")
+            with pytest.raises(MessageError, match="cannot join"):
+                record(session, str(uuid.uuid4()), "s")
+    with accede.use_xid(XID), atomic("mariadb"), pytest.raises(MessageError, match="cannot join"):
+        accede.django.publish("t", "", using="mariadb")
+    with accede.transaction("test"):
+        late = accede.carry(accede.django.publish)
+    with atomic(), pytest.raises(MessageError, match="outlived"):
+        late("t", "")
+    # Hooked, but not to a proxy.
+    with accede.transaction("test"), pytest.raises(DatabaseError), atomic("direct"):
+        accede.django.publish("t", "", using="direct")
+    connections.close_all()

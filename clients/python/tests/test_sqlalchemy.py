@@ -19,6 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, declarative_base
 from sqlalchemy.util import greenlet_spawn
 from support import (
+    CONFLICT,
     PLAIN_WRITE,
     PROXY_URL,
     REQUIRED,
@@ -27,13 +28,14 @@ from support import (
     direct,
     emails,
     ended,
+    hidden_insert,
     rolled_back,
     unique,
 )
 
 import accede.sqlalchemy
 
-SYNC, ASYNC = ["psycopg", "psycopg2"], ["psycopg_async", "asyncpg"]
+SYNC, ASYNC = ["psycopg", "psycopg2", "pg8000"], ["psycopg_async", "asyncpg"]
 
 
 class Customer(declarative_base()):
@@ -45,6 +47,8 @@ def make_engine(driver, size=2):
     required = {"options": REQUIRED}
     if driver == "asyncpg":
         required = {"server_settings": {"accede.xid": "required"}}
+    if driver == "pg8000":
+        required = {"startup_params": {"accede.xid": "required"}}
     engine = (create_engine if driver in SYNC else create_async_engine)(
         make_url(PROXY_URL).set(drivername=f"postgresql+{driver}"),
         connect_args=required,
@@ -166,8 +170,8 @@ def test_streamed_results(engine, prefix):
 
 
 @on_every_driver
-def test_a_raw_connection(engine, prefix):
-    with rolled_back(), closing(engine.raw_connection()) as raw:
+def test_a_raw_connection_from_before_the_transaction(engine, prefix):
+    with accede.local(), closing(engine.raw_connection()) as raw, rolled_back():
         raw.cursor().execute(f"INSERT INTO customer (email) VALUES ('{prefix}1')")
         raw.commit()
         assert emails(prefix) == {"1"}
@@ -191,12 +195,11 @@ def test_a_lost_connection_is_replaced_and_told_again(engine, prefix):
 @on_every_driver
 def test_a_session_that_is_still_open_prevents_the_commit(engine, prefix):
     with Session(engine) as session:
-        with (  # noqa: PT012
+        with (
             pytest.raises(accede.RolledBackError, match="still open"),
             accede.transaction("test") as xid,
         ):
-            session.add(Customer(email=f"{prefix}1"))
-            session.flush()
+            session.execute(text(hidden_insert(f"{prefix}1")))
         assert ended(xid)[0] == "ROLLED_BACK"
         with pytest.raises(DBAPIError):
             session.commit()
@@ -210,6 +213,89 @@ def test_a_session_that_only_reads_after_its_commit(engine, prefix):
         session.commit()
         assert customer.email == f"{prefix}1"
     assert emails(prefix) == {"1"}
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda session, loaded: session.add(Customer(email=unique())),
+        lambda session, loaded: session.delete(loaded),
+        lambda session, loaded: setattr(loaded, "email", unique()),
+    ],
+    ids=["add", "delete", "modify"],
+)
+def test_unflushed_changes_prevent_the_commit(change):
+    engine = make_engine("psycopg")
+    with Session(engine) as session:
+        loaded = session.get(Customer, 20)
+        with accede.transaction("no change"):
+            loaded.email = loaded.email
+        with pytest.raises(accede.RolledBackError, match="session"), accede.transaction("test"):
+            change(session, loaded)
+    engine.dispose()
+
+
+def test_a_session_on_another_engine_is_not_pending():
+    make_engine("psycopg")
+    with Session(create_engine("sqlite://")) as session, accede.transaction("test"):
+        session.add(Customer(email="cached"))
+
+
+@on_every_driver
+def test_locking_a_row_or_writing_locally_is_not_pending(engine, prefix):
+    with Session(engine) as session:
+        with accede.transaction("test"):
+            session.get(Customer, 20, with_for_update=True)
+        session.rollback()
+        with accede.transaction("test"):
+            session.get(Customer, 20)
+            with accede.local():
+                add(session, f"{prefix}1")
+        with accede.local():
+            session.commit()
+    assert emails(prefix) == {"1"}
+
+
+@on_every_driver
+def test_a_failed_local_transaction_prevents_the_commit(engine, prefix):
+    with (
+        engine.connect() as connection,
+        pytest.raises(accede.RolledBackError, match="still open"),
+        accede.transaction("test"),
+        suppress(DBAPIError),
+    ):
+        connection.scalar(text("SELECT 1 / 0"))
+
+
+@on_every_driver
+def test_retry_restarts_a_session_only_if_that_loses_nothing(engine, prefix):
+    def work():
+        try:
+            add(session, f"{prefix}2")
+            session.execute(text(conflicts.pop() if conflicts else "SELECT 1"))
+            session.commit()
+        except DBAPIError:
+            session.rollback()
+            raise
+
+    with accede.local(), Session(engine) as session:
+        conflicts = [CONFLICT]
+        add(session, f"{prefix}1")
+        with pytest.raises(DBAPIError, match="conflict"):
+            accede.retry(work)
+        conflicts = [CONFLICT]
+        session.get(Customer, 20)
+        accede.retry(work)
+    assert emails(prefix) == {"2"}
+
+
+@on_every_driver
+def test_a_detached_connection(engine, prefix):
+    with engine.connect() as connection, rolled_back():
+        connection.detach()
+        add(connection, f"{prefix}1")
+        connection.commit()
+    assert emails(prefix) == set()
 
 
 def test_only_postgresql():

@@ -1,9 +1,12 @@
 import asyncio
+import contextvars
 import inspect
 import pickle
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from support import OTHER_XID, XID, AbortError, ended, relay, wait_for
@@ -84,15 +87,72 @@ def test_an_error_that_cannot_be_printed_still_rolls_back():
 
 @forms
 def test_a_nested_transaction_joins_and_ends_nothing(form):
-    def fail():
-        raise AbortError
-
     with accede.transaction("outer") as xid:
         assert form(accede.current_xid) == xid
-        with pytest.raises(AbortError):
-            form(fail)
         assert accede.Coordinator().outcome(xid) == "active"
-    assert accede.Coordinator().outcome(xid) == "committed"
+    assert accede.outcome(xid) is accede.Outcome.COMMITTED
+
+
+@forms
+def test_the_first_reason_to_roll_back_is_reported(form):
+    def work():
+        accede.roll_back_only("first")
+        accede.roll_back_only("second")
+
+    with pytest.raises(accede.RolledBackError) as raised:
+        form(work)
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert (error.code, error.detail) == ("REQUESTED", "first")
+    assert ended(error.xid) == ("ROLLED_BACK", "first")
+
+
+def test_rollback_only_under_use_xid_is_not_lost():
+    xid = accede.Coordinator().begin("elsewhere")
+    with pytest.raises(accede.RolledBackError, match="asked"), accede.use_xid(xid):
+        accede.roll_back_only("asked")
+    assert ended(xid) == ("ROLLED_BACK", "asked")
+
+
+def test_a_finished_transaction_is_not_joined(caplog):
+    with accede.transaction("first") as first:
+        leaked = contextvars.copy_context()
+    second = leaked.run(with_block, accede.current_xid)
+    assert second != first
+    assert ended(second)[0] == "COMMITTED"
+    assert leaked.run(accede.outgoing_headers)["x-accede-xid"] == first
+    leaked.run(accede.roll_back_only, "too late")
+    assert "too late" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("status", "undo_wait", "warning"),
+    [("STUCK", 60, "stuck"), ("ROLLING_BACK", 0.05, "undone"), ("ROLLING_BACK", 0, None)],
+)
+def test_the_wait_for_the_undo_is_bounded(status, undo_wait, warning, caplog):
+    def interfere(method, forward):
+        code, headers, response = forward()
+        shown = status if method == "GetOutcome" else "ROLLING_BACK"
+        return code, headers, {**response, "status": f"STATUS_{shown}"}
+
+    with (
+        relay(interfere) as coordinator,
+        pytest.raises(AbortError),
+        accede.transaction("test", coordinator=coordinator, undo_wait=undo_wait) as xid,
+    ):
+        raise AbortError
+    assert (xid in caplog.text and warning in caplog.text) if warning else not caplog.text
+
+
+def test_every_rollback_code_has_a_text():
+    proto = (Path(__file__).parents[3] / "proto/proto/accede/v1/common.proto").read_text()
+    codes = proto.partition("message RollBackReason")[2].partition("}")[0]
+    assert set(re.findall(r"(\w+) = \d", codes)) == set(accede._coordinator._CAUSES)
+
+
+def test_released_names_keep_their_values():
+    assert accede.CannotBeginError is accede.BeginError
+    assert {"rolled back": 1}[accede.Outcome.ROLLED_BACK]
+    assert [f"{it}" for it in accede.Outcome] == ["active", "committed", "rolled back"]
 
 
 def test_a_suspended_transaction_is_not_joined():
@@ -194,6 +254,8 @@ def test_misuse_is_named():
         accede.use_xid("'; SELECT 1; --'")
     with pytest.raises(accede.CannotBeginError, match="name"), accede.transaction("x" * 999):
         pass
+    with pytest.raises(accede.UsageError, match="outside"):
+        accede.roll_back_only("asked")
     shared = accede.transaction("test")
     with shared, pytest.raises(RuntimeError, match="entered twice"), shared:
         pass

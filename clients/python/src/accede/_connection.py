@@ -1,42 +1,208 @@
-"""What the database hooks share: keeping a connection's XID equal to that of the running task."""
+"""What the drivers' hooks share: a connection's `accede.xid`, and its local transaction."""
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Callable, Hashable
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum, IntEnum, auto
 from typing import Any
+from weakref import WeakKeyDictionary
 
-from ._context import current_scope, current_xid
+from ._context import Scope, current_scope
+from ._waiting import in_thread
+from ._work import Work, attempts
 
-_WRITE = re.compile(r"\s*(INSERT|UPDATE|DELETE|MERGE)\b", re.IGNORECASE)
+# Its number of rows is a `Found`. Neither half proves a write on its own: FOR UPDATE also assigns
+# a transaction id, and preparing a write also takes the lock.
+PROBE = (
+    "SELECT 1 WHERE pg_current_xact_id_if_assigned() IS NOT NULL UNION ALL "
+    "(SELECT 1 FROM pg_catalog.pg_locks WHERE pg_current_xact_id_if_assigned() IS NOT NULL "
+    "AND pid = pg_backend_pid() AND mode = 'RowExclusiveLock' LIMIT 1)"
+)
+
+# These need no XID, and some drivers refuse a SET in the failed transaction that they end.
+ENDING = re.compile(r"\s*(COMMIT|ROLLBACK)(\s+TO\s+(SAVEPOINT\s+)?\w+)?\s*;?\s*", re.IGNORECASE)
+
+_RUNNING = "a statement was still running at the end; wait for the thread or task that sent it"
+_FAILED = "a local transaction had failed and was still open at the end; roll it back, or raise"
+_OPEN = (
+    "a local transaction that wrote was still open at the end; commit the session, or leave "
+    "atomic(), inside accede.transaction or the request"
+)
 
 
-class Told:
-    """The XID that the proxy holds for one physical connection."""
+class Found(IntEnum):
+    NOTHING = 0
+    ROW_LOCKS = 1
+    WRITES = 2
+
+
+class State(Enum):
+    """What the driver knows without asking. A closed connection is idle."""
+
+    IDLE = auto()
+    BUSY = auto()
+    OPEN = auto()
+    FAILED = auto()
+
+
+LIBPQ_STATES = {0: State.IDLE, 1: State.BUSY, 2: State.OPEN, 3: State.FAILED, 4: State.IDLE}
+
+
+@dataclass
+class Query:
+    """A statement of the package's own. The driver's hook sends it, and fills in `rows`."""
+
+    text: str
+    rows: int = 0
+
+
+class Link:
+    """The package's view of one physical connection. Each driver has a subclass.
+
+    Around a statement, the driver's hook sends the queries of `start`, then the statement, and then
+    calls `stop`. Around a COMMIT or ROLLBACK, it calls `start_ending` instead of `start`.
+    """
 
     def __init__(self) -> None:
-        # Unknown at first: a connection that looks new may come from a pool underneath.
-        self.xid: str | None = None
+        self.told: str | None = None
+        """The value that the proxy holds, if known. A connection may have been used before."""
+        self.local: LocalTransaction | None = None
 
-    def update(self, send: Callable[[str], object]) -> None:
-        xid = current_xid() or ""
-        if xid != self.xid:
-            # If `send` is interrupted, the statement may or may not have arrived.
-            self.xid = None
-            send(f"SET accede.xid = '{xid}'")
-            self.xid = xid
+    def state(self) -> State:
+        raise NotImplementedError
+
+    def probe(self) -> int:
+        """Sends PROBE between two statements, and returns its number of rows."""
+        raise NotImplementedError
+
+    async def probe_async(self) -> int:
+        return await asyncio.wrap_future(in_thread(self.probe))
+
+    def tell(self, setting: str) -> Iterator[Query]:
+        if setting != self.told:
+            # If the hook is interrupted, the statement may or may not have arrived.
+            self.told = None
+            yield Query(f"SET accede.xid = '{setting}'")
+            self.told = setting
+
+    def start(self) -> Iterator[Query]:
+        scope, state, local = current_scope(), self.state(), self.local
+        if local is None or (state is State.IDLE and not local.is_running):
+            self._end(committed=False)
+            local = self.local = LocalTransaction(self, commits=state is State.IDLE)
+        local.is_running = True
+        local.statements += 1
+        # Before the setting is read: a scope that is finishing either sees this or refuses it.
+        local.join(scope)
+        setting = scope.setting
+        # A failed transaction accepts only a rollback, which moves it to no other XID.
+        local.joining = None if state is State.FAILED else setting
+        if local.joined is None:
+            local.joined = setting
+        if state is State.OPEN:
+            yield from local.look_before_attempts()
+        local.found = None
+        yield from self.tell(setting)
+
+    def start_ending(self, commits: bool) -> None:
+        if local := self.local:
+            local.is_running, local.found = True, None
+            local.commits = commits and self.state() is not State.FAILED
+
+    def stop(self, succeeded: bool) -> None:
+        if not (local := self.local):
+            return
+        state = self.state()
+        if not succeeded:
+            local.note_failure()
+        elif local.joining is not None:
+            local.joined = local.joining
+        if state is State.IDLE:
+            self._end(committed=succeeded and local.commits)
+        elif state is not State.BUSY:
+            local.commits = False
+        local.is_running, local.joining = False, None
+
+    @contextmanager
+    def stopping(self) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            self.stop(succeeded=False)
+            raise
+        self.stop(succeeded=True)
+
+    def _end(self, committed: bool) -> None:
+        local, self.local = self.local, None
+        if local:
+            local.end(committed)
 
 
-def execute(dbapi_connection: Any, statement: str) -> None:
-    cursor = dbapi_connection.cursor()
-    try:
-        cursor.execute(statement)
-    finally:
-        cursor.close()
+class LocalTransaction(Work):
+    """A connection's transaction, or one statement in autocommit mode."""
+
+    def __init__(self, link: Link, commits: bool) -> None:
+        super().__init__()
+        self._link = link
+        self.commits = commits
+        """If the running statement succeeds and leaves the connection idle, it has committed."""
+        self.is_running = False
+        self.statements = 0
+        self.joined: str | None = None
+        """The setting of the last statement that succeeded. After a write, it cannot change."""
+        self.joining: str | None = None
+        self.found: Found | None = None
+        """The database's answer since the last statement."""
+
+    def problem(self, scope: Scope) -> str | None:
+        state = self._state()
+        if state is State.FAILED:
+            return _FAILED
+        if state is State.BUSY and scope.xid in (self.joined, self.joining):
+            return _RUNNING
+        is_ours = state is State.OPEN and self.joined == scope.xid
+        return _OPEN if is_ours and self.found in (None, Found.WRITES) else None
+
+    def may_hold_locks(self) -> bool:
+        return self._state() is not State.IDLE and self.found is not Found.NOTHING
+
+    def must_ask(self, scope: Scope) -> bool:
+        # Under another setting, the proxy would refuse the question if the answer is yes.
+        is_ours = self.joined == self._link.told == scope.xid
+        return is_ours and self.found is None and self._state() is State.OPEN
+
+    def ask(self) -> None:
+        # Without an answer, the work counts as pending.
+        with suppress(Exception):
+            self._note(self.statements, self._link.probe())
+
+    async def ask_async(self) -> None:
+        with suppress(Exception):
+            self._note(self.statements, await self._link.probe_async())
+
+    def look_before_attempts(self) -> Iterator[Query]:
+        """Tells each enclosing `retry` whether a rollback would lose writes from before it."""
+        for attempt in attempts.get():
+            if attempt.began > self.began and self not in attempt.had_written:
+                if self.found is None:
+                    yield (query := Query(PROBE))
+                    self.found = Found(query.rows)
+                attempt.had_written[self] = self.found is Found.WRITES
+
+    def _note(self, statements_before: int, rows: int) -> None:
+        # Another thread's statement may have made the answer stale.
+        if self.statements == statements_before:
+            self.found = Found(rows)
+
+    def _state(self) -> State:
+        if self.has_ended:
+            return State.IDLE
+        return State.BUSY if self.is_running else self._link.state()
 
 
-def note_if_write(statement: object, writer: Hashable, is_open: Callable[[], bool]) -> None:
-    """Keeps the global transaction from committing while this local one is open and has written."""
-    scope = current_scope()
-    if scope.xid and isinstance(statement, str) and _WRITE.match(statement):
-        scope.writers[writer] = is_open
+links: WeakKeyDictionary[Any, Link] = WeakKeyDictionary()
+"""The hooked connections, by the driver's own object, which all pools and ORMs above it share."""

@@ -3,27 +3,65 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Hashable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from ._xid import parse_xid
+from ._errors import UsageError
+
+if TYPE_CHECKING:
+    from ._commit_hooks import OwnHooks
+    from ._work import Work
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 _Item = TypeVar("_Item")
 
+log = logging.getLogger("accede")
+
 
 @dataclass(eq=False)
 class Scope:
-    """A stretch of code that runs in one transaction, or in none."""
+    """A stretch of code that runs in one transaction, or in none.
+
+    All threads and tasks that inherit a scope share this object.
+    """
 
     xid: str | None = None
     deadline: float | None = None
     """When the coordinator rolls the transaction back, on the clock of `time.monotonic`."""
-    writers: dict[Hashable, Callable[[], bool]] = field(default_factory=dict)
-    """Local transactions that wrote in this scope, each with a test of whether it is still open."""
+    is_local: bool = False
+    """There is no XID on purpose, so writes are allowed."""
+    is_finished: bool = False
+    """Its transaction has ended, or its request has responded, so it can no longer write."""
+    ends_synchronously: bool = False
+    """The code that checks its pending work cannot await."""
+    rollback_reason: str | None = None
+    work: dict[Work, None] = field(default_factory=dict)
+    """What has begun here and not ended, in order."""
+    hooks: OwnHooks | None = None
+    """Set where the transaction began."""
+
+    @property
+    def setting(self) -> str:
+        """The value of `accede.xid` for a statement that starts now."""
+        if self.xid is None:
+            return "local" if self.is_local else ""
+        return "closed" if self.is_finished else self.xid
+
+    def roll_back_only(self, reason: str) -> None:
+        if self.is_finished:
+            log.error(
+                "transaction %s may commit despite a failure that came after its function "
+                "returned or its response was sent: %s",
+                self.xid,
+                reason,
+            )
+        # A finished scope keeps the reason too, so that its streaming response is aborted.
+        if self.rollback_reason is None:
+            self.rollback_reason = reason
 
 
 _OUTSIDE = Scope()
@@ -48,9 +86,19 @@ def entered(scope: Scope) -> Iterator[None]:
             _current.set(outer)
 
 
-def use_xid(xid: str | None) -> AbstractContextManager[None]:
-    """Runs a `with` block in the transaction `xid` without ending it, or in none for None."""
-    return entered(Scope(None if xid is None else parse_xid(xid)))
+def roll_back_only(reason: str) -> None:
+    """Makes the current transaction roll back, even if its code goes on and succeeds.
+
+    Where it began, `transaction` raises RolledBackError. A called service responds with 424. The
+    first reason is kept. Raises UsageError outside a transaction.
+    """
+    scope = _current.get()
+    if scope.xid is None:
+        raise UsageError(
+            "roll_back_only was called outside a global transaction; call it inside "
+            "accede.transaction, or in a request that has an XID"
+        )
+    scope.roll_back_only(str(reason) or "roll_back_only was called")
 
 
 def carry(function: Function) -> Function:
@@ -95,3 +143,17 @@ class Resumable:
                 except StopIteration:
                     return
             yield item
+
+    async def iterate_async(self, items: AsyncIterator[_Item]) -> AsyncGenerator[_Item, None]:
+        try:
+            while True:
+                with self:
+                    try:
+                        item = await items.__anext__()
+                    except StopAsyncIteration:
+                        return
+                yield item
+        finally:
+            if close := getattr(items, "aclose", None):
+                with self:
+                    await close()

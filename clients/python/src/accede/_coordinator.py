@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 import functools
-import logging
 import os
 import time
 from collections.abc import Sequence
-from typing import Any, Literal
+from enum import Enum
+from typing import Any
 
+from ._context import log
 from ._credentials import Credentials, File
-from ._errors import CannotBeginError, OutcomeUnknownError, RolledBackError
+from ._errors import BeginError, OutcomeUnknownError, RolledBackError
 from ._member import CallError, Member
+from ._waiting import pauses
 from ._xid import parse_xid
 
-Outcome = Literal["active", "committed", "rolled back"]
+
+class Outcome(str, Enum):
+    """What the coordinator has decided. Each member equals its text."""
+
+    ACTIVE = "active"
+    COMMITTED = "committed"
+    ROLLED_BACK = "rolled back"
+
+    def __str__(self) -> str:
+        return self.value
+
 
 # Seconds for which each call is retried. A commit outlasts a restart or a change of leader, whereas
 # a transaction whose rollback is lost still rolls back at its timeout.
@@ -24,19 +36,20 @@ _FIRST_PAUSE_SECONDS = 0.02
 _MAX_PAUSE_SECONDS = 1.0
 _MAX_REASON_BYTES = 512
 _OUTCOMES: dict[object, Outcome] = {
-    "DECISION_COMMIT": "committed",
-    "DECISION_ROLL_BACK": "rolled back",
+    "DECISION_COMMIT": Outcome.COMMITTED,
+    "DECISION_ROLL_BACK": Outcome.ROLLED_BACK,
 }
 _CAUSES = {
+    "CODE_UNSPECIFIED": "the coordinator gave no reason",
     "REQUESTED": "the application requested it",
     "TIMED_OUT": "it timed out before a decision",
     "BRANCH_UNFINISHED": "a branch never reported its local commit",
+    "LEASE_ENDED": "the process that began it died or was disconnected",
     "LOCAL_COMMIT_UNKNOWN": "a service could not determine whether its local commit succeeded",
     "STEP_FAILED": "a step of its saga failed",
     "BRANCH_FAILED": "a branch could be neither prepared nor committed",
+    "LOCK_LOST": "a named lock under which it began was released or lost",
 }
-
-_log = logging.getLogger("accede")
 
 
 class Coordinator:
@@ -77,40 +90,77 @@ class Coordinator:
             # A retry after a lost response leaves an empty transaction, which times out.
             response = self._call("Begin", {"name": name, "timeout_ms": round(timeout * 1000)})
         except CallError as error:
-            raise CannotBeginError(f"cannot begin transaction {name!r}: {error}") from None
+            raise BeginError(f"cannot begin transaction {name!r}: {error}") from None
         return f"{int(response['xid']):016x}"
 
-    def commit(self, xid: str) -> None:
-        """Returns once the decision is to commit. Raises RolledBackError or OutcomeUnknownError."""
-        response = self._ask("Commit", xid)
-        if _outcome(response) == "rolled back":
-            reason = response.get("reason") or {}
-            cause, detail = reason.get("code", "CODE_UNSPECIFIED"), reason.get("detail")
-            text = _CAUSES.get(cause, cause) + (f" ({detail})" if detail else "")
-            raise RolledBackError(xid, cause, text)
+    def commit(self, xid: str, *, undo_wait: float = 0) -> None:
+        """Returns once the decision is to commit. Raises RolledBackError or OutcomeUnknownError.
 
-    def roll_back(self, xid: str, reason: str) -> None:
-        """Requests a rollback. A failure is only logged, so that it hides no other error."""
+        If the decision is to roll back, it first waits up to `undo_wait` seconds for the undo.
+        """
+        response = self._ask("Commit", xid)
+        if _outcome(response) is Outcome.ROLLED_BACK:
+            self._wait_for_undo(xid, response, undo_wait)
+            reason = response.get("reason") or {}
+            raise rolled_back(xid, reason.get("code", "CODE_UNSPECIFIED"), reason.get("detail", ""))
+
+    def roll_back(self, xid: str, reason: str, *, undo_wait: float = 0) -> Outcome | None:
+        """Requests a rollback, and waits up to `undo_wait` seconds until the writes are undone.
+
+        Returns the outcome, or None if it is unknown. A failure is only logged, so that it hides
+        no other error.
+        """
         line = " ".join("".join(c if c.isprintable() else " " for c in reason[:4096]).split())
         short = line.encode()[:_MAX_REASON_BYTES].decode(errors="ignore")
         try:
-            if _outcome(self._ask("RollBack", xid, reason=short)) == "committed":
-                _log.error("cannot roll back transaction %s: another client has committed it", xid)
+            response = self._ask("RollBack", xid, reason=short)
         except OutcomeUnknownError as error:
-            _log.warning("transaction %s will roll back at its timeout: %s", xid, error.reason)
+            log.warning("transaction %s will roll back at its timeout: %s", xid, error.reason)
+            return None
+        outcome = _outcome(response)
+        if outcome is Outcome.COMMITTED:
+            log.error("cannot roll back transaction %s: another client has committed it", xid)
+        else:
+            self._wait_for_undo(xid, response, undo_wait)
+        return outcome
 
     def outcome(self, xid: str) -> Outcome:
         """Returns the transaction's state, or raises OutcomeUnknownError."""
         return _outcome(self._ask("GetOutcome", xid))
 
+    def _poll(self, xid: str, patience: float) -> Outcome:
+        """Like `outcome`, for a caller that asks again later. Raises CallError."""
+        return _outcome(self._call("GetOutcome", _about(xid), patience))
+
+    def _wait_for_undo(self, xid: str, response: dict[str, Any], seconds: float) -> None:
+        if seconds <= 0:
+            return
+        give_up, waits = time.monotonic() + seconds, pauses(0.002, 0.2)
+        while response.get("status") not in ("STATUS_ROLLED_BACK", "STATUS_STUCK"):
+            pause = next(waits)
+            left = give_up - time.monotonic() - pause
+            if left <= 0:
+                log.warning("transaction %s is rolled back, but not undone yet", xid)
+                return
+            time.sleep(pause)
+            try:
+                response = self._call("GetOutcome", _about(xid), left)
+            except CallError as error:
+                log.warning("transaction %s is rolled back, but may not be undone: %s", xid, error)
+                return
+        if response["status"] == "STATUS_STUCK":
+            log.warning("the undo of transaction %s is stuck; run `accede tx why %s`", xid, xid)
+
     def _ask(self, method: str, xid: str, **fields: str) -> dict[str, Any]:
         try:
-            return self._call(method, {"xid": str(int(parse_xid(xid), 16)), **fields})
+            return self._call(method, {**_about(xid), **fields})
         except CallError as error:
             raise OutcomeUnknownError(xid, str(error)) from None
 
-    def _call(self, method: str, request: dict[str, Any]) -> dict[str, Any]:
-        patience = _PATIENCE[method]
+    def _call(
+        self, method: str, request: dict[str, Any], patience: float | None = None
+    ) -> dict[str, Any]:
+        patience = patience or _PATIENCE[method]
         give_up = time.monotonic() + patience
         # A member that hangs must leave time for the others.
         attempt_seconds = max(_MIN_ATTEMPT_SECONDS, patience / 3)
@@ -118,7 +168,7 @@ class Coordinator:
         while True:
             try:
                 response = self._members[at].call(method, request, min(left, attempt_seconds))
-                if method == "Commit" and _outcome(response) == "active":
+                if method == "Commit" and _outcome(response) is Outcome.ACTIVE:
                     raise CallError("the coordinator has not decided yet", passing=True)
             except CallError as error:
                 left = give_up - time.monotonic() - pause
@@ -137,11 +187,25 @@ def default_coordinator() -> Coordinator:
     try:
         return Coordinator()
     except ValueError as error:
-        raise CannotBeginError(f"ACCEDE_COORDINATOR: {error}") from None
+        raise BeginError(f"ACCEDE_COORDINATOR: {error}") from None
+
+
+def outcome(xid: str) -> Outcome:
+    """Asks ACCEDE_COORDINATOR for a transaction's state. Raises OutcomeUnknownError."""
+    return default_coordinator().outcome(xid)
+
+
+def rolled_back(xid: str, code: str, detail: str) -> RolledBackError:
+    text = _CAUSES.get(code, code) + (f" ({detail})" if detail else "")
+    return RolledBackError(xid, code, text, detail)
+
+
+def _about(xid: str) -> dict[str, str]:
+    return {"xid": str(int(parse_xid(xid), 16))}
 
 
 def _outcome(response: dict[str, Any]) -> Outcome:
-    return _OUTCOMES.get(response.get("decision"), "active")
+    return _OUTCOMES.get(response.get("decision"), Outcome.ACTIVE)
 
 
 def _variable(name: str) -> str | None:

@@ -1,5 +1,7 @@
 """The package's errors. Their arguments stay in `args`, so that task queues can pickle them."""
 
+from contextlib import suppress
+
 
 class AccedeError(Exception):
     """The base class of this package's errors."""
@@ -9,19 +11,33 @@ class InvalidXidError(AccedeError, ValueError):
     """A text is not an XID, or a request's transaction headers are invalid."""
 
 
-class CannotBeginError(AccedeError):
+class UsageError(AccedeError, RuntimeError):
+    """A function was called where it has no meaning."""
+
+
+class TooManyHooksError(AccedeError):
+    """Too many hooks wait in this process. This one was refused, and its transaction rolls back."""
+
+
+class BeginError(AccedeError):
     """No transaction was begun, and its code did not run."""
+
+
+CannotBeginError = BeginError
 
 
 class RolledBackError(AccedeError):
     """The code succeeded, but the transaction rolled back. None of its changes persist."""
 
-    def __init__(self, xid: str, cause: str, reason: str) -> None:
-        super().__init__(xid, cause, reason)
+    def __init__(self, xid: str, cause: str, reason: str, detail: str = "") -> None:
+        super().__init__(xid, cause, reason, detail)
         self.xid = xid
-        self.cause = cause
+        self.code = self.cause = cause
         """The coordinator's code, such as `TIMED_OUT`."""
+        self.detail = detail
+        """What the code leaves open, such as the reason that `roll_back_only` was given."""
         self.reason = reason
+        """The code in words, with the detail."""
 
     def __str__(self) -> str:
         return f"transaction {self.xid} was rolled back: {self.reason}"
@@ -48,3 +64,10 @@ class MessageError(AccedeError):
 
 class VerificationError(AccedeError):
     """A request is not provably from the coordinator, or is not a message. Respond with 401."""
+
+
+def describe(error: BaseException) -> str:
+    with suppress(Exception):
+        if text := str(error):
+            return text
+    return type(error).__name__

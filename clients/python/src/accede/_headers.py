@@ -17,7 +17,12 @@ _DEADLINE = "x-accede-deadline-ms"
 _SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
 _MAX_DEADLINE_MS = 2**32 - 1
 
+HEADERS = (_XID, _SEATA_XID, _DEADLINE)
 REFUSAL_TYPE = "text/plain; charset=utf-8"
+
+
+class MissingXidError(InvalidXidError):
+    """A strict service got a request without a transaction."""
 
 
 def outgoing_headers() -> dict[str, str]:
@@ -32,7 +37,7 @@ def outgoing_headers() -> dict[str, str]:
 
 
 def remove_headers(headers: MutableMapping[str, Any]) -> None:
-    for name in (_XID, _SEATA_XID, _DEADLINE):
+    for name in HEADERS:
         headers.pop(name, None)
 
 
@@ -45,7 +50,9 @@ def write_headers(headers: MutableMapping[str, Any]) -> bool:
     return bool(own)
 
 
-def read_headers(header: Callable[[str], str | None], method: str, strict: bool) -> Scope:
+def read_headers(
+    header: Callable[[str], str | None], method: str, strict: bool, local_by_default: bool
+) -> Scope:
     """Returns a request's scope. `header` gives a header's values, joined by commas.
 
     Raises InvalidXidError for a request that must be refused: outside its transaction, its writes
@@ -66,20 +73,21 @@ def read_headers(header: Callable[[str], str | None], method: str, strict: bool)
     if xids:
         return Scope(xids.pop(), min(map(_read_deadline, values(_DEADLINE)), default=None))
     if strict and method not in _SAFE_METHODS:
-        raise InvalidXidError(
+        raise MissingXidError(
             f"this service requires a transaction, and the request has no header {_XID}; nothing "
             "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
             "made in another thread or outside any transaction"
         )
-    return Scope()
+    return Scope(is_local=local_by_default)
 
 
-def read_environ(environ: Mapping[str, Any], strict: bool) -> Scope:
+def read_environ(environ: Mapping[str, Any], strict: bool, local_by_default: bool) -> Scope:
     """Like `read_headers`, for a WSGI environment or Django's `request.META`."""
     return read_headers(
         lambda name: environ.get("HTTP_" + name.upper().replace("-", "_")),
         environ["REQUEST_METHOD"],
         strict,
+        local_by_default,
     )
 
 

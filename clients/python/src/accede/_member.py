@@ -29,9 +29,10 @@ _MAX_RESPONSE_BYTES = 1 << 20
 class CallError(Exception):
     """A call got no useful response. `passing` says whether a retry may help."""
 
-    def __init__(self, reason: str, passing: bool) -> None:
+    def __init__(self, reason: str, passing: bool, refusal: str | None = None) -> None:
         super().__init__(reason)
         self.passing = passing
+        self.is_unknown_xid = refusal in ("NOT_BEGUN", "FORGOTTEN")
 
 
 class Member:
@@ -77,7 +78,9 @@ class Member:
         if refusal := response.get("refusal"):
             passing = refusal in _PASSING_REFUSALS
         message = response.get("message") or "it is not a coordinator's response"
-        raise CallError(f"{self._address} responded {refusal or status}: {message}", passing)
+        raise CallError(
+            f"{self._address} responded {refusal or status}: {message}", passing, refusal
+        )
 
     def _post(self, path: str, request: dict[str, Any], timeout: float) -> tuple[int, bytes]:
         headers = {"content-type": "application/json", **self._credentials.authorization()}

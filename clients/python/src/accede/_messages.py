@@ -7,7 +7,8 @@ import uuid
 from collections.abc import Mapping
 from typing import Any
 
-from ._context import current_xid
+from ._connection import links
+from ._context import current_scope
 from ._errors import MessageError
 
 Row = dict[str, Any]
@@ -23,11 +24,6 @@ def outbox_row(
     topic: str, body: object, key: str | int | uuid.UUID | None, headers: Mapping[str, str] | None
 ) -> Row:
     """Checks the message first, because a row that cannot be sent blocks the rest of its key."""
-    if xid := current_xid():
-        raise MessageError(
-            f"cannot publish inside the global transaction {xid}, because the message would not "
-            "wait for its decision; publish in a local transaction after it has committed"
-        )
     _check_name("topic", topic)
     ordering_key = None if key is None else str(key)
     if ordering_key is not None:
@@ -76,6 +72,32 @@ def inbox_insert(dialect: str, placeholder: str, row: Row) -> str:
     if dialect in MYSQL:
         return f"INSERT IGNORE INTO accede_inbox {values}"
     return f"INSERT INTO accede_inbox {values} ON CONFLICT DO NOTHING"
+
+
+def check_joins(dialect: str, driver: object) -> None:
+    """Refuses a connection on which a message's row would not be part of the global transaction."""
+    scope = current_scope()
+    if scope.xid is None:
+        return
+    if scope.is_finished:
+        raise MessageError(
+            f"this code has outlived its part in the global transaction {scope.xid}; handle the "
+            "message before the function returns or the response is sent, or use accede.local"
+        )
+    # A hooked connection sends every statement under its caller's XID.
+    if dialect != "postgresql" or driver not in links:
+        raise MessageError(
+            f"this connection cannot join the global transaction {scope.xid}, so the message would "
+            "not follow its decision; use a hooked connection to accede proxy, or accede.local"
+        )
+
+
+def inbox_preamble(dialect: str, driver: object) -> str | None:
+    """The statement that lets a handler outside a global transaction write despite `required`."""
+    scope = current_scope()
+    if dialect != "postgresql" or scope.xid or (scope.is_local and driver in links):
+        return None
+    return "SET LOCAL accede.xid = ''"
 
 
 def no_transaction(remedy: str) -> MessageError:

@@ -14,7 +14,9 @@ from sqlalchemy.orm import Session, scoped_session
 from ._messages import (
     MYSQL,
     Row,
+    check_joins,
     inbox_insert,
+    inbox_preamble,
     inbox_row,
     no_transaction,
     outbox_insert,
@@ -55,6 +57,8 @@ def record(local: _Local, message_id: str, subscription: str) -> bool:
     """Records a message in the handler's transaction, and returns whether it is new."""
     row = inbox_row(message_id, subscription)
     connection = _connection(local)
+    if preamble := inbox_preamble(connection.dialect.name, connection.connection.driver_connection):
+        connection.exec_driver_sql(preamble)
     statement = text(inbox_insert(connection.dialect.name, ":{}", row))
     return connection.execute(statement, row).rowcount == 1
 
@@ -113,6 +117,7 @@ def _connection(local: _Local) -> Connection:
         connection.begin()
     if _autocommits(connection):
         raise no_transaction("use an isolation level other than AUTOCOMMIT")
+    check_joins(connection.dialect.name, connection.connection.driver_connection)
     return connection
 
 

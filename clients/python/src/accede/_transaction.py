@@ -4,110 +4,123 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import inspect
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from datetime import timedelta
-from typing import Any, TypeVar, cast
 
-from ._context import Function, Scope, current_xid, entered
-from ._coordinator import Coordinator, default_coordinator
-from ._errors import RolledBackError
-
-_Result = TypeVar("_Result")
+from ._blocks import decorate
+from ._commit_hooks import OwnHooks
+from ._context import Function, Scope, current_scope, entered
+from ._coordinator import Coordinator, Outcome, default_coordinator, rolled_back
+from ._errors import RolledBackError, describe
+from ._waiting import in_thread
+from ._work import ask, ask_async, could_block_undo, obstacle
 
 _MAX_TIMEOUT_SECONDS = 24 * 60 * 60
-_STILL_OPEN = (
-    "a local transaction that wrote in it was still open at its end; commit the session, or leave "
-    "atomic(), inside accede.transaction"
-)
 
 
 def transaction(
-    name: str, *, timeout: float | timedelta = 60, coordinator: Coordinator | None = None
+    name: str,
+    *,
+    timeout: float | timedelta = 60,
+    coordinator: Coordinator | None = None,
+    undo_wait: float | timedelta = 5,
 ) -> Transaction:
     """A global transaction, for `with`, `async with`, or as a decorator of either kind of function.
 
-    It commits if the code succeeds. Any exception, including a cancellation, rolls it back and is
-    re-raised. Inside another transaction it joins that one and ends nothing.
+    It commits if the code succeeds and leaves no work pending. Any exception, including a
+    cancellation, rolls it back and is re-raised. Inside another transaction it joins that one, and
+    an exception makes that one roll back.
 
     `name` identifies the operation in lists and logs. The coordinator rolls back a transaction that
-    is undecided after `timeout` seconds.
+    is undecided after `timeout` seconds. After a rollback, this waits up to `undo_wait` seconds
+    until the writes are undone.
 
-    Raises CannotBeginError, RolledBackError or OutcomeUnknownError.
+    Raises BeginError, RolledBackError or OutcomeUnknownError.
     """
     if not isinstance(name, str):
         raise TypeError('a transaction needs a name, as in @accede.transaction("place-order")')
-    seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
-    if not 0.001 <= seconds <= _MAX_TIMEOUT_SECONDS:
+    return Transaction(
+        name, _seconds("timeout", timeout, 0.001), coordinator, _seconds("undo_wait", undo_wait, 0)
+    )
+
+
+def _seconds(what: str, span: float | timedelta, least: float) -> float:
+    seconds = span.total_seconds() if isinstance(span, timedelta) else span
+    if not least <= seconds <= _MAX_TIMEOUT_SECONDS:
         raise ValueError(
-            f"the transaction's timeout must be between 0.001 and {_MAX_TIMEOUT_SECONDS} seconds, "
+            f"the transaction's {what} must be between {least} and {_MAX_TIMEOUT_SECONDS} seconds, "
             f"not {seconds}"
         )
-    return Transaction(name, seconds, coordinator)
+    return seconds
 
 
 class Transaction:
     """Created by `transaction`. Entering it gives the XID."""
 
-    def __init__(self, name: str, timeout: float, coordinator: Coordinator | None) -> None:
+    def __init__(
+        self, name: str, timeout: float, coordinator: Coordinator | None, undo_wait: float = 5
+    ) -> None:
         self._name, self._timeout, self._given_coordinator = name, timeout, coordinator
+        self._undo_wait = undo_wait
         self._unused = threading.Lock()
         self._scope = Scope()
+        self._hooks: OwnHooks | None = None
+        """None if this has joined another transaction."""
         self._exits = ExitStack()
 
     def __call__(self, function: Function) -> Function:
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(
-                "accede.transaction cannot decorate a generator, which runs after the call has "
-                "returned; use it in a `with` statement"
-            )
-        fresh = functools.partial(Transaction, self._name, self._timeout, self._given_coordinator)
-
-        async def run_async(*args: Any, **kwargs: Any) -> Any:
-            async with fresh():
-                return await function(*args, **kwargs)
-
-        def run(*args: Any, **kwargs: Any) -> Any:
-            with fresh():
-                result = function(*args, **kwargs)
-                if inspect.iscoroutine(result):
-                    result.close()
-                    raise TypeError(
-                        "the function returned a coroutine, which would run after the commit; "
-                        "put @accede.transaction directly above `async def`"
-                    )
-                return result
-
-        wrapper = run_async if inspect.iscoroutinefunction(function) else run
-        return cast(Function, functools.wraps(function)(wrapper))
+        settings = self._name, self._timeout, self._given_coordinator, self._undo_wait
+        return decorate(function, functools.partial(Transaction, *settings), "accede.transaction")
 
     def __enter__(self) -> str:
-        return self._join() or self._enter(self._begin())
+        return self._join() or self._enter(self._begin(), synchronously=True)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if end := self._leave(error):
-            end()
+        if not (hooks := self._leave(error)):
+            return
+        try:
+            try:
+                if not _is_interruption(error):
+                    ask(self._scope)
+            except BaseException as interruption:
+                self._ending(hooks, interruption)()
+                raise
+            self._ending(hooks, error)()
+        finally:
+            hooks.run()
 
     async def __aenter__(self) -> str:
         if joined := self._join():
             return joined
-        begun = _in_thread(self._begin)
+        begun = in_thread(self._begin)
         try:
-            return self._enter(await asyncio.wrap_future(begun))
+            return self._enter(await asyncio.wrap_future(begun), synchronously=False)
         except asyncio.CancelledError:
-            _in_thread(lambda: self._coordinator.roll_back(begun.result(), "CancelledError"))
+            in_thread(lambda: self._coordinator.roll_back(begun.result(), "CancelledError"))
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if end := self._leave(error):
-            ended = _in_thread(end)
+        if not (hooks := self._leave(error)):
+            return
+        try:
+            try:
+                if not _is_interruption(error):
+                    await ask_async(self._scope)
+            except BaseException as interruption:
+                in_thread(self._ending(hooks, interruption))
+                raise
+            ended = in_thread(self._ending(hooks, error))
             # A coroutine that is being closed must not wait.
             if not isinstance(error, GeneratorExit):
-                await asyncio.wrap_future(ended)
+                with suppress(Exception):
+                    await asyncio.wrap_future(ended)
+                await hooks.run_async()
+                ended.result()
+        finally:
+            hooks.hand_over()
 
     @property
     def _coordinator(self) -> Coordinator:
@@ -119,54 +132,54 @@ class Transaction:
                 f"transaction {self._name!r} was entered twice; call accede.transaction in each "
                 "`with` statement"
             )
-        return current_xid()
+        self._scope = current_scope()
+        # A finished scope has leaked here, into a detached task or a connection's next request.
+        return None if self._scope.is_finished else self._scope.xid
 
     def _begin(self) -> str:
         return self._coordinator.begin(self._name, self._timeout)
 
-    def _enter(self, xid: str) -> str:
-        self._scope = Scope(xid, time.monotonic() + self._timeout)
+    def _enter(self, xid: str, synchronously: bool) -> str:
+        deadline = time.monotonic() + self._timeout
+        self._hooks = OwnHooks(xid, deadline, self._coordinator)
+        self._scope = Scope(xid, deadline, ends_synchronously=synchronously, hooks=self._hooks)
         self._exits.enter_context(entered(self._scope))
         return xid
 
-    def _leave(self, error: BaseException | None) -> Callable[[], None] | None:
-        """Leaves the scope, and returns the blocking call that ends a transaction begun here."""
+    def _leave(self, error: BaseException | None) -> OwnHooks | None:
+        """Leaves the scope. Returns the hooks if the transaction began here, and must be ended."""
         self._exits.close()
-        xid = self._scope.xid
-        if xid is None:
-            return None
-        if error is not None:
-            return functools.partial(self._coordinator.roll_back, xid, _describe(error))
-        # The coordinator learns of a branch at its local commit. It would commit without this one.
-        if any(is_open() for is_open in list(self._scope.writers.values())):
-            return lambda: self._refuse_commit(xid)
-        return lambda: self._coordinator.commit(xid)
+        if self._hooks:
+            # Before the check for pending work, so that no other thread can add any after it.
+            self._scope.is_finished = True
+        elif error is not None:
+            self._scope.roll_back_only(f"transaction {self._name!r} failed: {describe(error)}")
+        return self._hooks
 
-    def _refuse_commit(self, xid: str) -> None:
-        self._coordinator.roll_back(xid, _STILL_OPEN)
-        raise RolledBackError(xid, "REQUESTED", _STILL_OPEN)
+    def _ending(self, hooks: OwnHooks, error: BaseException | None) -> Callable[[], None]:
+        """Returns the blocking call that ends the transaction, and tells the hooks its outcome."""
+        xid, coordinator = hooks.xid, self._coordinator
+        # The coordinator learns of a branch at its local commit, so it would not miss an open one.
+        reason = obstacle(self._scope) if error is None else describe(error)
+        waits = not _is_interruption(error) and not could_block_undo(self._scope)
+        undo_wait = self._undo_wait if waits else 0
+
+        def end() -> None:
+            if reason is not None:
+                hooks.outcome = coordinator.roll_back(xid, reason, undo_wait=undo_wait)
+                if error is None:
+                    raise rolled_back(xid, "REQUESTED", reason)
+                return
+            try:
+                coordinator.commit(xid, undo_wait=undo_wait)
+            except RolledBackError:
+                hooks.outcome = Outcome.ROLLED_BACK
+                raise
+            hooks.outcome = Outcome.COMMITTED
+
+        return end
 
 
-def _describe(error: BaseException) -> str:
-    with suppress(Exception):
-        if text := str(error):
-            return text
-    return type(error).__name__
-
-
-def _in_thread(call: Callable[[], _Result]) -> Future[_Result]:
-    """Runs a call to its end, even if the task that waits for it is canceled.
-
-    The loop's executor would not do: its threads may all be waiting for rows that this call frees.
-    """
-    future: Future[_Result] = Future()
-    future.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            future.set_result(call())
-        except BaseException as error:
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="accede", daemon=False).start()
-    return future
+def _is_interruption(error: BaseException | None) -> bool:
+    """Whether the code was canceled or is exiting, so that nothing should delay it."""
+    return error is not None and not isinstance(error, Exception)

@@ -2,43 +2,135 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from ._context import Scope, entered
 from ._errors import InvalidXidError
 from ._headers import REFUSAL_TYPE, read_headers
+from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
 
+_Send = Callable[[Any], Awaitable[None]]
+_BODY_TYPES = ("http.response.body", "http.response.pathsend", "http.response.zerocopysend")
+
 
 class XidMiddleware:
-    """Runs each request, and its streaming body, in the transaction that its headers name.
+    """Runs each request in the transaction that its headers name.
+
+    Under an XID, the response is held until the application is done, and a success becomes a 424
+    if the request's work is not in the transaction.
 
     Invalid headers get a 400. With `strict`, so does a request without a transaction, unless its
-    method is GET, HEAD, OPTIONS or TRACE. WebSockets run outside any transaction.
+    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, other requests without one run
+    under `accede.local`. WebSockets never join a transaction.
     """
 
-    def __init__(self, app: Callable[..., Awaitable[None]], *, strict: bool = False) -> None:
-        self._app, self._strict = app, strict
-
-    async def __call__(
-        self, scope: Mapping[str, Any], receive: Any, send: Callable[[Any], Awaitable[None]]
+    def __init__(
+        self,
+        app: Callable[..., Awaitable[None]],
+        *,
+        strict: bool = False,
+        local_by_default: bool = False,
     ) -> None:
+        self._app, self._strict, self._local_by_default = app, strict, local_by_default
+
+    async def __call__(self, scope: Mapping[str, Any], receive: Any, send: _Send) -> None:
         try:
-            own = self._read(scope) if scope["type"] == "http" else Scope()
+            own = self._read(scope)
         except InvalidXidError as error:
-            headers = [(b"content-type", REFUSAL_TYPE.encode())]
-            await send({"type": "http.response.start", "status": 400, "headers": headers})
-            await send({"type": "http.response.body", "body": str(error).encode()})
+            await _refuse(send, 400, str(error))
             return
         # Also without an XID: a server may hand on the context of a connection's previous request.
         with entered(own):
-            await self._app(scope, receive, send)
+            if own.xid is None:
+                await self._app(scope, receive, send)
+            else:
+                await _Exchange(own, send).run(lambda hold: self._app(scope, receive, hold))
 
     def _read(self, request: Mapping[str, Any]) -> Scope:
         def header(name: str) -> str | None:
             values = [value for key, value in request["headers"] if key.lower() == name.encode()]
             return b",".join(values).decode("latin-1") if values else None
 
-        return read_headers(header, request["method"], self._strict)
+        if request["type"] == "http":
+            return read_headers(header, request["method"], self._strict, self._local_by_default)
+        is_plain = request["type"] == "websocket" and not header("x-accede-xid")
+        return Scope(is_local=self._local_by_default and is_plain)
+
+
+class _Exchange:
+    """One request under an XID."""
+
+    def __init__(self, scope: Scope, send: _Send) -> None:
+        self._response, self._send = HeldResponse(scope), send
+        self._held: deque[Any] = deque()
+        self._refusal: str | None = None
+
+    async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
+        response = self._response
+        try:
+            await app(self._hold)
+            if self._refusal is None:
+                waits = response.is_replaceable
+                await self._release(await response.finish_async(wait=waits))
+        except Exception as error:
+            if self._refusal is not None:
+                return
+            if response.is_replaceable:
+                await self._release(response.fail(error))
+                return
+            if not response.is_released:
+                await self._release(None)
+            raise
+        finally:
+            response.scope.is_finished = True
+
+    async def _hold(self, message: Any) -> None:
+        response = self._response
+        if self._refusal is not None:
+            raise ResponseAbortedError(self._refusal)
+        if message["type"] == "http.response.start":
+            headers = list(message.get("headers", ()))
+            message = {**message, "headers": headers}
+            fields = ((name.decode("latin-1"), value.decode("latin-1")) for name, value in headers)
+            response.start(message["status"], fields)
+        elif not response.is_started:
+            await self._send(message)
+            return
+        elif message["type"] in _BODY_TYPES:
+            if "body" in message:
+                # The application may reuse its buffer.
+                message = {**message, "body": bytes(message["body"])}
+            response.add(len(message.get("body", b"")), is_last=not message.get("more_body"))
+        self._held.append(message)
+
+        if response.is_due:
+            await self._release(await response.finish_async(wait=False))
+            if self._refusal is not None:
+                raise ResponseAbortedError(self._refusal)
+        elif not response.is_released:
+            if response.is_complete or len(self._held) == 1:
+                await response.note_produced_async()
+        elif not response.is_complete:
+            await self._release(None)
+
+    async def _release(self, refusal: str | None) -> None:
+        if refusal is not None and self._response.is_released:
+            raise ResponseAbortedError(refusal)
+        self._response.is_released = self._response.scope.is_finished = True
+        if refusal is not None:
+            self._refusal = refusal
+            await _refuse(self._send, 424, refusal)
+            return
+        while self._held:
+            await self._send(self._held.popleft())
+
+
+async def _refuse(send: _Send, status: int, text: str) -> None:
+    body = text.encode()
+    headers = [(b"content-type", REFUSAL_TYPE.encode()), (b"content-length", b"%d" % len(body))]
+    await send({"type": "http.response.start", "status": status, "headers": headers})
+    await send({"type": "http.response.body", "body": body})

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from collections.abc import AsyncIterator, Collection, Iterator
+from typing import Any, TypeVar
 
-from httpx import AsyncClient, Client, Request
+from httpx import AsyncByteStream, AsyncClient, Client, Request, Response, SyncByteStream
 
+from ._calls import HttpCall
+from ._context import current_xid
 from ._headers import remove_headers, write_headers
 
 __all__ = ["install"]
@@ -13,11 +16,17 @@ __all__ = ["install"]
 _Client = TypeVar("_Client", bound="Client | AsyncClient")
 
 
-def install(client: _Client) -> _Client:
-    """Hooks a client, which any number of transactions can then share. Returns the client."""
+def install(client: _Client, *, strict: bool = False, allow: Collection[int] = ()) -> _Client:
+    """Hooks a client, which any number of transactions can then share. Returns the client.
+
+    With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
+    is not in `allow`.
+    """
     client.event_hooks["request"].append(
         _write_async if isinstance(client, AsyncClient) else _write
     )
+    if strict:
+        _make_strict(client, allow)
     return client
 
 
@@ -30,3 +39,49 @@ def _write(request: Request) -> None:
 
 async def _write_async(request: Request) -> None:
     _write(request)
+
+
+def _make_strict(client: Any, allow: Collection[int]) -> None:
+    """Event hooks would miss errors, and would see the 401 that an authentication flow expects."""
+    send = client.send
+
+    def send_strictly(request: Request, **options: Any) -> Any:
+        if current_xid() is None:
+            return send(request, **options)
+        with HttpCall(request.method, request.url, allow) as call:
+            return _checked(send(request, **options), call)
+
+    async def send_strictly_async(request: Request, **options: Any) -> Any:
+        if current_xid() is None:
+            return await send(request, **options)
+        with HttpCall(request.method, request.url, allow) as call:
+            return _checked(await send(request, **options), call)
+
+    client.send = send_strictly_async if isinstance(client, AsyncClient) else send_strictly
+
+
+def _checked(response: Response, call: HttpCall) -> Response:
+    call.check(response.status_code)
+    if not response.is_closed:
+        response.stream = _WatchedStream(response.stream, call)
+    return response
+
+
+class _WatchedStream(SyncByteStream, AsyncByteStream):
+    def __init__(self, stream: Any, call: HttpCall) -> None:
+        self._stream, self._call = stream, call
+
+    def __iter__(self) -> Iterator[bytes]:
+        with self._call.reading():
+            yield from self._stream
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        with self._call.reading():
+            async for chunk in self._stream:
+                yield chunk
+
+    def close(self) -> None:
+        self._stream.close()
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()

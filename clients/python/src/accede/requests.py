@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
 from typing import Any, TypeVar
 
 from requests import PreparedRequest, Response, Session
+from urllib3.exceptions import ConnectTimeoutError
 
+from ._calls import HttpCall
 from ._headers import write_headers
 
 __all__ = ["install"]
@@ -13,15 +16,46 @@ __all__ = ["install"]
 _Session = TypeVar("_Session", bound=Session)
 
 
-def install(session: _Session) -> _Session:
-    """Hooks a session, which any number of transactions can then share. Returns the session."""
+def install(session: _Session, *, strict: bool = False, allow: Collection[int] = ()) -> _Session:
+    """Hooks a session, which any number of transactions can then share. Returns the session.
+
+    With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
+    is not in `allow`.
+    """
     send = session.send
 
     def send_with_xid(request: PreparedRequest, **options: Any) -> Response:
         # A copy, because the caller may send its request again outside the transaction.
         request = request.copy()
-        write_headers(request.headers)
-        return send(request, **options)
+        if not write_headers(request.headers) or not strict:
+            return send(request, **options)
+        with HttpCall(request.method, request.url, allow) as call:
+            response = send(request, **options)
+            _check_retries(response, call)
+            call.check(response.status_code)
+        if options.get("stream", session.stream):
+            _watch_body(response, call)
+        return response
 
     session.send = send_with_xid  # type: ignore[method-assign,assignment,unused-ignore]
     return session
+
+
+def _check_retries(response: Response, call: HttpCall) -> None:
+    """An attempt that urllib3 has repeated may have left part of its work in the transaction."""
+    retries = getattr(response.raw, "retries", None)
+    for attempt in retries.history if retries else ():
+        if attempt.status:
+            call.check(attempt.status)
+        elif attempt.error and not isinstance(attempt.error, ConnectTimeoutError):
+            call.fail_with(attempt.error)
+
+
+def _watch_body(response: Any, call: HttpCall) -> None:
+    iter_content = response.iter_content
+
+    def watched(*args: Any, **kwargs: Any) -> Iterator[Any]:
+        with call.reading():
+            yield from iter_content(*args, **kwargs)
+
+    response.iter_content = watched

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.pool import ConnectionPoolEntry
 
-from ._connection import Told, execute, note_if_write
+from ._dbapi import DbApiLink, ending
+from ._drivers import hook
 from ._sqlalchemy_messages import (
     publish,
     publish_async,
@@ -16,6 +18,7 @@ from ._sqlalchemy_messages import (
     record,
     record_async,
 )
+from ._sqlalchemy_sessions import watch_sessions
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -31,7 +34,6 @@ __all__ = [
 ]
 
 _Engine = TypeVar("_Engine", bound="Engine | AsyncEngine")
-_OWN = {"accede_own": True, "stream_results": False, "yield_per": None}
 
 
 def install(engine: _Engine) -> _Engine:
@@ -39,47 +41,34 @@ def install(engine: _Engine) -> _Engine:
     target = engine if isinstance(engine, Engine) else engine.sync_engine
     if target.dialect.name != "postgresql":
         raise ValueError(f"accede proxy serves PostgreSQL, but this engine is for {target.name}")
-    if not event.contains(target, "before_cursor_execute", _before_statement):
+    if not event.contains(target, "before_execute", _before_statement):
         event.listen(target, "checkout", _on_checkout)
-        event.listen(target, "before_cursor_execute", _before_statement)
+        event.listen(target, "before_execute", _before_statement)
+        dialect: Any = target.dialect
+        dialect.do_commit = _observed(dialect.do_commit, commits=True)
+        dialect.do_rollback = _observed(dialect.do_rollback, commits=False)
+        watch_sessions(dialect)
     return engine
 
 
-def _told(info: dict[Any, Any]) -> Told:
-    told: Told = info.setdefault("accede", Told())
-    return told
-
-
 def _on_checkout(dbapi_connection: Any, entry: ConnectionPoolEntry, proxy: object) -> None:
-    """Covers `raw_connection` and COPY, which would otherwise run under the last user's XID."""
-
-    def send(statement: str) -> None:
-        # After a BEGIN, the driver would refuse to change the isolation level.
-        autocommit, dbapi_connection.autocommit = dbapi_connection.autocommit, True
-        execute(dbapi_connection, statement)
-        # After an error the pool discards the connection.
-        dbapi_connection.autocommit = autocommit
-
-    _told(entry.info).update(send)
+    link = hook(entry.driver_connection)
+    if isinstance(link, DbApiLink):
+        link.tell_now()
 
 
-def _before_statement(
-    connection: Connection,
-    cursor: object,
-    statement: str,
-    parameters: object,
-    context: Any,
-    many: bool,
-) -> None:
-    if context is not None and "accede_own" in context.execution_options:
+def _before_statement(connection: Connection, *statement: object) -> None:
+    """Covers a connection that was checked out before `install`."""
+    if connection.closed or connection.invalidated:
         return
-    # In a failed transaction the proxy refuses a prepared SET, and ROLLBACK TO needs no XID.
-    if statement.startswith("ROLLBACK TO"):
-        return
-    # Through SQLAlchemy, so that it recognizes a lost connection and raises its usual errors.
-    _told(connection.info).update(
-        lambda own: connection.exec_driver_sql(own, execution_options=_OWN)
-    )
-    local = connection.get_transaction()
-    if local and not getattr(connection.connection.dbapi_connection, "autocommit", False):
-        note_if_write(statement, local, lambda: local.is_active)
+    # A connection that was detached from its pool no longer names the driver's.
+    if (driver := connection.connection.driver_connection) is not None:
+        hook(driver)
+
+
+def _observed(end: Callable[[Any], None], commits: bool) -> Callable[[Any], None]:
+    def observed(connection: Any) -> None:
+        with ending(getattr(connection, "driver_connection", connection), commits):
+            end(connection)
+
+    return observed

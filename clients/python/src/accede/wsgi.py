@@ -3,49 +3,146 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
-from ._context import Resumable
+from ._body import HeldBody
+from ._context import Resumable, Scope
 from ._errors import InvalidXidError
 from ._headers import REFUSAL_TYPE, read_environ
+from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
 
+_App = Callable[..., Iterable[bytes]]
+
 
 class XidMiddleware:
-    """Runs each request, and its streaming body, in the transaction that its headers name.
+    """Runs each request in the transaction that its headers name.
+
+    Under an XID, the response is held until the application is done, and a success becomes a 424
+    if the request's work is not in the transaction.
 
     Invalid headers get a 400. With `strict`, so does a request without a transaction, unless its
-    method is GET, HEAD, OPTIONS or TRACE.
+    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, other requests without one run
+    under `accede.local`.
     """
 
-    def __init__(self, app: Callable[..., Iterable[bytes]], *, strict: bool = False) -> None:
-        self._app, self._strict = app, strict
+    def __init__(self, app: _App, *, strict: bool = False, local_by_default: bool = False) -> None:
+        self._app, self._strict, self._local_by_default = app, strict, local_by_default
 
     def __call__(
         self, environ: dict[str, Any], start_response: Callable[..., Any]
     ) -> Iterable[bytes]:
         try:
-            scope = Resumable(read_environ(environ, self._strict))
+            scope = read_environ(environ, self._strict, self._local_by_default)
         except InvalidXidError as error:
-            start_response("400 Bad Request", [("Content-Type", REFUSAL_TYPE)])
-            return [str(error).encode()]
-        with scope:
+            return _refuse(start_response, "400 Bad Request", str(error))
+        if scope.xid is not None:
+            return _Exchange(scope, start_response).run(self._app, environ)
+        with (steps := Resumable(scope)):
             body = self._app(environ, start_response)
         # Servers recognize these types, to set Content-Length or to use sendfile.
         if type(body) in (list, tuple, environ.get("wsgi.file_wrapper")):
             return body
-        return _Body(body, scope)
+        return _Body(body, steps)
 
 
 class _Body:
-    def __init__(self, body: Iterable[bytes], scope: Resumable) -> None:
-        self._body, self._scope = body, scope
+    """An application's body, which is iterated and closed in the request's scope."""
+
+    def __init__(self, body: Iterable[bytes], steps: Resumable) -> None:
+        self._body, self._steps = body, steps
+        self._close = getattr(body, "close", None)
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._scope.iterate(self._body)
+        return self._steps.iterate(self._body)
 
     def close(self) -> None:
-        if close := getattr(self._body, "close", None):
-            with self._scope:
+        close, self._close = self._close, None
+        if close:
+            with self._steps:
                 close()
+
+
+class _Exchange:
+    """One request under an XID. As an iterable, it is the body of a response that streams."""
+
+    def __init__(self, scope: Scope, start_response: Callable[..., Any]) -> None:
+        scope.ends_synchronously = True
+        self._start_response, self._steps = start_response, Resumable(scope)
+        self._response = HeldResponse(scope)
+        self._held = HeldBody(self._response)
+        self._body = _Body((), self._steps)
+        self._head: tuple[str, Any] | None = None
+        self._refusal: str | None = None
+
+    def run(self, app: _App, environ: dict[str, Any]) -> Iterable[bytes]:
+        try:
+            body = self._produce(app, environ)
+        except BaseException as error:
+            self._response.scope.is_finished = True
+            if self._refusal is None:
+                if not isinstance(error, Exception) or not self._response.is_replaceable:
+                    self.close()
+                    raise
+                self._refusal = self._response.fail(error)
+        if self._refusal is None:
+            return body
+        with suppress(Exception):
+            self.close()
+        return _refuse(self._start_response, "424 Failed Dependency", self._refusal)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self._held.stream(self._rest)
+
+    def close(self) -> None:
+        self._body.close()
+
+    def _produce(self, app: _App, environ: dict[str, Any]) -> Iterable[bytes]:
+        with self._steps:
+            body = app(environ, self._hold_head)
+        self._body = _Body(body, self._steps)
+        self._rest = self._until_closed()
+        result: Iterable[bytes] = self
+        if type(body) is environ.get("wsgi.file_wrapper") and not self._held.chunks:
+            result = body
+        elif self._held.read(self._rest):
+            result = self._held.chunks
+        if not self._response.is_released:
+            self._release()
+        return result
+
+    def _until_closed(self) -> Iterator[bytes]:
+        yield from self._body
+        self._response.note_produced()
+        self._body.close()
+
+    def _hold_head(self, status: str, headers: Any, exc_info: Any = None) -> Callable[..., None]:
+        if self._response.is_released:
+            self._start_response(status, headers, exc_info)
+        self._held.chunks.clear()
+        self._head = status, headers
+        self._response.start(int(status[:3]), headers)
+        self._response.note_produced()
+        return self._write
+
+    def _write(self, chunk: bytes) -> None:
+        self._held.add(chunk)
+        if self._response.is_due:
+            self._release()
+        if self._refusal is not None:
+            raise ResponseAbortedError(self._refusal)
+        for released in self._held.take():
+            self._write_through(released)
+
+    def _release(self) -> None:
+        self._refusal = self._response.finish()
+        if self._refusal is None and self._head:
+            self._response.is_released = True
+            self._write_through = self._start_response(*self._head)
+
+
+def _refuse(start_response: Callable[..., Any], status: str, text: str) -> list[bytes]:
+    start_response(status, [("Content-Type", REFUSAL_TYPE)])
+    return [text.encode()]

@@ -20,7 +20,7 @@ WALLET = "http://127.0.0.1:8081"
 url = make_url(os.environ.get("DATABASE_URL", DEFAULT_DATABASE))
 engine = create_engine(url.set(drivername="postgresql+psycopg"), pool_pre_ping=True)
 accede.sqlalchemy.install(engine)
-http = accede.requests.install(requests.Session())
+http = accede.requests.install(requests.Session(), strict=True)
 
 app = Flask(__name__)
 app.response_class.default_mimetype = "text/plain"

@@ -6,9 +6,19 @@ from collections.abc import Callable, Mapping
 from uuid import UUID
 
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.http import HttpRequest
 
-from .._messages import Row, inbox_insert, inbox_row, no_transaction, outbox_insert, outbox_row
+from .._messages import (
+    Row,
+    check_joins,
+    inbox_insert,
+    inbox_preamble,
+    inbox_row,
+    no_transaction,
+    outbox_insert,
+    outbox_row,
+)
 from .._verifier import Message, Verifier
 
 
@@ -26,13 +36,17 @@ def publish(
     the row that the key stands for, or the messages of that key may be reordered.
     """
     row = outbox_row(topic, body, key, headers)
-    _insert(using, outbox_insert, row)
+    _insert(_connection(using), outbox_insert, row)
     return str(row["message_id"])
 
 
 def record(message_id: str, subscription: str, *, using: str = DEFAULT_DB_ALIAS) -> bool:
     """Records a message in the enclosing `atomic()` block, and returns whether it is new."""
-    return _insert(using, inbox_insert, inbox_row(message_id, subscription)) == 1
+    row, connection = inbox_row(message_id, subscription), _connection(using)
+    if preamble := inbox_preamble(connection.vendor, connection.connection):
+        with connection.cursor() as cursor:
+            cursor.execute(preamble)
+    return _insert(connection, inbox_insert, row) == 1
 
 
 def receive(
@@ -43,10 +57,18 @@ def receive(
     return message if record(message.id, subscription, using=using) else None
 
 
-def _insert(alias: str, statement: Callable[[str, str, Row], str], row: Row) -> int:
+def _connection(alias: str) -> BaseDatabaseWrapper:
     connection = connections[alias]
     if not connection.in_atomic_block and connection.get_autocommit():
         raise no_transaction(f"call this inside transaction.atomic(using={alias!r})")
+    connection.ensure_connection()
+    check_joins(connection.vendor, connection.connection)
+    return connection
+
+
+def _insert(
+    connection: BaseDatabaseWrapper, statement: Callable[[str, str, Row], str], row: Row
+) -> int:
     with connection.cursor() as cursor:
         cursor.execute(statement(connection.vendor, "%({})s", row), row)
         return int(cursor.rowcount)

@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+import copy
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any
 
-from asgiref.sync import iscoroutinefunction, markcoroutinefunction
+from asgiref.sync import async_to_sync, iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponseBadRequest
 
-from .._context import Resumable
+from .._body import HeldBody
+from .._context import Resumable, Scope
 from .._errors import InvalidXidError
 from .._headers import REFUSAL_TYPE, read_environ
+from .._response import HeldResponse
 
 
 class XidMiddleware:
-    """Runs each request, and its streaming body, in the transaction that its headers name.
+    """Runs each request in the transaction that its headers name.
 
-    Invalid headers get a 400. With the setting `ACCEDE_STRICT = True`, so does a request without a
-    transaction, unless its method is GET, HEAD, OPTIONS or TRACE.
+    Under an XID, a success becomes a 424 if the request's work is not in the transaction.
+
+    Invalid headers get a 400. With the setting `ACCEDE_STRICT`, so does a request without a
+    transaction, unless its method is GET, HEAD, OPTIONS or TRACE. With `ACCEDE_LOCAL_BY_DEFAULT`,
+    other requests without one run under `accede.local`.
     """
 
     sync_capable = True
@@ -33,51 +39,141 @@ class XidMiddleware:
             )
         self._get_response = get_response
         self._strict = getattr(settings, "ACCEDE_STRICT", False)
+        self._local_by_default = getattr(settings, "ACCEDE_LOCAL_BY_DEFAULT", False)
         self._is_async = iscoroutinefunction(get_response)
         if self._is_async:
             markcoroutinefunction(self)
 
     def __call__(self, request: HttpRequest) -> Any:
         try:
-            scope = Resumable(read_environ(request.META, self._strict))
+            scope = read_environ(request.META, self._strict, self._local_by_default)
         except InvalidXidError as error:
             refusal = HttpResponseBadRequest(str(error), content_type=REFUSAL_TYPE)
             return _ready(refusal) if self._is_async else refusal
-        if self._is_async:
-            return self._respond_async(request, scope)
-        with scope:
-            return _with_body_in(scope, self._get_response(request))
+        scope.ends_synchronously = not self._is_async
+        respond = self._respond_async if self._is_async else self._respond
+        return respond(request, scope)
 
-    async def _respond_async(self, request: HttpRequest, scope: Resumable) -> Any:
-        with scope:
-            return _with_body_in(scope, await self._get_response(request))
+    def _respond(self, request: HttpRequest, scope: Scope) -> Any:
+        try:
+            with (steps := Resumable(scope)):
+                response = _with_body_in(steps, self._get_response(request))
+            if scope.xid:
+                _Exchange(scope, response).hold(is_asgi=hasattr(request, "scope"))
+            return response
+        finally:
+            scope.is_finished = scope.xid is not None
+
+    async def _respond_async(self, request: HttpRequest, scope: Scope) -> Any:
+        try:
+            with (steps := Resumable(scope)):
+                response = _with_body_in(steps, await self._get_response(request))
+            if scope.xid:
+                await _Exchange(scope, response).hold_async()
+            return response
+        finally:
+            scope.is_finished = scope.xid is not None
+
+
+class _Exchange:
+    """Holds the response of a request under an XID, and changes it in place.
+
+    Under ASGI, a synchronous middleware further in makes this one synchronous too. So a body is
+    read according to its own kind.
+    """
+
+    def __init__(self, scope: Scope, response: Any) -> None:
+        self._response, self._held = response, HeldResponse(scope)
+        self._body = HeldBody(self._held)
+        self._held.start(response.status_code, response.items())
+
+    def hold(self, is_asgi: bool) -> None:
+        if not _has_code_in_body(self._response):
+            self._apply(self._held.finish())
+        elif not self._response.is_async:
+            self._hold_body(self._response.streaming_content)
+        elif is_asgi:
+            async_to_sync(self._hold_async_body)(self._response.streaming_content)
+        else:
+            # No event loop outlives one step here, so Django reads such a body as a whole.
+            self._hold_body(_lazily(copy.copy(self._response)))
+
+    async def hold_async(self) -> None:
+        if not _has_code_in_body(self._response):
+            self._apply(await self._held.finish_async(wait=True))
+        elif self._response.is_async:
+            await self._hold_async_body(self._response.streaming_content)
+        else:
+            await sync_to_async(self._hold_body)(self._response.streaming_content)
+
+    def _hold_body(self, content: Iterator[bytes]) -> None:
+        try:
+            self._held.note_produced()
+            self._body.read(content)
+        except Exception as error:
+            self._fail(error)
+            return
+        self._response.streaming_content = self._body.stream(content)
+        self._apply(self._held.finish())
+
+    async def _hold_async_body(self, content: AsyncIterator[bytes]) -> None:
+        try:
+            await self._held.note_produced_async()
+            has_ended = await self._body.read_async(content)
+        except Exception as error:
+            self._fail(error)
+            return
+        self._response.streaming_content = self._body.stream_async(content)
+        self._apply(await self._held.finish_async(wait=has_ended))
+
+    def _fail(self, error: Exception) -> None:
+        if not self._held.is_success:
+            raise error
+        self._apply(self._held.fail(error))
+
+    def _apply(self, refusal: str | None) -> None:
+        self._held.is_released, response = True, self._response
+        if refusal is None:
+            return
+        # A new response would not close the files and generators of this one.
+        response.status_code, response.reason_phrase = 424, "Failed Dependency"
+        response.cookies.clear()
+        for name in list(response.headers):
+            del response[name]
+        response["Content-Type"], body = REFUSAL_TYPE, refusal.encode()
+        if response.streaming:
+            response.streaming_content = _one_chunk(body) if response.is_async else [body]
+        else:
+            response.content = body
 
 
 async def _ready(response: HttpResponseBadRequest) -> HttpResponseBadRequest:
     return response
 
 
-def _with_body_in(scope: Resumable, response: Any) -> Any:
+async def _one_chunk(chunk: bytes) -> AsyncIterator[bytes]:
+    yield chunk
+
+
+def _lazily(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    yield from chunks
+
+
+def _has_code_in_body(response: Any) -> bool:
     # Wrapping a file would keep the server from using sendfile.
-    if not response.streaming or getattr(response, "file_to_stream", None):
+    return response.streaming and not getattr(response, "file_to_stream", None)
+
+
+def _with_body_in(steps: Resumable, response: Any) -> Any:
+    if not _has_code_in_body(response):
         return response
     body, close = response.streaming_content, response.close
 
     # A generator's `finally` runs here if the client goes away.
     def close_in_scope() -> None:
-        with scope:
+        with steps:
             close()
 
-    response.streaming_content = _iterate(scope, body) if response.is_async else scope.iterate(body)
-    response.close = close_in_scope
+    iterate = steps.iterate_async if response.is_async else steps.iterate
+    response.streaming_content, response.close = iterate(body), close_in_scope
     return response
-
-
-async def _iterate(scope: Resumable, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    while True:
-        with scope:
-            try:
-                chunk = await body.__anext__()
-            except StopAsyncIteration:
-                return
-        yield chunk

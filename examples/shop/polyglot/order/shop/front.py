@@ -26,7 +26,7 @@ def place(order: OrderRequest) -> dict[str, object]:
                 paid += item["count"] * steps.run("stock", {"user": order["user"], **item})
             order_id = steps.run("order", {**order, "paid": paid})
             steps.run("account", {"user": order["user"], "paid": paid})
-    except (accede.CannotBeginError, accede.RolledBackError, requests.RequestException) as error:
+    except (accede.BeginError, accede.RolledBackError, requests.RequestException) as error:
         raise RefusalError(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
     except accede.OutcomeUnknownError as error:
         # Not 503: the order may exist, so the customer must not simply repeat it.
@@ -52,7 +52,7 @@ class Steps:
 
 def post(url: str, body: dict[str, Any]) -> str:
     """Sends the current transaction's XID along. Any error status rolls that transaction back."""
-    with accede.requests.install(requests.Session()) as session:
+    with accede.requests.install(requests.Session(), strict=True) as session:
         # The services are local, whatever HTTP_PROXY says.
         session.trust_env = False
         answer = session.post(url, json=body, timeout=CALL_TIMEOUT_S)

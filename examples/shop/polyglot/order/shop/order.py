@@ -1,17 +1,13 @@
-"""The order service. Its code is plain Django; settings.py connects it to Accede."""
+"""The order service. Apart from the retry it is plain Django; settings.py connects it to Accede."""
 
-import itertools
-import random
-import time
 from http import HTTPStatus
 
+import accede
 from django.db import Error, transaction
-from psycopg.errors import SerializationFailure, UniqueViolation
+from psycopg.errors import UniqueViolation
 
 from shop.models import Cart, Order, OrderItem
 from shop.web import OrderRequest, RefusalError, routes
-
-ATTEMPTS = 5
 
 
 @transaction.atomic
@@ -30,18 +26,13 @@ def save(request: OrderRequest) -> int:
 
 def create(request: OrderRequest) -> int:
     """Repeats the local transaction after SQLSTATE 40001, and returns the order's id."""
-    attempts = itertools.count(1)
-    while True:
-        try:
-            return save(request)
-        except Error as error:
-            if isinstance(error.__cause__, UniqueViolation):
-                text = f"order {request['reference']} already exists"
-                raise RefusalError(HTTPStatus.CONFLICT, text) from error
-            attempt = next(attempts)
-            if attempt == ATTEMPTS or not isinstance(error.__cause__, SerializationFailure):
-                raise RefusalError(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
-            time.sleep(random.uniform(0, 0.02 * attempt))
+    try:
+        return accede.retry(lambda: save(request))
+    except Error as error:
+        if isinstance(error.__cause__, UniqueViolation):
+            text = f"order {request['reference']} already exists"
+            raise RefusalError(HTTPStatus.CONFLICT, text) from error
+        raise RefusalError(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
 
 
 urlpatterns = routes("", create)

@@ -1,0 +1,96 @@
+"""Blocks that change the scope without beginning a transaction: `local` and `use_xid`."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any, cast, overload
+
+from ._context import Function, Scope, current_scope, entered
+from ._coordinator import default_coordinator, rolled_back
+from ._xid import parse_xid
+
+
+@overload
+def local() -> Local: ...
+@overload
+def local(function: Function) -> Function: ...
+def local(function: Function | None = None) -> Local | Function:
+    """Marks writes that belong to no global transaction, for `with` or as a decorator.
+
+    They pass `accede.xid=required`, and wait for rows that an undecided transaction has changed.
+    An enclosing global transaction is suspended meanwhile.
+    """
+    return Local() if function is None else Local()(function)
+
+
+class Local:
+    """Created by `local`."""
+
+    def __call__(self, function: Function) -> Function:
+        return decorate(function, Local, "accede.local")
+
+    def __enter__(self) -> None:
+        self._block = entered(Scope(is_local=True))
+        self._block.__enter__()
+
+    def __exit__(self, *error: object) -> None:
+        self._block.__exit__(None, None, None)
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, *error: object) -> None:
+        self.__exit__()
+
+
+def use_xid(xid: str | None) -> AbstractContextManager[None]:
+    """Runs a `with` block in the transaction `xid` without committing it, or in none for None.
+
+    A block that becomes rollback-only has no response to report that with. At its end it rolls the
+    transaction back, and raises RolledBackError unless it raises something else.
+    """
+    return entered(Scope()) if xid is None else _joined(parse_xid(xid))
+
+
+@contextmanager
+def _joined(xid: str) -> Iterator[None]:
+    outer, scope = current_scope(), Scope(xid)
+    is_inside = outer.xid == xid and not outer.is_finished
+    try:
+        with nullcontext() if is_inside else entered(scope):
+            yield
+    finally:
+        if scope.rollback_reason is not None:
+            default_coordinator().roll_back(xid, scope.rollback_reason)
+    if scope.rollback_reason is not None:
+        raise rolled_back(xid, "REQUESTED", scope.rollback_reason)
+
+
+def decorate(function: Function, block: Callable[[], Any], name: str) -> Function:
+    """Runs each call of a function, synchronous or not, in a new `block()`."""
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(
+            f"{name} cannot decorate a generator, which runs after the call has returned; use it "
+            "in a `with` statement"
+        )
+
+    async def run_async(*args: Any, **kwargs: Any) -> Any:
+        async with block():
+            return await function(*args, **kwargs)
+
+    def run(*args: Any, **kwargs: Any) -> Any:
+        with block():
+            result = function(*args, **kwargs)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError(
+                    f"the function returned a coroutine, which would run after {name} has ended; "
+                    f"put @{name} directly above `async def`"
+                )
+            return result
+
+    wrapper = run_async if inspect.iscoroutinefunction(function) else run
+    return cast(Function, functools.wraps(function)(wrapper))

@@ -1,0 +1,134 @@
+"""Hooks the cursors of psycopg2, and of other drivers that offer only the DB-API."""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+
+from ._connection import ENDING, LIBPQ_STATES, PROBE, Link, Query, State, links
+from ._context import current_scope
+
+_STATEMENTS = ("execute", "executemany", "callproc", "copy_expert", "copy_from", "copy_to")
+
+
+def install(driver: Any) -> None:
+    """Can be repeated, in case a tracing library has replaced the cursor factory."""
+    is_psycopg2 = hasattr(driver, "cursor_factory")
+    if driver not in links:
+        if is_psycopg2:
+            links[driver] = _Psycopg2Link(driver)
+        else:
+            links[driver] = _hook_instances(driver)
+    if is_psycopg2 and not hasattr(driver.cursor_factory, "_accede_hooked"):
+        driver.cursor_factory = _hooked(driver.cursor_factory or _psycopg2_cursor())
+
+
+@contextmanager
+def ending(driver: object, commits: bool) -> Iterator[None]:
+    """Surrounds an ORM's commit or rollback, which the hook of a cursor does not see."""
+    link = None if driver is None else links.get(driver)
+    if not isinstance(link, DbApiLink):
+        yield
+        return
+    link.start_ending(commits)
+    with link.stopping():
+        yield
+
+
+class DbApiLink(Link):
+    """The DB-API does not say whether a transaction is open, so this follows the ORM's calls."""
+
+    def __init__(self, driver: Any) -> None:
+        super().__init__()
+        self._driver: Callable[[], Any] = weakref.ref(driver)
+        self._has_begun = False
+
+    def state(self) -> State:
+        return State.OPEN if self._has_begun else State.IDLE
+
+    def probe(self) -> int:
+        return self._count(PROBE)
+
+    def start_ending(self, commits: bool) -> None:
+        super().start_ending(commits)
+        self._has_begun = False
+
+    def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        with self.stopping():
+            text = next((it for it in args if isinstance(it, str)), "")
+            if ending := ENDING.fullmatch(text):
+                super().start_ending(commits=ending[1].upper() == "COMMIT")
+            else:
+                self._send(self.start())
+            self._has_begun = not getattr(self._driver(), "autocommit", False)
+            return statement(*args, **kwargs)
+
+    def tell_now(self) -> None:
+        """For a cursor of the user's own class, which would otherwise run under the last XID."""
+        driver, setting = self._driver(), current_scope().setting
+        if setting != self.told:
+            # After a BEGIN, the driver would refuse to change the isolation level.
+            autocommit, driver.autocommit = driver.autocommit, True
+            self._send(self.tell(setting))
+            # After an error the pool discards the connection.
+            driver.autocommit = autocommit
+
+    def _send(self, queries: Iterable[Query]) -> None:
+        for query in queries:
+            query.rows = self._count(query.text)
+
+    def _count(self, text: str) -> int:
+        with closing(self._plain_cursor()) as cursor:
+            cursor.execute(text)
+            return len(cursor.fetchall()) if cursor.description else 0
+
+    def _plain_cursor(self) -> Any:
+        driver = self._driver()
+        return driver.__class__.cursor(driver)
+
+
+class _Psycopg2Link(DbApiLink):
+    def state(self) -> State:
+        driver = self._driver()
+        if driver is None or driver.closed:
+            return State.IDLE
+        return LIBPQ_STATES[driver.get_transaction_status()]
+
+    def _plain_cursor(self) -> Any:
+        return self._driver().cursor(cursor_factory=_psycopg2_cursor())
+
+
+def _psycopg2_cursor() -> Any:
+    from psycopg2.extensions import cursor  # type: ignore[import-untyped,unused-ignore]
+
+    return cursor
+
+
+@functools.lru_cache(maxsize=32)
+def _hooked(cursor_class: Any) -> type:
+    def wrap(statement: Callable[..., Any]) -> Callable[..., Any]:
+        def run(cursor: Any, *args: Any, **kwargs: Any) -> Any:
+            link: Any = links[cursor.connection]
+            return link.run(statement, cursor, *args, **kwargs)
+
+        return run
+
+    methods = {name: wrap(getattr(cursor_class, name)) for name in _STATEMENTS}
+    return type(cursor_class.__name__, (cursor_class,), {**methods, "_accede_hooked": True})
+
+
+def _hook_instances(driver: Any) -> DbApiLink:
+    link, plain_cursor = DbApiLink(driver), driver.cursor
+
+    def hooked_cursor(*args: Any, **kwargs: Any) -> Any:
+        cursor = plain_cursor(*args, **kwargs)
+        for name in _STATEMENTS:
+            if statement := getattr(cursor, name, None):
+                setattr(cursor, name, functools.partial(link.run, statement))
+        return cursor
+
+    driver.cursor = hooked_cursor
+    return link

@@ -1,0 +1,25 @@
+"""Chooses the hook for a connection that an ORM has opened."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from . import _dbapi
+from ._connection import Link, links
+
+
+def hook(driver: Any) -> Link:
+    link = links.get(driver)
+    if link is None or isinstance(link, _dbapi.DbApiLink):
+        packages = {base.__module__.partition(".")[0] for base in driver.__class__.__mro__}
+        if "psycopg" in packages:
+            from .psycopg import install as install_psycopg
+
+            install_psycopg(driver)
+        elif "asyncpg" in packages:
+            from .asyncpg import install as install_asyncpg
+
+            install_asyncpg(driver)
+        else:
+            _dbapi.install(driver)
+    return links[driver]

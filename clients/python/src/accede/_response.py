@@ -1,0 +1,128 @@
+"""What all servers share: whether a request under an XID may report success, and when."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Iterable
+
+from ._context import Scope, log
+from ._errors import AccedeError
+from ._waiting import pauses
+from ._work import Work, ask, ask_async, obstacle, pending
+
+_MAX_HELD_BYTES = 1 << 20
+_MAX_WAIT_SECONDS = 30
+_LOST = "a local transaction that was open when the response was produced did not commit"
+
+
+class ResponseAbortedError(AccedeError):
+    """Stops an application whose response was refused, or makes the server cut a body short."""
+
+
+class Verdict:
+    """Decides whether a request's work is in its transaction. A refusal is the caller's text."""
+
+    def __init__(self, scope: Scope) -> None:
+        self.scope = scope
+        self.is_success = True
+        """False once the application itself reports a failure, which is never replaced."""
+        self._promised: set[Work] = set()
+
+    def note_produced(self) -> None:
+        """The response may rely on what is pending now, so all of that must commit."""
+        if self.is_success:
+            ask(self.scope)
+            self._promised.update(pending(self.scope))
+
+    async def note_produced_async(self) -> None:
+        if self.is_success:
+            await ask_async(self.scope)
+            self._promised.update(pending(self.scope))
+
+    def finish(self) -> str | None:
+        """Finishes the scope, and returns the refusal, if any."""
+        self.scope.is_finished = True
+        if self.is_success:
+            ask(self.scope)
+        return self._refusal()
+
+    async def finish_async(self, wait: bool) -> str | None:
+        """Like `finish`. With `wait`, other tasks first get time to end what is pending."""
+        try:
+            if wait and self.is_success:
+                await self._wait()
+        finally:
+            self.scope.is_finished = True
+        if self.is_success:
+            await ask_async(self.scope)
+        return self._refusal()
+
+    def fail(self, error: Exception) -> str:
+        """Returns the refusal for an error that came after a successful response was produced."""
+        self.scope.is_finished = True
+        log.error("a request in transaction %s failed late", self.scope.xid, exc_info=error)
+        # Only the type: the message is the application's, and may not be meant for its callers.
+        return self._text(f"it raised {type(error).__name__} after it had produced its response")
+
+    async def _wait(self) -> None:
+        scope = self.scope
+        give_up = min(scope.deadline or math.inf, time.monotonic() + _MAX_WAIT_SECONDS)
+        for pause in pauses(0.002, 0.1):
+            await self.note_produced_async()
+            if scope.rollback_reason or not pending(scope) or time.monotonic() + pause > give_up:
+                return
+            await asyncio.sleep(pause)
+
+    def _refusal(self) -> str | None:
+        if not self.is_success:
+            return None
+        reason = obstacle(self.scope)
+        if reason is None and not all(work.has_committed for work in self._promised):
+            reason = _LOST
+        return None if reason is None else self._text(reason)
+
+    def _text(self, reason: str) -> str:
+        text = f"this service's work is not complete, so roll back {self.scope.xid}: {reason}"
+        return text.encode(errors="replace").decode()
+
+
+class HeldResponse(Verdict):
+    """Follows an HTTP response that the middleware holds back.
+
+    The middleware calls `start`, then `add` for each chunk. When `is_due`, it finishes the scope
+    and sets `is_released`. The chunk that completes the body is always held to the very end.
+    """
+
+    def __init__(self, scope: Scope) -> None:
+        super().__init__(scope)
+        self.is_started = self.is_released = self._is_event_stream = False
+        self._size, self._length = 0, math.inf
+
+    def start(self, status: int, headers: Iterable[tuple[str, str]]) -> None:
+        fields = {name.lower(): value.strip().lower() for name, value in headers}
+        self.is_started, self.is_success = True, status < 400
+        self._is_event_stream = fields.get("content-type", "").startswith("text/event-stream")
+        length = fields.get("content-length", "")
+        self._length = int(length) if length.isdecimal() else math.inf
+
+    def add(self, size: int, is_last: bool = False) -> None:
+        self._size += size
+        if is_last:
+            self._length = self._size
+        if self.is_released and self.is_success and self.scope.rollback_reason is not None:
+            raise ResponseAbortedError(self._text(self.scope.rollback_reason))
+
+    @property
+    def is_complete(self) -> bool:
+        return self._size >= self._length
+
+    @property
+    def is_due(self) -> bool:
+        is_stream = self._is_event_stream or self._size > _MAX_HELD_BYTES
+        return is_stream and not self.is_complete and not self.is_released
+
+    @property
+    def is_replaceable(self) -> bool:
+        return self.is_started and self.is_success and not self.is_released

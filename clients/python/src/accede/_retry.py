@@ -1,0 +1,111 @@
+"""`retry`: repeats a local transaction after a conflict."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import random
+import sys
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar, overload
+
+from ._context import current_scope, log
+from ._waiting import pauses
+from ._work import Attempt, attempts
+
+_Result = TypeVar("_Result")
+
+_CONFLICTS = ("40001", "40P01")
+_SECONDS_WITHOUT_DEADLINE = 10
+
+
+@overload
+def retry(work: Callable[[], Awaitable[_Result]]) -> Coroutine[Any, Any, _Result]: ...
+@overload
+def retry(work: Callable[[], _Result]) -> _Result: ...
+def retry(work: Callable[[], Any]) -> Any:
+    """Runs `work`, which begins and ends a local transaction, and again after a conflict.
+
+    A conflict is SQLSTATE 40001 or 40P01. The last error is raised at the global transaction's
+    deadline, or after 10 seconds without one. If `work` is asynchronous, await the result.
+    """
+    retries = _Retries()
+    while True:
+        try:
+            with retries.attempt():
+                result = work()
+        except Exception as error:
+            if (pause := retries.pause_after(error)) is None:
+                raise
+            time.sleep(pause)
+        else:
+            return _retry_async(work, result, retries) if inspect.isawaitable(result) else result
+
+
+async def _retry_async(work: Callable[[], Any], first: Any, retries: _Retries) -> Any:
+    while True:
+        try:
+            with retries.attempt():
+                running, first = first or work(), None
+                return await running
+        except Exception as error:
+            if (pause := retries.pause_after(error)) is None:
+                raise
+            await asyncio.sleep(pause)
+
+
+class _Retries:
+    def __init__(self) -> None:
+        self._scope = current_scope()
+        self._give_up = self._scope.deadline or time.monotonic() + _SECONDS_WITHOUT_DEADLINE
+        self._pauses = pauses(0.005, 0.25)
+        # Inside an `except` block, this is the context of every error, and the cause of none.
+        self._earlier_error = sys.exc_info()[1]
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        self._attempt, outer = Attempt(), attempts.get()
+        own = (*outer, self._attempt)
+        attempts.set(own)
+        try:
+            yield
+        finally:
+            # An abandoned coroutine is closed in whichever task the garbage collector interrupts.
+            if attempts.get() is own:
+                attempts.set(outer)
+
+    def pause_after(self, error: Exception) -> float | None:
+        """Returns the seconds until the next attempt, or None if there must be none."""
+        if self._scope.rollback_reason is not None or not self._is_conflict(error):
+            return None
+        if not self._attempt.can_repeat():
+            log.warning(
+                "accede.retry cannot repeat a local transaction that is still open or had written "
+                "before; begin and end it inside the function that retry runs"
+            )
+            return None
+        pause = random.uniform(0, next(self._pauses))
+        return pause if time.monotonic() + pause < self._give_up else None
+
+    def _is_conflict(self, error: BaseException) -> bool:
+        seen = {id(self._earlier_error)}
+        causes: list[object] = [error]
+        while causes:
+            cause = causes.pop()
+            if not isinstance(cause, BaseException) or id(cause) in seen:
+                continue
+            seen.add(id(cause))
+            if _sqlstate(cause) in _CONFLICTS:
+                return True
+            causes += [cause.__cause__, getattr(cause, "orig", None)]
+            if not cause.__suppress_context__:
+                causes.append(cause.__context__)
+        return False
+
+
+def _sqlstate(error: BaseException) -> object:
+    """Reads the attribute of psycopg and asyncpg, that of psycopg2, or the fields of pg8000."""
+    fields = error.args[0] if error.args and isinstance(error.args[0], dict) else {}
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or fields.get("C")

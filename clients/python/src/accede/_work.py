@@ -1,0 +1,101 @@
+"""Pending work: what must have ended before a scope can report success."""
+
+from __future__ import annotations
+
+import itertools
+from contextvars import ContextVar
+
+from ._context import Scope
+
+_clock = itertools.count()
+
+
+class Work:
+    """A local transaction, a session's changes or a call, from its beginning to its end.
+
+    Only `ask` and `ask_async` do I/O. The other methods answer from what is known.
+    """
+
+    def __init__(self) -> None:
+        self.began = next(_clock)
+        self.has_ended = False
+        self.has_committed = False
+        self._scopes: set[Scope] = set()
+
+    def join(self, scope: Scope) -> None:
+        if scope.xid:
+            self._scopes.add(scope)
+            scope.work[self] = None
+
+    def end(self, committed: bool) -> None:
+        self.has_committed, self.has_ended = committed, True
+        while self._scopes:
+            self._scopes.pop().work.pop(self, None)
+
+    def note_failure(self) -> None:
+        for attempt in attempts.get():
+            attempt.failed.add(self)
+
+    def problem(self, scope: Scope) -> str | None:
+        """Says why the scope must not succeed now, and what to do about it."""
+        raise NotImplementedError
+
+    def may_hold_locks(self) -> bool:
+        return False
+
+    def must_ask(self, scope: Scope) -> bool:
+        """Whether `problem` assumes the worst until the database has been asked."""
+        return False
+
+    def ask(self) -> None:
+        raise NotImplementedError
+
+    async def ask_async(self) -> None:
+        raise NotImplementedError
+
+
+class Attempt:
+    """One run of the function that `retry` was given."""
+
+    def __init__(self) -> None:
+        self.began = next(_clock)
+        self.failed: set[Work] = set()
+        self.had_written: dict[Work, bool] = {}
+        """For older local transactions, whether they had written when this first used them."""
+
+    def can_repeat(self) -> bool:
+        """Whether all that has failed is over, and took no earlier writes with it."""
+        return all(
+            work.has_ended and (work.began > self.began or not self.had_written.get(work, True))
+            for work in list(self.failed)
+        )
+
+
+attempts: ContextVar[tuple[Attempt, ...]] = ContextVar("accede_attempts", default=())
+
+
+def ask(scope: Scope) -> None:
+    for work in list(scope.work):
+        if work.must_ask(scope):
+            work.ask()
+
+
+async def ask_async(scope: Scope) -> None:
+    for work in list(scope.work):
+        if work.must_ask(scope):
+            await work.ask_async()
+
+
+def pending(scope: Scope) -> dict[Work, str]:
+    return {work: problem for work in list(scope.work) if (problem := work.problem(scope))}
+
+
+def obstacle(scope: Scope) -> str | None:
+    """Says why the scope must not succeed. Call `ask` first."""
+    # First, because looking at a call that has just failed sets the rollback reason.
+    problems = pending(scope)
+    return scope.rollback_reason or next(iter(problems.values()), None)
+
+
+def could_block_undo(scope: Scope) -> bool:
+    return any(work.may_hold_locks() for work in list(scope.work))

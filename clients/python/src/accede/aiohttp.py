@@ -1,0 +1,73 @@
+"""Sends the current transaction with the requests of an `aiohttp.ClientSession`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import Any
+
+from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, TraceConfig
+
+from ._calls import HttpCall
+from ._context import Scope, current_scope
+from ._headers import write_headers
+from ._work import Work
+
+__all__ = ["install"]
+
+
+def install(
+    session: ClientSession, *, strict: bool = True, allow: Collection[int] = ()
+) -> ClientSession:
+    """Hooks a session, which any number of transactions can then share. Returns the session.
+
+    With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
+    is not in `allow`.
+    """
+
+    async def start(session: object, trace: Any, request: Any) -> None:
+        is_watched = write_headers(request.headers) and strict
+        trace.call = HttpCall(request.method, request.url, allow) if is_watched else None
+
+    # Unlike a middleware, a trace spans all redirects, and no request can override it.
+    config = TraceConfig()
+    config.on_request_start.append(start)
+    config.on_request_end.append(_end)
+    config.on_request_exception.append(_fail)
+    config.freeze()
+    session.trace_configs.append(config)
+    return session
+
+
+async def _end(session: object, trace: Any, result: Any) -> None:
+    if trace.call:
+        with trace.call:
+            trace.call.check(result.response.status)
+            if not result.response.content.is_eof():
+                _Body(result.response.content, trace.call).join(current_scope())
+
+
+async def _fail(session: object, trace: Any, result: Any) -> None:
+    if trace.call:
+        with trace.call:
+            error = result.exception
+            # `raise_for_status` raises exactly this class. So does the parser, but with a cause.
+            if type(error) is ClientResponseError and error.__cause__ is None:
+                trace.call.check(error.status)
+            else:
+                trace.call.fail_with(error)
+
+
+class _Body(Work):
+    """A body that is still arriving. No trace reports its errors, so the scope's end looks."""
+
+    def __init__(self, content: Any, call: HttpCall) -> None:
+        super().__init__()
+        self._content, self._call = content, call
+        content.on_eof(lambda: self.end(committed=True))
+
+    def problem(self, scope: Scope) -> str | None:
+        error = self._content.exception()
+        if isinstance(error, (ClientPayloadError, asyncio.TimeoutError)):
+            self._call.fail_with(error)
+        return None

@@ -1,0 +1,46 @@
+"""Makes `transaction.on_commit` wait for the global commit, if ACCEDE_DEFER_ON_COMMIT is set."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+from django.conf import settings
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from .._commit_hooks import register
+from .._context import current_scope
+from .._coordinator import Outcome
+from ._aliases import is_outside
+
+
+@functools.cache
+def defer_on_commit() -> None:
+    # On the class, because `on_commit` can be the call that first opens a connection.
+    wrapper_class: Any = BaseDatabaseWrapper
+    on_local_commit = wrapper_class.on_commit
+
+    @functools.wraps(on_local_commit)
+    def on_commit(connection: BaseDatabaseWrapper, func: Any, robust: bool = False) -> None:
+        defers = getattr(settings, "ACCEDE_DEFER_ON_COMMIT", False)
+        if defers and callable(func) and not is_outside(connection.alias):
+            func = _deferred(func)
+        on_local_commit(connection, func, robust)
+
+    wrapper_class.on_commit = on_commit
+
+
+def _deferred(function: Callable[[], object]) -> Callable[[], None]:
+    registered_in = current_scope()
+
+    @functools.wraps(function)
+    def at_local_commit() -> None:
+        # With ATOMIC_REQUESTS, the local commit comes after the global transaction has ended.
+        scope = registered_in if registered_in.xid else current_scope()
+        if scope.xid:
+            register(scope, function, Outcome.COMMITTED)
+        else:
+            function()
+
+    return at_local_commit

@@ -1,0 +1,75 @@
+"""Refuses writes under an XID to a database that cannot join, since no rollback would undo them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from django.db import NotSupportedError
+
+from .._context import current_xid
+from ._aliases import is_outside
+
+# The database cannot be asked before a statement runs, so only what is known to read is allowed.
+_INERT = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|--[^\n]*|/\*(?!M?!).*?\*/""", re.DOTALL)
+_READS = re.compile(
+    r"[\s(]*(SELECT|VALUES|TABLE|WITH|SHOW|DESCRIBE|EXPLAIN|PRAGMA|SET|BEGIN|START|COMMIT|ROLLBACK"
+    r"|SAVEPOINT|RELEASE|DECLARE|FETCH|CLOSE|COPY\b.*\bTO\s+STDOUT)\b",
+    re.IGNORECASE | re.DOTALL,
+)
+_LOCKING_CLAUSE = re.compile(r"\bFOR\s+(NO\s+KEY\s+)?UPDATE\b", re.IGNORECASE)
+_WRITES = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE|INTO)\b(?!\s*\()", re.IGNORECASE)
+# These methods of a cursor bypass the execute wrappers.
+_BYPASSES = ("callproc", "executescript", "copy", "copy_expert", "copy_from", "stream")
+
+
+def refuse_writes(connection: Any) -> None:
+    if _around_statement in connection.execute_wrappers:
+        return
+    # First in the list, because an enclosing `execute_wrapper` block pops the last one at its end.
+    connection.execute_wrappers.insert(0, _around_statement)
+    prepare_cursor = connection._prepare_cursor
+
+    def prepare_checked_cursor(driver_cursor: Any) -> Any:
+        cursor = prepare_cursor(driver_cursor)
+        for name in _BYPASSES:
+            if method := getattr(cursor, name, None):
+                setattr(cursor, name, _checked(connection.alias, method))
+        return cursor
+
+    connection._prepare_cursor = prepare_checked_cursor
+
+
+def _checked(alias: str, method: Callable[..., Any]) -> Callable[..., Any]:
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        _check(alias, args[0] if args else None)
+        return method(*args, **kwargs)
+
+    return checked
+
+
+def _around_statement(
+    run: Callable[..., Any], statement: str, parameters: Any, many: bool, context: dict[str, Any]
+) -> Any:
+    _check(context["connection"].alias, statement)
+    return run(statement, parameters, many, context)
+
+
+def _check(alias: str, statement: object) -> None:
+    if (xid := current_xid()) and not is_outside(alias) and not _only_reads(statement):
+        raise NotSupportedError(
+            f"the database {alias!r} cannot join the global transaction {xid}, so this statement "
+            "would survive a rollback; use PostgreSQL through accede proxy, write in accede.local "
+            "or accede.after_commit, or name the database in ACCEDE_OUTSIDE_DATABASES"
+        )
+
+
+def _only_reads(statement: Any) -> bool:
+    # psycopg also takes statements that were composed from parts.
+    text = statement.as_string(None) if hasattr(statement, "as_string") else statement
+    if not isinstance(text, str):
+        return False
+    code = _LOCKING_CLAUSE.sub(" ", _INERT.sub(" ", text))
+    parts = filter(str.strip, code.split(";"))
+    return all(map(_READS.match, parts)) and not _WRITES.search(code)

@@ -1,0 +1,146 @@
+"""Sends the current transaction with gRPC calls."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Collection
+from types import SimpleNamespace
+from typing import Any
+
+import grpc
+from grpc import aio
+
+from .._calls import Call
+from .._context import Scope
+from .._headers import HEADERS, outgoing_headers
+
+_Codes = Collection[grpc.StatusCode]
+_DETAILS = ("method", "timeout", "credentials", "wait_for_ready", "compression")
+
+
+def install(channel: grpc.Channel, *, strict: bool = True, allow: _Codes = ()) -> grpc.Channel:
+    """Returns a channel that sends the current transaction. The given one stays as it is.
+
+    With `strict`, the transaction rolls back if a call ends with an error that is not in `allow`.
+    """
+    if not isinstance(channel, grpc.Channel):
+        raise TypeError("expected a grpc.Channel; for grpc.aio, use aio_client_interceptors")
+    return grpc.intercept_channel(channel, _Interceptor(strict, allow))
+
+
+def aio_client_interceptors(*, strict: bool = True, allow: _Codes = ()) -> list[Any]:
+    """Like `install`, as the `interceptors` of a channel of `grpc.aio`."""
+    # Such a channel uses each interceptor for only one kind of call.
+    kinds = (_AioUnaryUnary, _AioUnaryStream, _AioStreamUnary, _AioStreamStream)
+    return [kind(strict, allow) for kind in kinds]
+
+
+class _GrpcCall(Call):
+    def __init__(self, method: str | bytes, allow: _Codes) -> None:
+        super().__init__(method if isinstance(method, str) else method.decode())
+        self._allow = allow
+        self._call: Any = None
+
+    def follow(self, call: Any) -> None:
+        self._call = call
+        call.add_done_callback(lambda _: self._settle())
+
+    def abandon(self, error: BaseException) -> None:
+        self.fail_with(error)
+        self.end(committed=True)
+
+    def problem(self, scope: Scope) -> str | None:
+        # The caller may see the result before the callback has run.
+        if self._call is not None and self._call.done():
+            self._settle()
+        return super().problem(scope)
+
+    def _settle(self) -> None:
+        if self.has_ended:
+            return
+        code = self._call.code()
+        if inspect.iscoroutine(code):
+            code = _result_now(code)
+        if code is not grpc.StatusCode.OK and code not in self._allow:
+            self.fail(f"got the status {code.name}")
+        self.end(committed=True)
+
+
+def _result_now(code: Any) -> Any:
+    """The status of a call that is done needs no event loop."""
+    try:
+        code.send(None)
+    except StopIteration as done:
+        return done.value
+    code.close()
+    return grpc.StatusCode.UNKNOWN
+
+
+class _Settings:
+    def __init__(self, strict: bool, allow: _Codes) -> None:
+        self._strict, self._allow = strict, allow
+
+
+def _metadata(details: Any) -> list[tuple[str, Any]] | None:
+    """Returns the call's metadata with the current transaction, or None outside one."""
+    own = outgoing_headers()
+    others = [(name, value) for name, value in details.metadata or () if name not in HEADERS]
+    return [*others, *own.items()] if own else None
+
+
+class _Interceptor(
+    _Settings,
+    grpc.UnaryUnaryClientInterceptor,
+    grpc.UnaryStreamClientInterceptor,
+    grpc.StreamUnaryClientInterceptor,
+    grpc.StreamStreamClientInterceptor,
+):
+    def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
+        if metadata := _metadata(details):
+            kept = {name: getattr(details, name, None) for name in _DETAILS}
+            details = SimpleNamespace(**kept, metadata=metadata)
+        if not (metadata and self._strict):
+            return continuation(details, request)
+        work = _GrpcCall(details.method, self._allow)
+        try:
+            work.follow(call := continuation(details, request))
+        except BaseException as error:
+            work.abandon(error)
+            raise
+        return call
+
+    intercept_unary_unary: Any = _intercept
+    intercept_unary_stream: Any = _intercept
+    intercept_stream_unary: Any = _intercept
+    intercept_stream_stream: Any = _intercept
+
+
+class _AioInterceptor(_Settings):
+    async def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
+        if metadata := _metadata(details):
+            details = details._replace(metadata=aio.Metadata(*metadata))
+        if not (metadata and self._strict):
+            return await continuation(details, request)
+        work = _GrpcCall(details.method, self._allow)
+        try:
+            work.follow(call := await continuation(details, request))
+        except BaseException as error:
+            work.abandon(error)
+            raise
+        return call
+
+
+class _AioUnaryUnary(_AioInterceptor, aio.UnaryUnaryClientInterceptor):
+    intercept_unary_unary: Any = _AioInterceptor._intercept
+
+
+class _AioUnaryStream(_AioInterceptor, aio.UnaryStreamClientInterceptor):
+    intercept_unary_stream: Any = _AioInterceptor._intercept
+
+
+class _AioStreamUnary(_AioInterceptor, aio.StreamUnaryClientInterceptor):
+    intercept_stream_unary: Any = _AioInterceptor._intercept
+
+
+class _AioStreamStream(_AioInterceptor, aio.StreamStreamClientInterceptor):
+    intercept_stream_stream: Any = _AioInterceptor._intercept

@@ -1,0 +1,142 @@
+"""Runs gRPC calls in their callers' transactions."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import grpc
+from grpc import aio
+
+from .._context import Resumable, Scope
+from .._errors import InvalidXidError
+from .._headers import MissingXidError, read_headers
+from .._response import Verdict
+
+# Health checks and reflection belong to no transaction, even on a strict server.
+_INFRASTRUCTURE = ("/grpc.health.", "/grpc.reflection.")
+_KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
+
+
+class _Interceptor:
+    def __init__(self, *, strict: bool = False, local_by_default: bool = False) -> None:
+        self._strict, self._local_by_default = strict, local_by_default
+
+    def _wrap(self, handler: Any, details: Any) -> Any:
+        if handler is None or details.method.startswith(_INFRASTRUCTURE):
+            return handler
+        kind = _KINDS[2 * handler.request_streaming + handler.response_streaming]
+        behavior = getattr(handler, kind)
+        served = _Served(behavior, details, self._strict, self._local_by_default)
+        # grpc.aio chooses how to call a handler by these same tests.
+        if inspect.isasyncgenfunction(behavior):
+            wrapped: Any = served.stream_async
+        elif inspect.iscoroutinefunction(behavior):
+            wrapped = served.respond_async
+        else:
+            wrapped = served.stream if handler.response_streaming else served.respond
+        make = getattr(grpc, f"{kind}_rpc_method_handler")
+        return make(wrapped, handler.request_deserializer, handler.response_serializer)
+
+
+class ServerInterceptor(_Interceptor, grpc.ServerInterceptor):
+    """Runs each call in the transaction that its metadata names.
+
+    The status OK becomes ABORTED if the call's work is not in the transaction. Invalid metadata
+    gets INVALID_ARGUMENT. With `strict`, a call without a transaction gets FAILED_PRECONDITION.
+    Otherwise, with `local_by_default`, it runs under `accede.local`.
+    """
+
+    def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
+        return self._wrap(continuation(handler_call_details), handler_call_details)
+
+
+class AioServerInterceptor(_Interceptor, aio.ServerInterceptor):
+    """Like `ServerInterceptor`, for `grpc.aio.server`."""
+
+    async def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
+        return self._wrap(await continuation(handler_call_details), handler_call_details)
+
+
+class _Served:
+    """One call. A stream's messages are not held, because its status comes last anyway."""
+
+    def __init__(self, behavior: Any, details: Any, strict: bool, local_by_default: bool) -> None:
+        def header(name: str) -> str | None:
+            values = [value for key, value in details.invocation_metadata or () if key == name]
+            return ",".join(values) if values else None
+
+        self._behavior, self._scope = behavior, Scope()
+        self._invalid: tuple[grpc.StatusCode, str] | None = None
+        try:
+            self._scope = read_headers(header, "POST", strict, local_by_default)
+        except MissingXidError as error:
+            self._invalid = grpc.StatusCode.FAILED_PRECONDITION, str(error)
+        except InvalidXidError as error:
+            self._invalid = grpc.StatusCode.INVALID_ARGUMENT, str(error)
+        self._steps = Resumable(self._scope)
+
+    def respond(self, request: Any, context: Any) -> Any:
+        if self._invalid:
+            return context.abort(*self._invalid)
+        self._scope.ends_synchronously = True
+        try:
+            with self._steps:
+                response = self._behavior(request, context)
+            self._conclude(context)
+            return response
+        finally:
+            self._finish()
+
+    def stream(self, request: Any, context: Any) -> Iterator[Any]:
+        if self._invalid:
+            context.abort(*self._invalid)
+            return
+        self._scope.ends_synchronously = True
+        try:
+            with self._steps:
+                responses = self._behavior(request, context)
+            yield from self._steps.iterate(responses)
+            self._conclude(context)
+        finally:
+            self._finish()
+
+    async def respond_async(self, request: Any, context: Any) -> Any:
+        if self._invalid:
+            await context.abort(*self._invalid)
+        try:
+            with self._steps:
+                response = await self._behavior(request, context)
+            await self._conclude_async(context)
+            return response
+        finally:
+            self._finish()
+
+    async def stream_async(self, request: Any, context: Any) -> AsyncIterator[Any]:
+        if self._invalid:
+            await context.abort(*self._invalid)
+        try:
+            async for response in self._steps.iterate_async(self._behavior(request, context)):
+                yield response
+            await self._conclude_async(context)
+        finally:
+            self._finish()
+
+    def _conclude(self, context: Any) -> None:
+        if self._needs_verdict(context) and (refusal := Verdict(self._scope).finish()):
+            context.abort(grpc.StatusCode.ABORTED, refusal)
+
+    async def _conclude_async(self, context: Any) -> None:
+        if self._needs_verdict(context) and (
+            refusal := await Verdict(self._scope).finish_async(wait=True)
+        ):
+            await context.abort(grpc.StatusCode.ABORTED, refusal)
+
+    def _needs_verdict(self, context: Any) -> bool:
+        # The context that grpc.aio gives to a synchronous handler does not tell its code.
+        code = context.code() if hasattr(context, "code") else None
+        return self._scope.xid is not None and code in (None, 0, grpc.StatusCode.OK)
+
+    def _finish(self) -> None:
+        self._scope.is_finished = self._scope.xid is not None

@@ -1,0 +1,124 @@
+"""Makes the statements of psycopg 3 part of the current transaction."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import weakref
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar
+
+from psycopg import AsyncConnection, Connection
+
+from ._connection import LIBPQ_STATES, PROBE, Found, Link, State, links
+
+__all__ = ["install"]
+
+_Target = TypeVar("_Target")
+# psycopg writes each operation once, as a generator that `wait` drives, with or without asyncio.
+_Steps = Generator[Any, Any, Any]
+
+
+def install(target: _Target) -> _Target:
+    """Hooks a connection or a pool of `psycopg_pool`, synchronous or not. Returns it."""
+    if isinstance(target, (Connection, AsyncConnection)):
+        _hook_connection(target)
+    elif hasattr(target, "getconn") and hasattr(target, "connection_class"):
+        _hook_pool(target)
+    else:
+        raise TypeError(
+            f"expected a connection or a pool of psycopg 3, not {type(target).__name__}"
+        )
+    return target
+
+
+def _hook_pool(pool: Any) -> None:
+    take = pool.getconn
+
+    def getconn(*args: Any, **kwargs: Any) -> Any:
+        return install(take(*args, **kwargs))
+
+    async def getconn_async(*args: Any, **kwargs: Any) -> Any:
+        return install(await take(*args, **kwargs))
+
+    pool.getconn = getconn_async if inspect.iscoroutinefunction(take) else getconn
+
+
+def _hook_connection(connection: Any) -> None:
+    if not hasattr(connection, "_accede"):
+        connection._accede = _Link(connection)
+        connection.__class__ = _hooked(connection.__class__)
+    links[connection] = connection._accede
+
+
+@functools.cache
+def _hooked(base: Any) -> type:
+    """A cursor factory would not do: users replace it, and it sees no commit."""
+
+    class Hooked(base):  # type: ignore[misc]
+        def _start_query(self) -> _Steps:
+            """Every kind of cursor calls this before each statement."""
+            for query in self._accede.start():
+                result = yield from self._exec_command(query.text)
+                if self._pipeline:
+                    # An earlier error would make the server skip the statement.
+                    yield from self._pipeline._sync_gen()
+                query.rows = result.ntuples if result else Found.WRITES
+            yield from super()._start_query()
+
+        def _exec_command(self, command: Any, *args: Any, **kwargs: Any) -> Any:
+            if command in (b"COMMIT", b"ROLLBACK"):
+                self._accede.start_ending(commits=command == b"COMMIT")
+            return super()._exec_command(command, *args, **kwargs)
+
+        def wait(self, gen: _Steps, *args: Any, **kwargs: Any) -> Any:
+            return super().wait(_stopping(self._accede, gen), *args, **kwargs)
+
+    Hooked.__name__ = Hooked.__qualname__ = base.__name__
+    return Hooked
+
+
+def _stopping(link: Link, steps: _Steps) -> _Steps:
+    # Not for GeneratorExit: by the time abandoned steps are collected, others may be running.
+    try:
+        result = yield from steps
+    except Exception:
+        link.stop(succeeded=False)
+        raise
+    link.stop(succeeded=True)
+    return result
+
+
+class _Link(Link):
+    def __init__(self, connection: Any) -> None:
+        super().__init__()
+        self._connection: Callable[[], Any] = weakref.ref(connection)
+
+    def state(self) -> State:
+        connection = self._connection()
+        if connection is None:
+            return State.IDLE
+        if connection._pipeline and connection._pipeline.result_queue:
+            return State.BUSY
+        return LIBPQ_STATES[connection.pgconn.transaction_status]
+
+    def probe(self) -> int:
+        connection = self._free_connection()
+        if isinstance(connection, AsyncConnection):
+            result = connection.pgconn.exec_(PROBE.encode())
+            return Found.WRITES if result.error_message else result.ntuples
+        with connection.lock:
+            return int(connection.wait(connection._exec_command(PROBE)).ntuples)
+
+    async def probe_async(self) -> int:
+        connection = self._free_connection()
+        if isinstance(connection, Connection):
+            return await super().probe_async()
+        async with connection.lock:
+            return int((await connection.wait(connection._exec_command(PROBE))).ntuples)
+
+    def _free_connection(self) -> Any:
+        connection = self._connection()
+        if connection._pipeline or connection.lock.locked():
+            raise RuntimeError("the connection is in use")
+        return connection

@@ -1,0 +1,177 @@
+"""The scenarios' service, in Django with ATOMIC_REQUESTS."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import django
+import requests
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+from django.db import connection, connections, models
+from django.db.transaction import atomic, non_atomic_requests, on_commit
+from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
+from django.urls import path
+from psycopg.conninfo import conninfo_to_dict
+from steps import ADD, DATABASE_URL, PORT, VERIFIER, error_name, filler
+from werkzeug.serving import make_server
+
+import accede.django
+import accede.requests
+
+address = conninfo_to_dict(DATABASE_URL)
+settings.configure(
+    ALLOWED_HOSTS=["127.0.0.1"],
+    ROOT_URLCONF=__name__,
+    INSTALLED_APPS=["accede.django"],
+    MIDDLEWARE=["accede.django.XidMiddleware"],
+    ACCEDE_LOCAL_BY_DEFAULT=True,
+    ACCEDE_DEFER_ON_COMMIT=True,
+    DATABASES={
+        "default": {
+            "ENGINE": "django.db.backends.postgresql",
+            "NAME": address.pop("dbname"),
+            "OPTIONS": {**address, "options": "-c accede.xid=required"},
+            "ATOMIC_REQUESTS": True,
+        }
+    },
+)
+django.setup()
+
+http = accede.requests.install(requests.Session(), strict=True)
+http.trust_env = False
+
+
+class Entry(models.Model):
+    id = models.TextField(primary_key=True)
+
+    class Meta:
+        app_label, db_table = "scenarios", "entry"
+
+
+def save(id_):
+    Entry.objects.create(id=id_)
+
+
+def take(request):
+    save(request.GET["id"])
+    return HttpResponse()
+
+
+@accede.transaction("order")
+def order(request):
+    save(request.GET["id"])
+    http.post(request.GET["url"], json=[], timeout=60)
+    return HttpResponse()
+
+
+def hook(request):
+    save(id_ := request.GET["id"])
+    on_commit(lambda: save(f"{id_}-hook"))
+    return HttpResponse()
+
+
+def stream(request):
+    def body():
+        yield from filler(int(request.GET["bytes"]))
+        save(request.GET["id"])
+        yield b"done"
+
+    return StreamingHttpResponse(body())
+
+
+@non_atomic_requests
+def run(request):
+    steps = Steps(request)
+    try:
+        steps.run(json.loads(request.body))
+    except Exception as error:
+        return JsonResponse({"notes": steps.notes, "error": error_name(error)}, status=500)
+    finally:
+        for other in steps.left_open:
+            with closing(other), suppress(Exception):
+                other.commit()
+    return JsonResponse({"notes": steps.notes})
+
+
+class Steps:
+    def __init__(self, request):
+        self.request, self.notes, self.left_open = request, [], []
+
+    def run(self, steps):
+        for name, *arguments in steps:
+            getattr(self, name)(*arguments)
+
+    @atomic
+    def write(self, id_):
+        save(id_)
+
+    def add(self, id_, amount):
+        with connection.cursor() as cursor:
+            cursor.execute(ADD.format(amount="%s", id="%s"), [amount, id_])
+
+    def count(self, id_):
+        self.notes.append(str(Entry.objects.filter(id=id_).count()))
+
+    def pending(self, id_):
+        self.left_open.append(other := connections.create_connection("default"))
+        other.set_autocommit(False)
+        other.cursor().execute("SELECT add_entry(%s)", [id_])
+
+    @atomic
+    def publish(self, id_):
+        accede.django.publish("entry.saved", id_)
+
+    def receive(self, id_):
+        with atomic():
+            if message := accede.django.receive(VERIFIER, "scenarios", self.request):
+                save(id_)
+        self.notes.append("received" if message else "duplicate")
+
+    def call(self, url, steps):
+        http.post(url, json=steps, timeout=60).raise_for_status()
+
+    def after_commit(self, id_):
+        accede.after_commit(lambda: save(id_))
+
+    def after_rollback(self, id_):
+        accede.after_rollback(lambda: save(id_))
+
+    def outcome(self, xid):
+        self.notes.append(accede.outcome(xid).name)
+
+    def roll_back_only(self):
+        accede.roll_back_only("asked")
+
+    def fail(self):
+        raise RuntimeError("asked to fail")
+
+    @accede.transaction("scenario", timeout=30)
+    def transaction(self, steps):
+        self.run(steps)
+
+    @accede.local
+    def local(self, steps):
+        self.run(steps)
+
+    def retry(self, steps):
+        accede.retry(lambda: self.run(steps))
+
+    def catch(self, steps):
+        try:
+            self.run(steps)
+        except Exception as error:
+            self.notes.append(error_name(error))
+
+    def lose(self, steps):
+        with ThreadPoolExecutor(1) as thread:
+            lost = thread.submit(self.run, steps)
+            thread.submit(connections.close_all)
+        lost.result()
+
+
+urlpatterns = [path(view.__name__, view) for view in (take, order, hook, stream, run)]
+urlpatterns.append(path("health", lambda request: HttpResponse()))
+
+if __name__ == "__main__":
+    make_server("127.0.0.1", PORT, get_wsgi_application(), threaded=True).serve_forever()

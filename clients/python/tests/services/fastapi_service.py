@@ -1,0 +1,182 @@
+"""The scenarios' service, in FastAPI with SQLAlchemy's asyncio sessions."""
+
+import asyncio
+import contextvars
+from contextlib import suppress
+from typing import Annotated
+
+import httpx
+import uvicorn
+from fastapi import Depends, FastAPI, Query, Request
+from fastapi.responses import JSONResponse, StreamingResponse
+from sqlalchemy import func, make_url, select, text
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+from steps import ADD, DATABASE_URL, PORT, VERIFIER, error_name, filler
+
+import accede.asgi
+import accede.httpx
+import accede.sqlalchemy
+
+engine = create_async_engine(
+    make_url(DATABASE_URL).set(drivername="postgresql+asyncpg"),
+    connect_args={"server_settings": {"accede.xid": "required"}},
+)
+accede.sqlalchemy.install(engine)
+Session = async_sessionmaker(engine)
+http = accede.httpx.install(httpx.AsyncClient(trust_env=False, timeout=60), strict=True)
+
+app = FastAPI()
+app.add_middleware(accede.asgi.XidMiddleware, local_by_default=True)
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Entry(Base):
+    __tablename__ = "entry"
+    id: Mapped[str] = mapped_column(primary_key=True)
+
+
+async def get_session():
+    async with Session() as session, session.begin():
+        yield session
+
+
+SessionDep = Annotated[AsyncSession, Depends(get_session)]
+
+
+async def save(id_):
+    async with Session.begin() as session:
+        session.add(Entry(id=id_))
+
+
+@app.get("/health")
+async def health():
+    pass
+
+
+@app.post("/take")
+async def take(id: str, session: SessionDep):
+    session.add(Entry(id=id))
+
+
+@app.post("/order")
+@accede.transaction("order")
+async def order(id: str, url: str, session: SessionDep):
+    session.add(Entry(id=id))
+    await http.post(url, json=[])
+
+
+@app.post("/hook")
+async def hook(id: str, session: SessionDep):
+    session.add(Entry(id=id))
+    accede.after_commit(lambda: save(f"{id}-hook"))
+
+
+@app.post("/stream")
+async def stream(id: str, size: Annotated[int, Query(alias="bytes")]):
+    async def body():
+        for chunk in filler(size):
+            yield chunk
+        await save(id)
+        yield b"done"
+
+    return StreamingResponse(body())
+
+
+@app.post("/run")
+async def run(request: Request):
+    steps = Steps(request)
+    try:
+        await steps.run(await request.json())
+    except Exception as error:
+        return JSONResponse({"notes": steps.notes, "error": error_name(error)}, 500)
+    finally:
+        for session in steps.left_open:
+            with suppress(Exception):
+                await session.commit()
+            await session.close()
+    return {"notes": steps.notes}
+
+
+class Steps:
+    def __init__(self, request):
+        self.request, self.notes, self.left_open = request, [], []
+
+    async def run(self, steps):
+        for name, *arguments in steps:
+            await getattr(self, name)(*arguments)
+
+    async def write(self, id_):
+        await save(id_)
+
+    async def add(self, id_, amount):
+        async with engine.begin() as connection:
+            statement = text(ADD.format(amount=":amount", id=":id"))
+            await connection.execute(statement, {"amount": amount, "id": id_})
+
+    async def count(self, id_):
+        async with Session() as session:
+            self.notes.append("1" if await session.get(Entry, id_) else "0")
+
+    async def pending(self, id_):
+        self.left_open.append(session := Session())
+        await session.execute(select(func.add_entry(id_)))
+
+    async def publish(self, id_):
+        async with Session.begin() as session:
+            await accede.sqlalchemy.publish_async(session, "entry.saved", id_)
+
+    async def receive(self, id_):
+        headers, body = self.request.headers, await self.request.body()
+        async with Session.begin() as session:
+            message = await accede.sqlalchemy.receive_async(
+                session, VERIFIER, "scenarios", headers, body
+            )
+            if message:
+                session.add(Entry(id=id_))
+        self.notes.append("received" if message else "duplicate")
+
+    async def call(self, url, steps):
+        (await http.post(url, json=steps)).raise_for_status()
+
+    async def after_commit(self, id_):
+        accede.after_commit(lambda: save(id_))
+
+    async def after_rollback(self, id_):
+        accede.after_rollback(lambda: save(id_))
+
+    async def outcome(self, xid):
+        self.notes.append((await asyncio.to_thread(accede.outcome, xid)).name)
+
+    async def roll_back_only(self):
+        accede.roll_back_only("asked")
+
+    async def fail(self):
+        raise RuntimeError("asked to fail")
+
+    @accede.transaction("scenario", timeout=30)
+    async def transaction(self, steps):
+        await self.run(steps)
+
+    @accede.local
+    async def local(self, steps):
+        await self.run(steps)
+
+    async def retry(self, steps):
+        await accede.retry(lambda: self.run(steps))
+
+    async def catch(self, steps):
+        try:
+            await self.run(steps)
+        except Exception as error:
+            self.notes.append(error_name(error))
+
+    async def lose(self, steps):
+        await asyncio.create_task(self.run(steps), context=contextvars.Context())
+
+
+if __name__ == "__main__":
+    uvicorn.run(app, host="127.0.0.1", port=PORT, log_level="warning")

@@ -1,0 +1,146 @@
+"""Both kinds of client against both kinds of server, with all four kinds of call."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import grpc
+import pytest
+from grpc import StatusCode, aio
+from support import connect, emails, insert, rolled_back, unique
+
+import accede.grpc
+
+KINDS = ["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
+OPTIONS = [("grpc.enable_http_proxy", 0)]
+left_open = []
+
+
+def act(request, context):
+    action, _, argument = request.decode().partition(" ")
+    if action == "write":
+        with connect() as connection:
+            connection.execute(insert(argument))
+    if action == "leave-open":
+        left_open.append(connection := connect())
+        connection.execute(insert(argument))
+    if action == "doom":
+        accede.roll_back_only("asked")
+    if action == "code":
+        context.set_code(StatusCode[argument])
+    return str(accede.current_xid()).encode()
+
+
+def sync_behavior(kind):
+    def respond(request, context):
+        return act(next(request) if kind.startswith("stream") else request, context)
+
+    def stream(request, context):
+        yield respond(request, context)
+
+    return stream if kind.endswith("stream") else respond
+
+
+def async_behavior(kind):
+    async def respond(request, context):
+        return act(await context.read() if kind.startswith("stream") else request, context)
+
+    async def stream(request, context):
+        yield await respond(request, context)
+
+    return stream if kind.endswith("stream") else respond
+
+
+def handlers(behavior):
+    methods = {kind: getattr(grpc, f"{kind}_rpc_method_handler")(behavior(kind)) for kind in KINDS}
+    return [grpc.method_handlers_generic_handler("test", methods)]
+
+
+@pytest.fixture(scope="module")
+def run():
+    """Runs a coroutine, in the caller's context, on the one loop that grpc.aio uses here."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    yield lambda coroutine: asyncio.run_coroutine_threadsafe(coroutine, loop).result(60)
+    loop.call_soon_threadsafe(loop.stop)
+    thread.join()
+
+
+@pytest.fixture(scope="module", params=["sync", "aio"])
+def address(request, run):
+    async def start_aio():
+        interceptors = [accede.grpc.AioServerInterceptor(strict=True)]
+        server = aio.server(handlers=handlers(async_behavior), interceptors=interceptors)
+        port = server.add_insecure_port("127.0.0.1:0")
+        await server.start()
+        return server, port
+
+    if request.param == "aio":
+        server, port = run(start_aio())
+        yield f"127.0.0.1:{port}"
+        run(server.stop(None))
+        return
+    interceptors = [accede.grpc.ServerInterceptor(strict=True)]
+    server = grpc.server(ThreadPoolExecutor(2), handlers(sync_behavior), interceptors)
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    yield f"127.0.0.1:{port}"
+    server.stop(None).wait()
+
+
+@pytest.fixture(params=["sync", "aio"])
+def call(request, address, run):
+    def call_sync(kind, text, **options):
+        with grpc.insecure_channel(address, OPTIONS) as plain:
+            channel = accede.grpc.install(plain, allow=[StatusCode.NOT_FOUND])
+            result = getattr(channel, kind)(f"/test/{kind}")(argument(kind, text), **options)
+            return b"".join(result) if kind.endswith("stream") else result
+
+    async def call_aio(kind, text, **options):
+        interceptors = accede.grpc.aio_client_interceptors(allow=[StatusCode.NOT_FOUND])
+        async with aio.insecure_channel(address, OPTIONS, interceptors=interceptors) as channel:
+            result = getattr(channel, kind)(f"/test/{kind}")(argument(kind, text), **options)
+            return (
+                b"".join([it async for it in result]) if kind.endswith("stream") else await result
+            )
+
+    def argument(kind, text):
+        return iter([text.encode()]) if kind.startswith("stream") else text.encode()
+
+    return call_sync if request.param == "sync" else lambda *a, **k: run(call_aio(*a, **k))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind):
+    prefix = unique()
+    with rolled_back():
+        call(kind, f"write {prefix}undone")
+    with accede.transaction("test") as xid:
+        assert call(kind, f"write {prefix}kept").decode() == xid
+        with suppress(grpc.RpcError):
+            call(kind, "code NOT_FOUND")
+    assert emails(prefix) == {"kept"}
+    for text, code in [("doom", "ABORTED"), ("code INTERNAL", "INTERNAL")]:
+        with (
+            pytest.raises(accede.RolledBackError, match=f"/test/{kind} got the status {code}"),
+            accede.transaction("test"),
+            suppress(grpc.RpcError),
+        ):
+            call(kind, text)
+
+
+def test_pending_work_and_bad_metadata_are_refused(call):
+    with accede.transaction("test") as xid:
+        pass
+    joined = (("x-accede-xid", xid), ("x-accede-deadline-ms", "50"))
+    for metadata, code in [
+        (joined, StatusCode.ABORTED),
+        ((), StatusCode.FAILED_PRECONDITION),
+        ((("x-accede-xid", "17"),), StatusCode.INVALID_ARGUMENT),
+    ]:
+        with pytest.raises(grpc.RpcError) as raised:
+            call("unary_unary", f"leave-open {unique()}", metadata=metadata)
+        assert raised.value.code() == code
+    left_open.pop().close()
