@@ -287,6 +287,10 @@ pub const DROP_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// continues. It holds its row locks meanwhile, so after this time its connection is closed.
 pub const CANCELED_STATEMENT_WAIT: Duration = Duration::from_secs(3);
 
+/// How long a commit on MariaDB or MySQL waits for the rest of a response that has begun. After that
+/// its outcome counts as unknown, and the global transaction rolls back.
+pub const COMMIT_SILENCE: Duration = Duration::from_secs(15);
+
 const _: () = {
     assert!(LOCK_WAIT.as_millis() > LOCK_WAIT_MARGIN.as_millis());
     assert!(MAX_ROW_LOCKS >= MAX_ROWS_PER_BRANCH);

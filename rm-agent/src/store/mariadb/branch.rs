@@ -5,6 +5,7 @@ use std::{fmt::Write as _, time::Duration};
 use accede_proto::Xid;
 use futures_util::TryStreamExt as _;
 use sqlx::{Executor as _, MySqlConnection, Row as _};
+use tokio::time::timeout;
 
 use super::{
     AtConnection, Branch, codes, error_number, record,
@@ -15,6 +16,7 @@ use crate::{
     at::mysql::quote_qualified,
     clock,
     error::Error,
+    limits,
     store::{
         dialect::{Joined, Written},
         transaction::{
@@ -175,7 +177,14 @@ pub(super) async fn send_commit(
     let mut steps = connection.fetch_many(sqlx::raw_sql(sqlx::AssertSqlSafe(message)));
     let mut ended = 0;
     let error = loop {
-        match steps.try_next().await {
+        // KILL QUERY between two statements makes MariaDB announce a result that it never sends.
+        let step = match ended {
+            0 => steps.try_next().await,
+            _ => timeout(limits::COMMIT_SILENCE, steps.try_next())
+                .await
+                .map_err(|_| (fell_silent(), false))?,
+        };
+        match step {
             Ok(Some(_)) => ended += 1,
             // The statement that counts has ended well.
             Ok(None) | Err(_) if ended > before => return Ok(()),
@@ -191,6 +200,11 @@ pub(super) async fn send_commit(
         error_number(&error).is_some_and(|number| ended < before || number == codes::LOCK_DEADLOCK);
     let certain = refused && is_session(connection, backend).await;
     Err((error, certain))
+}
+
+fn fell_silent() -> sqlx::Error {
+    let limit = limits::COMMIT_SILENCE;
+    sqlx::Error::Protocol(format!("the response stopped halfway for {limit:?}"))
 }
 
 /// Whether the session that ran the transaction still responds, and so has sent the error itself.

@@ -17,6 +17,7 @@ pub(in crate::store) struct Trips {
     count: AtomicUsize,
     loses_answers: AtomicBool,
     last_words: Mutex<Option<Vec<u8>>>,
+    stays_open: AtomicBool,
 }
 
 impl Trips {
@@ -34,6 +35,12 @@ impl Trips {
     /// ends.
     pub(in crate::store) fn answer_by(&self, words: Vec<u8>) {
         *self.last_words.lock() = Some(words);
+    }
+
+    /// The same, but the connection stays open, and the client hears nothing more.
+    pub(in crate::store) fn fall_silent_after(&self, words: Vec<u8>) {
+        self.stays_open.store(true, Ordering::SeqCst);
+        self.answer_by(words);
     }
 
     /// What the client hears in place of the server's answer, as the last thing.
@@ -60,27 +67,35 @@ pub(in crate::store) async fn start(url: &str) -> (String, Arc<Trips>) {
             let server_spoke = Arc::new(AtomicBool::new(true));
             let spoke = Arc::clone(&server_spoke);
             let trips = Arc::clone(&counted);
-            tokio::spawn(pump(client_read, server_write, move || {
+            let to_server = pump(client_read, server_write, move || {
                 if spoke.swap(false, Ordering::SeqCst) {
                     trips.count.fetch_add(1, Ordering::SeqCst);
                 }
                 None
-            }));
+            });
+            tokio::spawn(async move { drop(to_server.await) });
             let trips = Arc::clone(&counted);
-            tokio::spawn(pump(server_read, client_write, move || {
-                server_spoke.store(true, Ordering::SeqCst);
-                trips.last_words()
-            }));
+            tokio::spawn(async move {
+                let to_client = pump(server_read, client_write, || {
+                    server_spoke.store(true, Ordering::SeqCst);
+                    trips.last_words()
+                });
+                let _open = to_client.await;
+                if trips.stays_open.swap(false, Ordering::SeqCst) {
+                    std::future::pending::<()>().await;
+                }
+            });
         }
     });
     (format!("{before}@{address}/{database}"), trips)
 }
 
+/// Returns the output, which closes when it is dropped.
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
     last_words: impl Fn() -> Option<Vec<u8>>,
-) {
+) -> tokio::net::tcp::OwnedWriteHalf {
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         if let Some(words) = last_words() {
@@ -91,4 +106,5 @@ async fn pump(
             break;
         }
     }
+    to
 }

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::{AtPool, Fixture, codes, proxy, registrar::Event, xid};
 use crate::{
     Error,
+    limits::COMMIT_SILENCE,
     store::{
         tables::fence::{Fences, Status},
         tests::{
@@ -19,6 +20,8 @@ use crate::{
         },
     },
 };
+
+const PATIENCE: Duration = COMMIT_SILENCE.saturating_mul(4);
 
 /// An error packet, as a proxy sends it that has lost its server or has tried another one.
 fn error_packet(number: u16) -> Vec<u8> {
@@ -65,6 +68,25 @@ async fn an_error_that_is_not_from_the_branchs_session_proves_nothing() {
     );
 }
 
+/// As after a KILL QUERY that arrives between two statements of the message.
+#[tokio::test]
+async fn a_commit_whose_response_stops_halfway_ends_as_unknown() {
+    const OK_AND_MORE_RESULTS: [u8; 11] = [7, 0, 0, 1, 0, 0, 0, 0x09, 0, 0, 0];
+    let g = XaFixture::<MySql>::new().await;
+    let (url, trips) = proxy::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
+    let pool = g.f.another(&url, |builder| builder);
+    let mut tx = pool.begin_in(xid(1)).await.expect("begin");
+    run(&mut tx, TAKE).await.expect("update");
+    trips.fall_silent_after(OK_AND_MORE_RESULTS.into());
+    let committed = timeout(PATIENCE, tx.commit()).await.expect("it ends");
+    let error = committed.expect_err("unknown");
+    assert!(error.to_string().contains("stopped halfway"), "{error}");
+    let events = g.f.registrar.take_events();
+    assert_eq!(events.last(), Some(&Event::Doomed(xid(1), 1)));
+    roll_back(&g.f, 1).await;
+    assert_eq!(g.stock().await, BEFORE);
+}
+
 #[tokio::test]
 async fn kill_query_during_a_commit_leaves_the_coordinator_the_truth() {
     const SESSION: &str = "SELECT CAST(CONNECTION_ID() AS SIGNED)";
@@ -84,7 +106,7 @@ async fn kill_query_during_a_commit_leaves_the_coordinator_the_truth() {
         let delay = random.below(3000);
         let kill = format!("DO BENCHMARK({delay}, MD5('')); KILL QUERY {session}");
         let kill = sqlx::raw_sql(AssertSqlSafe(kill)).execute(&mut *killer);
-        let (_, committed) = tokio::join!(kill, timeout(Duration::from_secs(30), tx.commit()));
+        let (_, committed) = tokio::join!(kill, timeout(PATIENCE, tx.commit()));
         let committed = committed.unwrap_or_else(|_| panic!("commit {number} hangs"));
         let took_effect = g.prepared().await + g.f.undo_rows().await.unsigned_abs() > 0;
         match g.f.registrar.take_events().last() {
