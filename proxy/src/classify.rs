@@ -1,13 +1,15 @@
 //! Tells what a text does from the first words of its statements, and from a few words anywhere in
 //! them. It parses nothing else.
 
+mod reads;
 mod signs;
 #[cfg(test)]
 mod tests;
 
-use accede_proxy_wire::{ErrorResponse, Search, Statement, codes};
+use accede_proxy_wire::{ErrorResponse, Scope, Search, Statement, codes};
 use accede_rm_agent::proxied::{Mode, Token, scan};
 
+pub(crate) use self::reads::only_reads;
 use self::signs::Signs;
 
 /// Enough for `ROLLBACK TRANSACTION AND NO CHAIN` and `SET SESSION accede.xid TO '…'`.
@@ -112,10 +114,10 @@ impl<'a> Start<'a> {
 
     fn classify(&self, mode: Mode) -> Statement {
         if let Some(what) = &self.signs.irreversible {
-            return irreversible(what);
+            return Statement::Irreversible(irreversible(what));
         }
         if let Some(value) = self.signs.sets_xid {
-            return bypasses_proxy("set_config", value);
+            return bypasses_proxy("set_config", value, true);
         }
         let Token::Word(first) = self.tokens[0] else {
             return Statement::Work;
@@ -145,12 +147,21 @@ impl<'a> Start<'a> {
             Statement::Copy
         } else if self.is(0, &["deallocate"]) {
             self.deallocate()
+        } else if self.is_standalone() {
+            Statement::Standalone(irreversible(&first.to_uppercase()))
         } else if mode == Mode::Xa && !self.is(0, &["notify"]) {
             Statement::Work
         } else {
             let first: String = first.chars().take(20).collect();
-            irreversible(&first.to_uppercase())
+            Statement::Irreversible(irreversible(&first.to_uppercase()))
         }
+    }
+
+    /// Whether PostgreSQL refuses it inside a transaction.
+    fn is_standalone(&self) -> bool {
+        let is_shared = self.is(1, &["database", "tablespace"]) && !self.is(0, &["alter"]);
+        self.is(0, &["create", "drop", "alter", "reindex"])
+            && (is_shared || self.is(1, &["system"]) || self.signs.is_concurrent)
     }
 
     /// Whether it may do nothing because of a row that it names.
@@ -230,8 +241,10 @@ impl<'a> Start<'a> {
             _ => "?",
         };
         Some(match (value, value.parse()) {
-            _ if self.is(1, &["local"]) => bypasses_proxy("SET LOCAL", value),
-            ("required", _) => bypasses_proxy("`required`", value),
+            _ if self.is(1, &["local"]) => bypasses_proxy("SET LOCAL", value, false),
+            ("required", _) => bypasses_proxy("`required`", value, false),
+            ("local", _) => Statement::SetScope(Scope::Local),
+            ("closed", _) => Statement::SetScope(Scope::Closed),
             ("", _) => Statement::SetXid(None),
             (_, Ok(xid)) => Statement::SetXid(Some(xid)),
             (_, Err(error)) => Statement::Invalid(ErrorResponse::new(
@@ -264,13 +277,20 @@ fn is_name(token: Token<'_>, name: &str) -> bool {
 
 /// A statement that changes accede.xid on the server alone. Without an XID, it may switch `required`
 /// on and off.
-fn bypasses_proxy(how: &str, value: &str) -> Statement {
+fn bypasses_proxy(how: &str, value: &str, has_work: bool) -> Statement {
     let advice = "send SET accede.xid = '…' on its own, or SET accede.xid = '' to leave the global \
                   transaction";
-    match value {
-        "" | "required" => Statement::Irreversible(refusal(&format!(
+    let in_branch = || {
+        refusal(&format!(
             "{how} cannot change accede.xid inside a global transaction; {advice}"
-        ))),
+        ))
+    };
+    match value {
+        "" => Statement::Outside {
+            refusal: in_branch(),
+            has_work,
+        },
+        "required" => Statement::Irreversible(in_branch()),
         _ => Statement::Invalid(refusal(&format!(
             "the proxy does not follow an XID that is set with {how}; {advice}"
         ))),
@@ -282,23 +302,31 @@ fn combine(first: Statement, second: Statement) -> Statement {
     use Statement::*;
     match (first, second) {
         (Isolated(level, first), second) => match combine(*first, second) {
-            work @ (Work | Search(_) | Copy | Neutral) => Isolated(level, work.into()),
+            work @ (Work | Search(_) | Copy | Neutral | Outside { .. }) => {
+                Isolated(level, work.into())
+            }
             other => other,
         },
         (Neutral, isolated @ Isolated(..)) => isolated,
         (first, Isolated(_, second)) => combine(first, *second),
         (refused @ Invalid(_), _) | (_, refused @ Invalid(_)) => refused,
-        (SetXid(_), _) | (_, SetXid(_)) => Invalid(refusal(
+        (SetXid(_) | SetScope(_), _) | (_, SetXid(_) | SetScope(_)) => Invalid(refusal(
             "SET accede.xid cannot share a text with other statements; send it on its own",
         )),
         (refused @ HiddenEnd(_), _) | (_, refused @ HiddenEnd(_)) => refused,
         (control @ (Begin | RollbackTo), Neutral | Lock(_) | Deallocate(_)) => control,
         (Begin | Commit | Rollback | RollbackTo, _)
         | (_, Begin | Commit | Rollback | RollbackTo) => HiddenEnd(refusal(
-            "BEGIN, COMMIT and ROLLBACK cannot share a text with other statements in a global \
-                 transaction; send each on its own",
+            "BEGIN, COMMIT and ROLLBACK cannot share a text with other statements while \
+             accede.xid is set; send each on its own",
         )),
-        (refused @ Irreversible(_), _) | (_, refused @ Irreversible(_)) => refused,
+        (outside @ Outside { .. }, Neutral) | (Neutral, outside @ Outside { .. }) => outside,
+        (Outside { refusal, .. }, _) | (_, Outside { refusal, .. }) => Outside {
+            refusal,
+            has_work: true,
+        },
+        (Irreversible(refusal) | Standalone(refusal), _)
+        | (_, Irreversible(refusal) | Standalone(refusal)) => Irreversible(refusal),
         (Copy, _) | (_, Copy) => Copy,
         (Search(_), _) | (_, Search(_)) => Search(accede_proxy_wire::Search::new(true)),
         (Work, _) | (_, Work) => Work,
@@ -312,15 +340,15 @@ fn refusal(message: &str) -> ErrorResponse {
     ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message)
 }
 
-fn irreversible(what: &str) -> Statement {
-    Statement::Irreversible(refusal(&format!(
+fn irreversible(what: &str) -> ErrorResponse {
+    refusal(&format!(
         "{what} cannot be undone, so it cannot run inside a global transaction; run it outside"
-    )))
+    ))
 }
 
 fn hidden_end(what: &str) -> Statement {
     Statement::HiddenEnd(refusal(&format!(
-        "{what} is not supported inside a global transaction; end the local transaction with a \
+        "{what} is not supported while accede.xid is set; end the local transaction with a \
          plain COMMIT or ROLLBACK"
     )))
 }

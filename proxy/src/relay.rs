@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use accede_proto::Xid;
 use accede_proxy_wire::{
-    Branch, Client, Doubt, ErrorResponse, Request, Rows, Rules, Search, Session, Statement, codes,
+    Branch, Client, Doubt, ErrorResponse, Request, Rows, Rules, Scope, Search, Session, Statement,
+    codes,
 };
 use accede_rm_agent::{
     Error,
-    proxied::{Connection, Duplicate, Local},
+    proxied::{self, Connection, Duplicate, Local, Mode},
     sqlx,
 };
 use tokio::time::timeout;
@@ -28,6 +29,22 @@ struct Sql<'a> {
     is_own_database: bool,
 }
 
+impl Sql<'_> {
+    /// Whether the database has the capture, and branches that may be undone.
+    fn is_captured(&self) -> bool {
+        self.is_own_database && self.shared.mode == Mode::At
+    }
+}
+
+fn for_agent(scope: Scope) -> proxied::Scope {
+    match scope {
+        Scope::Plain => proxied::Scope::Plain,
+        Scope::Global(xid) => proxied::Scope::Global(xid),
+        Scope::Local => proxied::Scope::Local,
+        Scope::Closed => proxied::Scope::Closed,
+    }
+}
+
 impl Rules for Sql<'_> {
     fn classify(&self, sql: &[u8]) -> Statement {
         match classify(sql, self.shared.mode) {
@@ -39,16 +56,32 @@ impl Rules for Sql<'_> {
                 );
                 Statement::Invalid(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
             }
+            // There is nothing to wait for.
+            Statement::Outside { refusal, .. } if !self.is_captured() => {
+                Statement::Irreversible(refusal)
+            }
             statement => statement,
         }
     }
 
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request> {
-        self.shared.branches.join(Some(from), to)
+        self.enter(Some(from.into()), to.into())
     }
 
-    fn join_first(&self, to: Option<Xid>) -> Vec<Request> {
-        self.shared.branches.join(None, to)
+    fn enter(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
+        let (from, to) = (from.map(for_agent), for_agent(to));
+        match self.is_captured() {
+            true => self.shared.branches.join(from, to),
+            false => self.shared.branches.join_without_capture(from, to),
+        }
+    }
+
+    fn checks(&self, scope: Scope) -> bool {
+        scope.xid().is_some() || scope != Scope::Plain && self.is_captured()
+    }
+
+    fn only_reads(&self, sql: &[u8]) -> bool {
+        classify::only_reads(sql)
     }
 
     fn note_read(&self, xid: Xid, snapshot: &str) {
@@ -104,7 +137,12 @@ impl<'a> Relay<'a> {
         loop {
             self.session.advance()?;
             if let Some(branch) = self.session.commit_wanted() {
-                Box::pin(self.commit(branch)).await?;
+                let scope = Scope::Global(branch.xid);
+                Box::pin(self.commit(scope, branch.has_changes, branch.is_reported)).await?;
+                continue;
+            }
+            if let Some((scope, has_changes)) = self.session.check_wanted() {
+                Box::pin(self.commit(scope, has_changes, false)).await?;
                 continue;
             }
             if let Some(names) = self.session.lock_wanted() {
@@ -142,8 +180,13 @@ impl<'a> Relay<'a> {
     }
 
     /// Runs to its end even if the client leaves, so that the coordinator learns the outcome.
-    async fn commit(&mut self, branch: Branch) -> Result<(), ErrorResponse> {
-        let (shared, xid) = (self.shared, branch.xid);
+    async fn commit(
+        &mut self,
+        scope: Scope,
+        has_changes: bool,
+        is_reported: bool,
+    ) -> Result<(), ErrorResponse> {
+        let (shared, xid) = (self.shared, scope.xid().map(tracing::field::display));
         let key = self.session.cancel_key().unwrap_or_default();
         let cancelable = shared.cancels.register(key);
         let canceled = async {
@@ -157,12 +200,12 @@ impl<'a> Relay<'a> {
         };
         let canceled = std::pin::pin!(canceled);
         let snapshot = self.session.snapshot();
-        let mut local = shared.branches.local(xid, snapshot, canceled);
+        let mut local = shared.branches.local(for_agent(scope), snapshot, canceled);
         let commits = !self.session.only_checks();
         let doubts = self.session.take_doubts();
         let mut result = self.confirm(&mut local, doubts).await;
         if commits && result.is_ok() {
-            result = local.commit(self, branch.has_changes).await;
+            result = local.commit(self, has_changes).await;
             // A deferred constraint fails only now.
             if let Some(error) = result.as_ref().err().and_then(sqlstate::duplicate) {
                 let doubts = vec![Doubt::Duplicate(error.clone())];
@@ -170,20 +213,20 @@ impl<'a> Relay<'a> {
             }
         }
         let mut result = result.map_err(|error| sqlstate::for_client(&local.failed(error)));
-        if let (Err(error), true) = (&mut result, branch.is_reported) {
+        if let (Err(error), true) = (&mut result, is_reported) {
             *error = sqlstate::overlooked(error);
             local.doom(error.message().to_owned()).await;
         }
-        if commits || result.is_err() {
+        if xid.is_some() && (commits || result.is_err()) {
             shared.metrics.count_commit(&result);
         }
         match result {
             Err(error) if error.is_fatal() => return Err(error),
             Err(_) if self.pipes.is_server_gone() => return Err(sqlstate::server_lost()),
             Err(ref error) => {
-                tracing::info!(%xid, code = error.code(), %error, "a branch did not commit")
+                tracing::info!(xid, code = error.code(), %error, "a local transaction did not commit")
             }
-            Ok(()) if commits => tracing::debug!(%xid, "committed a local transaction"),
+            Ok(()) if commits => tracing::debug!(xid, "committed a local transaction"),
             Ok(()) => {}
         }
         self.session.end_commit(result);

@@ -24,8 +24,8 @@ const IN_THE_PROXY: [(&str, &str); 5] = [
     ),
     (
         "in Rust, send messages with `publish`, so that they wait for the global decision; otherwise, \
-         send them",
-        "insert messages",
+         send them after the global transaction",
+        "run `accede schema create URL`, so that it holds messages until the global decision",
     ),
     (", or raise max_connections", ""),
 ];

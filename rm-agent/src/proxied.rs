@@ -5,7 +5,9 @@ use crate::at::{
     postgres::{functions, lexer},
     token::TokenKind,
 };
-pub use crate::store::postgres::proxied::{Connection, Duplicate, Local, Mode, Proxied, Request};
+pub use crate::store::postgres::proxied::{
+    Connection, Duplicate, Local, Mode, Proxied, Request, Scope,
+};
 
 /// A token of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

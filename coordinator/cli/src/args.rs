@@ -211,7 +211,9 @@ Example:
     },
     /// Roll back a transaction, undoing the changes of all its branches.
     #[command(
-        after_help = "Example:\n  accede tx rollback 000c1f40a2e00001 --reason 'ann said no'"
+        after_help = "Examples:\n  accede tx rollback 000c1f40a2e00001 --reason 'ann said no'\n  \
+                      accede tx rollback 000c1f40a2e00001 --wait       # for up to 30 s\n  \
+                      accede tx rollback 000c1f40a2e00001 --wait=5min"
     )]
     Rollback {
         /// The transaction id: 16 hex digits.
@@ -219,6 +221,10 @@ Example:
         /// The reason to record.
         #[arg(long, value_name = "TEXT", default_value = "requested manually", value_parser = not_blank)]
         reason: String,
+        /// Return only once every branch is undone, and fail if that takes longer than this.
+        #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true,
+              default_missing_value = "30s", value_parser = text::parse_duration)]
+        wait: Option<Duration>,
     },
 }
 

@@ -1,13 +1,21 @@
 //! Implements `accede tx begin`, `commit` and `rollback`, for manual use and scripts.
 
+use std::time::Duration;
+
 use accede_proto::{
     Xid,
-    v1::{BeginRequest, CommitRequest, Decision, Outcome, RollBackRequest},
+    v1::{
+        self, BeginRequest, CommitRequest, Decision, GetOutcomeRequest, Outcome, RollBackRequest,
+    },
 };
 use serde::Serialize;
+use tokio::time::{sleep, timeout};
 use tonic::{Response, Status};
 
 use crate::{args::Begin, client::Coordinator, failure::Failure, output::Output, view};
+
+/// How often `--wait` asks whether the undo has finished.
+const POLL: Duration = Duration::from_millis(20);
 
 /// What `accede tx begin --json` prints.
 #[derive(Serialize)]
@@ -56,10 +64,12 @@ pub(crate) async fn commit(xid: Xid, mut at: Coordinator, output: Output) -> Res
 /// Rolls a transaction back.
 ///
 /// # Errors
-/// When the coordinator cannot be asked, or the transaction has committed.
+/// When the coordinator cannot be asked, or the transaction has committed. With `wait`, also
+/// when the undo is stuck or takes longer.
 pub(crate) async fn roll_back(
     xid: Xid,
     reason: String,
+    wait: Option<Duration>,
     mut at: Coordinator,
     output: Output,
 ) -> Result<(), Failure> {
@@ -67,8 +77,37 @@ pub(crate) async fn roll_back(
         xid: xid.as_u64(),
         reason,
     };
-    let answer = at.transactions.roll_back(request).await;
+    let mut answer = at.transactions.roll_back(request).await;
+    let is_decided = |it: &Response<Outcome>| it.get_ref().decision() == Decision::RollBack;
+    if let Some(limit) = wait.filter(|_| answer.as_ref().is_ok_and(is_decided)) {
+        answer = Ok(undone(xid, limit, &mut at).await?);
+    }
     decided(xid, answer, Decision::RollBack, &at, output)
+}
+
+/// Outlasts a restart of the coordinator, or a change of leader.
+async fn undone(
+    xid: Xid,
+    limit: Duration,
+    at: &mut Coordinator,
+) -> Result<Response<Outcome>, Failure> {
+    let ended = async {
+        loop {
+            let request = GetOutcomeRequest { xid: xid.as_u64() };
+            match at.transactions.get_outcome(request).await {
+                Ok(it) if it.get_ref().status() != v1::Status::RollingBack => return it,
+                Ok(_) | Err(_) => sleep(POLL).await,
+            }
+        }
+    };
+    let problem = match timeout(limit, ended).await {
+        Ok(outcome) if outcome.get_ref().status() == v1::Status::RolledBack => return Ok(outcome),
+        Ok(_) => "is stuck".to_owned(),
+        Err(_) => format!("has not finished after {limit:?}"),
+    };
+    Err(Failure::failed(format!(
+        "transaction {xid} will roll back, but its undo {problem}; `accede tx why {xid}` shows why"
+    )))
 }
 
 /// The decision counts: what follows from it is under way, or done.

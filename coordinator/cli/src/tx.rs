@@ -77,7 +77,9 @@ pub(crate) async fn run(tx: Tx, mut from: Coordinator, output: Output) -> Result
         Tx::Repair(what) => repair(what, from, output).await,
         Tx::Begin(what) => by_hand::begin(what, from, output).await,
         Tx::Commit { xid } => by_hand::commit(xid, from, output).await,
-        Tx::Rollback { xid, reason } => by_hand::roll_back(xid, reason, from, output).await,
+        Tx::Rollback { xid, reason, wait } => {
+            by_hand::roll_back(xid, reason, wait, from, output).await
+        }
     }
 }
 

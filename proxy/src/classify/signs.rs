@@ -21,6 +21,8 @@ pub(super) struct Signs<'a> {
     /// It has FOR UPDATE, or a weaker locking clause.
     pub(super) locks: bool,
     pub(super) has_exists: bool,
+    /// It has CONCURRENTLY.
+    pub(super) is_concurrent: bool,
     /// It has IN, ANY or OR.
     pub(super) has_list: bool,
 }
@@ -81,6 +83,7 @@ impl<'a> Signs<'a> {
         }
         self.writes |= is(&["insert", "update", "delete"]);
         self.has_exists |= is(&["exists"]);
+        self.is_concurrent |= is(&["concurrently"]);
         self.has_list |= is(&["in", "any", "or"]);
     }
 

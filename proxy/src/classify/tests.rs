@@ -3,7 +3,7 @@ use super::*;
 fn kind(sql: &str, mode: Mode) -> String {
     let kind = format!("{:?}", classify(sql.as_bytes(), mode));
     let is_refusal = kind.contains("ErrorResponse") || kind.starts_with("Search");
-    kind.split(|c| is_refusal && c == '(')
+    kind.split(|c| is_refusal && " (".contains(c))
         .next()
         .expect("a name")
         .to_owned()
@@ -132,15 +132,30 @@ fn texts_are_classified_by_their_first_words() {
                 "SELECT U&\"a\"; COMMIT",
             ],
         ),
+        ("SetScope(Local)", &["SET accede.xid = 'local'"]),
+        ("SetScope(Closed)", &["SET accede.xid TO closed"]),
+        (
+            "Outside",
+            &[
+                "SET LOCAL accede.xid = ''",
+                "SET LOCAL accede.xid = ''; NOTIFY a",
+                "SELECT pg_catalog.set_config('accede.xid', $1, false)",
+            ],
+        ),
+        (
+            "Standalone",
+            &[
+                "CREATE UNIQUE INDEX CONCURRENTLY ON t (a)",
+                "DROP DATABASE d",
+            ],
+        ),
         (
             "Irreversible",
             &[
                 "TRUNCATE t",
                 "SELECT 1; CREATE TABLE t ()",
                 "NOTIFY a",
-                "SET LOCAL accede.xid = ''",
                 "SET accede.xid = required",
-                "SELECT pg_catalog.set_config('accede.xid', $1, false)",
                 "SELECT \"lo_unlink\"(1)",
                 "SELECT dblink_exec('a', 'DELETE FROM t')",
                 "DO $x$ BEGIN PERFORM 1; NOTIFY a; END $x$",
@@ -153,6 +168,26 @@ fn texts_are_classified_by_their_first_words() {
         for sql in *texts {
             assert_eq!(kind(sql, Mode::At), *expected, "{sql}");
         }
+    }
+}
+
+#[test]
+fn only_queries_without_unknown_calls_are_reads() {
+    for (sql, expected) in [
+        (
+            "SELECT COUNT(*) FROM t WHERE (a IN (1) AND (b = 'f(x)'));",
+            true,
+        ),
+        ("SELECT 1; SELECT 2", true),
+        ("SELECT add_entry(1)", false),
+        ("SELECT \"count\"(1)", false),
+        ("SELECT app.count(1)", false),
+        ("SELECT * INTO t FROM u", false),
+        ("SELECT 1; DELETE FROM t", false),
+        ("WITH gone AS (DELETE FROM t) SELECT 1", false),
+        ("CALL p", false),
+    ] {
+        assert_eq!(only_reads(sql.as_bytes()), expected, "{sql}");
     }
 }
 

@@ -1,9 +1,7 @@
 //! The messages that the server has not answered yet. Each answer belongs to the oldest one.
 
-use accede_proto::Xid;
-
 use crate::{
-    ErrorResponse, Search, Statement,
+    ErrorResponse, Scope, Search, Statement,
     message::{backend, frontend},
 };
 
@@ -41,8 +39,8 @@ pub(crate) enum Effect {
     Name,
     /// The statement has run.
     Ran(Statement),
-    /// The transaction belongs to this XID.
-    Joined(Option<Xid>),
+    /// The transaction belongs to this scope.
+    Joined(Scope),
 }
 
 /// Whether the server answers this message with ReadyForQuery.

@@ -13,7 +13,9 @@ use bytes::{Buf as _, BytesMut};
 
 pub use self::commit::Rows;
 use self::{commit::Commit, held::Held};
-use crate::{Client, Doubt, ErrorResponse, Rules, limits, login::Login, names::Names, queue::Sent};
+use crate::{
+    Client, Doubt, ErrorResponse, Rules, Scope, limits, login::Login, names::Names, queue::Sent,
+};
 
 /// The bytes on their way through a session.
 #[derive(Debug, Default)]
@@ -58,14 +60,16 @@ struct Transaction {
     is_opening: bool,
     /// The proxy has opened it for statements in autocommit mode, and must end it.
     is_wrapped: bool,
-    /// The XID of the last join that was sent, if one was.
-    target: Option<Option<Xid>>,
+    /// The scope of the last join that was sent, if one was.
+    target: Option<Scope>,
+    /// It has run a [`Statement::Outside`](crate::Statement::Outside).
+    is_outside: bool,
     /// A rollback to a savepoint was sent after that join.
     must_rejoin: bool,
     /// It was open when the client set its XID, so it may have written without a join.
     is_late: bool,
-    /// The XID of the last join that succeeded.
-    joined: Option<Xid>,
+    /// The scope of the last join that succeeded.
+    joined: Scope,
     backend: Option<i64>,
     /// What its first join has returned.
     snapshot: Option<String>,
@@ -115,6 +119,7 @@ impl Rest {
 /// 2. If [`commit_wanted`](Self::commit_wanted) returns a branch, confirm the answers in
 ///    [`take_doubts`](Self::take_doubts), and commit it unless [`only_checks`](Self::only_checks).
 ///    Use [`ask`](Self::ask) and [`answer`](Self::answer), then call [`end_commit`](Self::end_commit).
+///    Do the same for a transaction from [`check_wanted`](Self::check_wanted).
 /// 3. If [`lock_wanted`](Self::lock_wanted) returns names, look at those tables, and start over.
 /// 4. Write the output in [`io`](Self::io), and read the input that the session wants.
 #[derive(Debug)]
@@ -125,7 +130,7 @@ pub struct Session<R> {
     login: Option<Login>,
     cancel_key: Option<Vec<u8>>,
     /// What the client has set.
-    xid: Option<Xid>,
+    scope: Scope,
     transaction: Transaction,
     names: Names,
     unanswered: VecDeque<Sent>,
@@ -161,7 +166,7 @@ impl<R: Rules> Session<R> {
             rules,
             login: Some(Login::new(client)),
             cancel_key: None,
-            xid: None,
+            scope: Scope::Plain,
             transaction: Transaction::default(),
             names: Names::default(),
             unanswered: VecDeque::new(),
@@ -231,7 +236,7 @@ impl<R: Rules> Session<R> {
 
     /// The XID that the client has set.
     pub fn xid(&self) -> Option<Xid> {
-        self.xid
+        self.scope.xid()
     }
 
     /// What the first join of the open transaction has returned as its snapshot.
@@ -271,7 +276,7 @@ impl<R: Rules> Session<R> {
 
     fn branch(&self) -> Option<Branch> {
         Some(Branch {
-            xid: self.transaction.joined?,
+            xid: self.transaction.joined.xid()?,
             backend: self.transaction.backend,
             has_changes: self.transaction.has_changes,
             is_reported: self.transaction.is_wrapped && self.transaction.has_released,
@@ -280,6 +285,19 @@ impl<R: Rules> Session<R> {
 
     /// Whether the proxy has to follow each statement, instead of only passing it on.
     fn is_involved(&self) -> bool {
-        self.xid.is_some() || self.transaction.target.is_some()
+        self.scope() != Scope::Plain || self.transaction.target.is_some()
+    }
+
+    /// The scope of the next statement.
+    fn scope(&self) -> Scope {
+        match self.scope {
+            Scope::Plain if self.transaction.is_outside => Scope::Local,
+            scope => scope,
+        }
+    }
+
+    /// Whether the open transaction has joined a scope whose commits the caller checks.
+    fn is_checked(&self) -> bool {
+        self.rules.checks(self.transaction.joined)
     }
 }

@@ -3,7 +3,7 @@
 
 use accede_proto::Xid;
 
-use crate::{ErrorResponse, Search};
+use crate::{ErrorResponse, Scope, Search};
 
 /// What the text of a Query or a Parse message does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,7 +11,9 @@ pub enum Statement {
     /// It may read or write rows.
     #[default]
     Work,
-    /// The same, and it may switch the connection to COPY FROM STDIN.
+    /// A query that calls no function which could write. Only made in [`Scope::Local`].
+    Read,
+    /// It is work, and may switch the connection to COPY FROM STDIN.
     Copy,
     /// It is work that names rows, and may find fewer.
     Search(Search),
@@ -33,8 +35,20 @@ pub enum Statement {
     RollbackTo,
     /// `SET accede.xid`, which the proxy answers itself.
     SetXid(Option<Xid>),
+    /// The same for the values that are not an XID.
+    SetScope(Scope),
+    /// It empties `accede.xid` on the server, which puts the rest of the transaction in
+    /// [`Scope::Local`]. Refused under an XID.
+    Outside {
+        /// The error for that case.
+        refusal: ErrorResponse,
+        /// The text also reads or writes.
+        has_work: bool,
+    },
     /// It cannot be undone. Refused under an XID, and work otherwise.
     Irreversible(ErrorResponse),
+    /// The same, and it cannot run inside a transaction, so the proxy opens none for it.
+    Standalone(ErrorResponse),
     /// It ends a transaction where the proxy cannot step in. Refused under an XID and in a branch.
     HiddenEnd(ErrorResponse),
     /// Always refused.
@@ -54,9 +68,19 @@ pub trait Rules {
     /// add its snapshot.
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request>;
 
-    /// The same for a transaction that has not run any work yet.
-    fn join_first(&self, to: Option<Xid>) -> Vec<Request> {
-        self.join(None, to)
+    /// The same for any two scopes. `from` is `None` if the transaction has not run any work yet.
+    fn enter(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
+        self.join(from.and_then(Scope::xid), to.xid())
+    }
+
+    /// Whether the caller checks and commits the transactions of this scope.
+    fn checks(&self, scope: Scope) -> bool {
+        scope.xid().is_some()
+    }
+
+    /// Whether a whole text, which is [`Statement::Work`], is a [`Statement::Read`].
+    fn only_reads(&self, _sql: &[u8]) -> bool {
+        false
     }
 
     /// Notes that the client has read rows under this XID, no earlier than the snapshot.

@@ -168,6 +168,14 @@ pub(super) struct Written {
 }
 
 impl Written {
+    /// A branch that only publishes needs an undo record too, which tells the fate of its messages.
+    pub(super) fn with_messages(mut self, publishes: bool) -> Self {
+        if publishes && self.record.is_none() {
+            self.record = Some(codec::pack(UndoRecord::default().encode()));
+        }
+        self
+    }
+
     /// # Errors
     /// [`Error::TooLarge`] if the record of what is to be undone is.
     pub(super) fn new(locks: RowLocks, record: Option<&UndoRecord>) -> Result<Self, Error> {

@@ -2,7 +2,7 @@
 
 use super::{Lock, Rest, Session, Status, commit::Trigger};
 use crate::{
-    ErrorResponse, Rules, Search, Statement, codes, limits,
+    ErrorResponse, Rules, Scope, Search, Statement, codes, limits,
     message::{Header, damaged, frontend::*, string},
     names::{Change, Space},
     queue::{Effect, Owner, ends_with_ready},
@@ -128,6 +128,13 @@ impl<R: Rules> Session<R> {
             Statement::Isolated(level, statement) => (Some(level), *statement),
             statement => (None, statement),
         };
+        let statement = match statement {
+            Statement::SetXid(xid) => Statement::SetScope(xid.into()),
+            // Wrapping it in a transaction would cost a round trip.
+            Statement::Read if self.scope == Scope::Local && !self.is_in_block() => Statement::Read,
+            Statement::Read => Statement::Work,
+            statement => statement,
+        };
         let runs = matches!(tag, QUERY | EXECUTE | FUNCTION_CALL);
         match &statement {
             // Preparing a statement does not run it, but takes table locks that a later join could
@@ -139,18 +146,37 @@ impl<R: Rules> Session<R> {
             }
             _ if tag == PARSE => {}
             Statement::Invalid(error) => return Ok(self.refuse(tag, error)),
-            Statement::Irreversible(error) if self.xid.is_some() => {
+            Statement::Irreversible(refusal)
+            | Statement::Standalone(refusal)
+            | Statement::Outside { refusal, .. }
+                if self.scope.is_guarded() =>
+            {
+                return Ok(self.refuse(tag, refusal));
+            }
+            Statement::HiddenEnd(error) if self.must_see_the_end() => {
                 return Ok(self.refuse(tag, error));
             }
-            Statement::HiddenEnd(error) if self.is_involved() => return Ok(self.refuse(tag, error)),
+            // An earlier transaction's end may still be on its way, and would reset the mark.
+            Statement::Outside { .. } if !self.is_up_to_date() => return Ok(Verdict::Wait),
+            Statement::Outside { has_work, .. } => {
+                if self.transaction.joined.is_guarded() {
+                    // It must leave that scope first, which fails if it has written there.
+                    self.join(tag, isolation);
+                }
+                self.transaction.is_outside = true;
+                self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
+                if *has_work {
+                    self.join(tag, isolation);
+                }
+            }
             Statement::Work
             | Statement::Copy
             | Statement::Search(_)
             | Statement::Irreversible(_) => self.join(tag, isolation),
             _ if !runs => {}
-            Statement::SetXid(_) if !self.is_up_to_date() => return Ok(Verdict::Wait),
-            Statement::SetXid(xid) => {
-                self.xid = *xid;
+            Statement::SetScope(_) if !self.is_up_to_date() => return Ok(Verdict::Wait),
+            Statement::SetScope(scope) => {
+                self.scope = *scope;
                 // Before a Sync, the server may be in a transaction that no BEGIN has opened.
                 self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
                 self.reply_complete("SET");
@@ -172,7 +198,7 @@ impl<R: Rules> Session<R> {
                 }
             }
             Statement::Lock(_) if matches!(self.lock, Lock::Announced) => self.lock = Lock::None,
-            Statement::Lock(names) if self.xid.is_some() => {
+            Statement::Lock(names) if self.xid().is_some() => {
                 self.lock = Lock::Waiting(names.clone());
                 return Ok(Verdict::Wait);
             }
@@ -217,7 +243,7 @@ impl<R: Rules> Session<R> {
         // `text` is the rest of the message, from the start of the statement.
         let classify = |text: &[u8]| match is_too_long {
             true => Statement::HiddenEnd(too_long(header.length)),
-            false => with_text(self.rules.classify(string(text).0), text),
+            false => self.classify(text),
         };
         let named = |space, name, statement: Statement| {
             let change = self.names.change(space, name, &statement);
@@ -245,9 +271,29 @@ impl<R: Rules> Session<R> {
         })
     }
 
+    fn classify(&self, text: &[u8]) -> Statement {
+        let sql = string(text).0;
+        match self.rules.classify(sql) {
+            Statement::Work if self.scope == Scope::Local && self.rules.only_reads(sql) => {
+                Statement::Read
+            }
+            statement => with_text(statement, text),
+        }
+    }
+
+    /// Whether a commit that the proxy cannot step into is refused. A client that has only emptied
+    /// `accede.xid` on the server may end that transaction in any way, and then does not wait.
+    fn must_see_the_end(&self) -> bool {
+        let target = self
+            .transaction
+            .target
+            .filter(|_| !self.transaction.is_outside);
+        self.scope != Scope::Plain || target.is_some()
+    }
+
     /// Adds the parameters of a Bind. `None` if they have not arrived.
     fn with_values(&self, search: Search, header: Header) -> Option<Statement> {
-        if self.xid.is_none() {
+        if self.scope() == Scope::Plain {
             return Some(Statement::Work);
         }
         let body = header.body(&self.io.from_client, limits::MAX_STATEMENT_BYTES)?;
@@ -259,12 +305,12 @@ impl<R: Rules> Session<R> {
         self.transaction.status != Status::Idle || self.transaction.is_opening
     }
 
-    /// Makes the statement that follows run in a transaction that belongs to the client's XID.
+    /// Makes the statement that follows run in a transaction that belongs to the client's scope.
     ///
     /// No Sync comes in between, so the server skips the statement if any of this fails.
     fn join(&mut self, tag: u8, isolation: Option<&str>) {
-        let transaction = &self.transaction;
-        let is_joined = transaction.target == Some(self.xid) && !transaction.must_rejoin;
+        let (transaction, scope) = (&self.transaction, self.scope());
+        let is_joined = transaction.target == Some(scope) && !transaction.must_rejoin;
         if is_joined || !self.is_involved() {
             return;
         }
@@ -282,20 +328,20 @@ impl<R: Rules> Session<R> {
             self.send_command(&set, &owner, Effect::None);
         }
         let transaction = &self.transaction;
-        let requests = match transaction.is_late || transaction.target.is_some() {
-            true => self.rules.join(transaction.joined, self.xid),
-            false => self.rules.join_first(self.xid),
-        };
+        let has_run = transaction.is_late || transaction.target.is_some();
+        let requests = self
+            .rules
+            .enter(has_run.then_some(transaction.joined), scope);
         for (number, request) in (1..).zip(&requests) {
             let effect = match number == requests.len() {
-                true => Effect::Joined(self.xid),
+                true => Effect::Joined(scope),
                 false => Effect::None,
             };
             self.send_statement(request, &owner, effect);
         }
         // The process id is needed while the statement waits for a lock.
         self.send_flush();
-        self.transaction.target = Some(self.xid);
+        self.transaction.target = Some(scope);
         self.transaction.must_rejoin = false;
     }
 

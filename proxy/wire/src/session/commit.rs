@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Branch, Session, Status, output::NAME};
 use crate::{
-    Doubt, ErrorResponse, Request, Rules, Search, Statement,
+    Doubt, ErrorResponse, Request, Rules, Scope, Search, Statement,
     message::frontend,
     queue::{Effect, Owner},
 };
@@ -29,7 +29,9 @@ pub(super) enum Trigger {
 #[derive(Debug)]
 pub(super) struct Commit {
     trigger: Trigger,
-    /// Until the caller has taken it.
+    /// The caller has heard of it.
+    is_taken: bool,
+    /// `None` for a transaction without an XID.
     branch: Option<Branch>,
     pub(super) rows: Rows,
     /// The parameter types of the last statement that was described.
@@ -38,12 +40,13 @@ pub(super) struct Commit {
 }
 
 impl<R: Rules> Session<R> {
-    /// Starts the commit if the transaction is a branch that can commit.
+    /// Starts the commit if the transaction is one that the caller checks, and can commit.
     pub(super) fn start_commit(&mut self, trigger: Trigger) -> bool {
         let can_commit = self.transaction.status == Status::Open || trigger == Trigger::Doubts;
-        self.commit = self.branch().filter(|_| can_commit).map(|branch| Commit {
+        self.commit = (can_commit && self.is_checked()).then(|| Commit {
             trigger,
-            branch: Some(branch),
+            is_taken: false,
+            branch: self.branch(),
             rows: Rows::new(),
             types: Bytes::new(),
             error: None,
@@ -53,7 +56,17 @@ impl<R: Rules> Session<R> {
 
     /// Returns a branch, once, when it has to be checked or committed.
     pub fn commit_wanted(&mut self) -> Option<Branch> {
-        self.commit.as_mut()?.branch.take()
+        let commit = self.commit.as_mut()?;
+        let branch = commit.branch?;
+        (!std::mem::replace(&mut commit.is_taken, true)).then_some(branch)
+    }
+
+    /// The same for a transaction without an XID. Returns its scope, and whether the capture has
+    /// announced a change.
+    pub fn check_wanted(&mut self) -> Option<(Scope, bool)> {
+        let commit = self.commit.as_mut().filter(|it| it.branch.is_none())?;
+        let wanted = (self.transaction.joined, self.transaction.has_changes);
+        (!std::mem::replace(&mut commit.is_taken, true)).then_some(wanted)
     }
 
     /// Whether the branch is only to be checked, and stays as it is.

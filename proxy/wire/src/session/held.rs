@@ -3,12 +3,11 @@
 //! In autocommit mode the commit comes after the statement's answer, and many drivers return as soon
 //! as they see a row or a command tag. The same goes for an answer that is in doubt.
 
-use accede_proto::Xid;
 use bytes::BytesMut;
 
 use super::Session;
 use crate::{
-    limits,
+    Scope, limits,
     message::{HEADER_BYTES, backend, frontend},
     queue::Owner,
 };
@@ -20,8 +19,8 @@ pub(super) struct Held {
     pub(super) bytes: BytesMut,
     /// The client has sent a Flush and no Sync since, so it goes on only after it has read them.
     pub(super) is_awaited: bool,
-    /// The client's XID before the first of them.
-    xid: Option<Xid>,
+    /// The client's scope before the first of them.
+    scope: Scope,
     /// The statements whose ParseComplete is among them.
     pub(super) parsed: Vec<Box<[u8]>>,
 }
@@ -55,7 +54,7 @@ impl<R> Session<R> {
                 self.transaction.has_released |= is_result && self.transaction.is_wrapped;
                 return &mut self.io.to_client;
             }
-            self.held.xid = self.xid;
+            self.held.scope = self.scope;
         }
         &mut self.held.bytes
     }
@@ -73,7 +72,7 @@ impl<R> Session<R> {
     /// after it, so what those did outside the transaction is taken back.
     pub(super) fn discard_held(&mut self) {
         if !std::mem::take(&mut self.held.bytes).is_empty() {
-            self.xid = self.held.xid;
+            self.scope = self.held.scope;
         }
         for name in std::mem::take(&mut self.held.parsed) {
             self.names.deallocate(Some(&name));

@@ -54,7 +54,7 @@ impl<R: Rules> Session<R> {
             is_dropped = self.is_first_change(head);
         }
         self.transaction.has_rows |= tag == DATA_ROW;
-        if tag == PORTAL_SUSPENDED && self.transaction.joined.is_some() {
+        if tag == PORTAL_SUSPENDED && self.is_checked() {
             self.note_read();
             let search = self.unanswered.front().and_then(Sent::search);
             self.transaction
@@ -156,7 +156,7 @@ impl<R: Rules> Session<R> {
         if matches!(body, b"DEALLOCATE ALL\0" | b"DISCARD ALL\0") {
             self.prepared.clear();
         }
-        if self.transaction.joined.is_none() {
+        if !self.is_checked() {
             return;
         }
         let sent = self.unanswered.front();
@@ -180,7 +180,7 @@ impl<R: Rules> Session<R> {
     }
 
     fn note_read(&self) {
-        if let (Some(xid), Some(snapshot)) = (self.transaction.joined, self.snapshot()) {
+        if let (Some(xid), Some(snapshot)) = (self.transaction.joined.xid(), self.snapshot()) {
             self.rules.note_read(xid, snapshot);
         }
     }
@@ -202,7 +202,7 @@ impl<R: Rules> Session<R> {
         } else if has_doubts && self.start_commit(Trigger::Doubts) {
             // Its end leads here again.
         } else if is_wrapped {
-            // It has failed, in which case this rolls it back, or it belongs to no XID any more.
+            // It has failed, in which case this rolls it back, or nobody checks its scope.
             self.transaction.is_wrapped = false;
             self.send_command("COMMIT", &Owner::Ahead { of_query: false }, Effect::None);
             self.send_sync(&Owner::Client);
@@ -248,7 +248,9 @@ impl<R: Rules> Session<R> {
         let transaction = &mut self.transaction;
         match effect {
             Effect::Name => self.names.confirm(),
-            Effect::Joined(xid) => (transaction.joined, transaction.status) = (xid, Status::Open),
+            Effect::Joined(scope) => {
+                (transaction.joined, transaction.status) = (scope, Status::Open)
+            }
             Effect::Ran(Statement::Begin) => {
                 // As in PostgreSQL, the statements before it become part of the explicit block.
                 transaction.is_wrapped = false;

@@ -7,6 +7,7 @@ mod answers;
 mod commit;
 mod duplicate;
 mod locked;
+mod ordinary;
 mod searches;
 
 use std::{pin::Pin, time::Duration};
@@ -73,6 +74,31 @@ pub enum Mode {
     Xa,
 }
 
+/// What a client's local transaction belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Nothing; it runs untouched.
+    Plain,
+    /// It is a branch of this global transaction.
+    Global(Xid),
+    /// No global transaction, but it waits for undecided rows.
+    Local,
+    /// A global transaction that takes no more work, so it may only read.
+    Closed,
+}
+
+impl Scope {
+    /// As the capture's functions take it.
+    fn text(self) -> String {
+        match self {
+            Self::Plain => String::new(),
+            Self::Global(xid) => xid.to_string(),
+            Self::Local => "local".to_owned(),
+            Self::Closed => "closed".to_owned(),
+        }
+    }
+}
+
 /// The branches of one database's proxy.
 #[derive(Debug)]
 pub struct Proxied {
@@ -88,7 +114,7 @@ type Canceled<'a> = Pin<&'a mut (dyn Future<Output = Error> + Send)>;
 /// A client's local transaction, while the proxy checks or commits it.
 pub struct Local<'a> {
     proxied: &'a Proxied,
-    xid: Xid,
+    scope: Scope,
     branch: Branch,
     canceled: Canceled<'a>,
     /// The row locks behind the answers that are still to be confirmed.
@@ -100,7 +126,7 @@ pub struct Local<'a> {
 impl std::fmt::Debug for Local<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Local")
-            .field("xid", &self.xid)
+            .field("scope", &self.scope)
             .finish_non_exhaustive()
     }
 }
@@ -119,7 +145,7 @@ SELECT (SELECT relnamespace::regnamespace::text FROM pg_catalog.pg_class WHERE o
        CASE WHEN current_setting('is_superuser') = 'off' THEN current_user::text END,
        CASE WHEN to_regnamespace('accede_capture') IS NULL
               THEN 'the capture is not installed in this database; run `accede schema capture URL`'
-            WHEN to_regproc('accede_capture.start') IS NULL
+            WHEN to_regproc('accede_capture.take_local') IS NULL
               THEN 'the capture is that of an earlier version; run `accede schema create URL` and \
                     `accede schema capture URL`'
             WHEN to_regproc('accede_check_undone') IS NULL OR NOT EXISTS (
@@ -173,21 +199,24 @@ impl Proxied {
         self.facts.get_or_try_init(read).await
     }
 
-    /// The statements that move an open transaction from one global transaction to another, unless it
-    /// has written. `from` is `None` if it has not run any work. The last one returns the id of the
-    /// server's process, and in AT its snapshot.
+    /// The statements that move an open transaction from one scope to another, unless it has written.
+    /// `from` is `None` if it has not run any work. The last one returns the id of the server's process,
+    /// and its snapshot.
     #[must_use]
-    pub fn join(&self, from: Option<Option<Xid>>, to: Option<Xid>) -> Vec<Request> {
-        let lock_timeout = self.pool.lock_wait().as_millis().to_string();
-        let xid = to.map(|xid| xid.to_string()).unwrap_or_default();
-        if self.mode == Mode::At {
-            let join =
-                "SELECT pg_catalog.pg_backend_pid(), accede_capture.start(nullif($1, ''), $2, $3)";
-            return vec![(
-                join.to_owned(),
-                vec![xid, lock_timeout, from.is_some().to_string()],
-            )];
-        }
+    pub fn join(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
+        let join =
+            "SELECT pg_catalog.pg_backend_pid(), accede_capture.start(nullif($1, ''), $2, $3)";
+        let values = vec![to.text(), self.lock_timeout(), from.is_some().to_string()];
+        vec![(join.to_owned(), values)]
+    }
+
+    fn lock_timeout(&self) -> String {
+        self.pool.lock_wait().as_millis().to_string()
+    }
+
+    /// The same in XA mode and in the server's other databases, without a snapshot.
+    #[must_use]
+    pub fn join_without_capture(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         let refuse_written = format!(
             "DO $$ BEGIN IF {HAS_WRITTEN} THEN RAISE feature_not_supported USING
                MESSAGE = 'accede: this local transaction has written or locked rows under another XID, or none',
@@ -197,11 +226,13 @@ impl Proxied {
         // An empty accede.xid lifts `required`, and NULL restores it.
         let join = "SELECT pg_backend_pid(),
             set_config('accede.xid', CASE WHEN $1 <> '' THEN '' END, true),
+            CASE WHEN $1 = 'closed' THEN set_config('transaction_read_only', 'on', true) END,
             CASE WHEN current_setting('lock_timeout')::interval NOT BETWEEN '1 ms' AND ($2 || ' ms')::interval
-            THEN set_config('lock_timeout', $2, true) END";
-        let switches = from.is_some_and(|from| from != to);
+              AND $1 <> 'local' THEN set_config('lock_timeout', $2, true) END";
+        let switches =
+            from.is_some_and(|from| from != to && (from, to) != (Scope::Plain, Scope::Local));
         let check = switches.then(|| request(refuse_written));
-        let join = (join.to_owned(), vec![xid, lock_timeout]);
+        let join = (join.to_owned(), vec![to.text(), self.lock_timeout()]);
         check.into_iter().chain([join]).collect()
     }
 
@@ -235,11 +266,11 @@ impl Proxied {
         }
     }
 
-    /// The open transaction of a client under `xid`, with the snapshot of its join. `canceled` ends
+    /// The open transaction of a client, with the snapshot of its join. `canceled` ends
     /// a wait for the coordinator with its error.
     pub fn local<'a>(
         &'a self,
-        xid: Xid,
+        scope: Scope,
         snapshot: Option<&str>,
         canceled: Canceled<'a>,
     ) -> Local<'a> {
@@ -247,15 +278,20 @@ impl Proxied {
             Mode::At => Ending::Recorded,
             Mode::Xa => Ending::Prepared,
         };
-        let kind = Kind::Branch(TransactionContext::new(xid));
-        let mut branch = Branch::new(kind, &self.pool, ending).expect("it has an XID");
+        let kind = match scope {
+            Scope::Global(xid) => Kind::Branch(TransactionContext::new(xid)),
+            Scope::Plain | Scope::Local | Scope::Closed => Kind::Checked(None),
+        };
+        let mut branch = Branch::new(kind, &self.pool, ending).expect("neither kind is plain");
         branch.basis.snapshot = snapshot.and_then(Snapshot::parse);
-        let first = self.pool.first_reads().first(xid);
+        let first = branch
+            .xid
+            .and_then(|xid| self.pool.first_reads().first(xid));
         branch.basis.follows_reads = first.is_some() && first != branch.basis.snapshot;
         (branch.basis.builds_on_reads, branch.own.tracks_undos) = (true, true);
         Local {
             proxied: self,
-            xid,
+            scope,
             branch,
             canceled,
             doubted: answers::Keys::new(),
@@ -288,11 +324,9 @@ impl Local<'_> {
     #[must_use]
     pub fn failed(&self, error: Error) -> Error {
         let error = undone::explain(error, &self.branch.basis);
-        if error.is_retryable() {
-            self.proxied
-                .pool
-                .first_reads()
-                .note_retry(self.xid, &self.branch.basis);
+        if let Some(xid) = self.branch.xid.filter(|_| error.is_retryable()) {
+            let reads = self.proxied.pool.first_reads();
+            reads.note_retry(xid, &self.branch.basis);
         }
         error
     }

@@ -39,6 +39,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/postgres/0008_accede_undone.sql"),
     "\n",
     include_str!("../../../migrations/postgres/0009_accede_plain_checks.sql"),
+    "\n",
+    include_str!("../../../migrations/postgres/0010_accede_outbox_hold.sql"),
 );
 
 async fn connect(url: &str) -> Result<PgPool, Error> {

@@ -35,7 +35,8 @@ pub(super) fn row_keys(branch: &Branch, locks: &RowLocks) -> String {
     array(rows.map(|key| hash(key)).chain(tables))
 }
 
-fn array(numbers: impl Iterator<Item = i64>) -> String {
+/// An array of integers, in text format.
+pub(super) fn array(numbers: impl Iterator<Item = i64>) -> String {
     let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
     format!("{{{}}}", numbers.join(","))
 }

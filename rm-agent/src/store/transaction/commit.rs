@@ -5,7 +5,7 @@ use accede_proto::Xid;
 
 use super::{AtConnection, State};
 use crate::{
-    at::{codec::UndoRecord, statement::Wait},
+    at::statement::Wait,
     error::{Error, is_retryable},
     registrar::RowLocks,
     store::{
@@ -68,10 +68,8 @@ impl<DB: Dialect> AtConnection<DB> {
         if let (Some(xid), Ending::Prepared) = (branch.xid, branch.ending) {
             return DB::prepare(self, xid, branch).await;
         }
-        let Written { locks, mut record } = DB::written(self, branch).await?;
-        if record.is_none() && branch.publishes {
-            record = Written::new(RowLocks::default(), Some(&UndoRecord::default()))?.record;
-        }
+        let written = DB::written(self, branch).await?;
+        let Written { locks, record } = written.with_messages(branch.publishes);
         match (branch.xid, record) {
             (Some(xid), Some(record)) => {
                 let committed = self.commit_branch(xid, branch, locks, record).await;

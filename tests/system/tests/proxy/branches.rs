@@ -180,7 +180,7 @@ const REFUSED: &[(&[&str], &str, &str)] = &[
         "pg_notify",
     ),
     (
-        &["INSERT INTO accede_outbox (topic, body) VALUES ('a', '')"],
+        &["DELETE FROM accede_outbox"],
         "error 0A000, idle",
         "accede_outbox",
     ),

@@ -45,7 +45,7 @@ pub(crate) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product 
 pub(crate) struct Fixture {
     pub(crate) home: TempDir,
     pub(crate) coordinator: Option<Daemon>,
-    coordinator_url: String,
+    pub(crate) coordinator_url: String,
     transactions: TransactionsClient<Channel>,
     pub(crate) url: String,
     pub(crate) direct: PgPool,

@@ -1,9 +1,12 @@
 //! Starting, monitoring and stopping a proxy.
 
+use std::process::Command;
+
 use accede_proto::v1::Status;
 use accede_rm_agent::schema;
 use accede_test_servers::until;
-use anyhow::{Context as _, Result};
+use accede_tests::daemon::binary;
+use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fixture::{Fixture, SOON, TAKE};
@@ -104,5 +107,39 @@ async fn a_wrong_start_says_what_to_do() -> Result<()> {
     schema::remove_capture(&f.url).await?;
     let refusal = f.spawn(&f.url, &[])?.refusal().await?;
     assert!(refusal.contains("accede schema capture"), "{refusal}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn rollback_with_wait_returns_after_the_undo_and_fails_if_that_takes_too_long() -> Result<()>
+{
+    let f = Fixture::new().await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
+    let roll_back = |wait: &str| {
+        let mut command = Command::new(binary());
+        command.args([
+            "--coordinator",
+            &f.coordinator_url,
+            "tx",
+            "rollback",
+            wait,
+            &xid.to_string(),
+        ]);
+        command.output()
+    };
+    let mut blocker = f.client().await?;
+    blocker
+        .ok(&["BEGIN", "SELECT FROM stock FOR UPDATE"])
+        .await?;
+    let blocked = roll_back("--wait=100ms")?;
+    let error = String::from_utf8(blocked.stderr)?;
+    ensure!(
+        !blocked.status.success() && error.contains("has not finished"),
+        "{error}"
+    );
+    blocker.ok(&["COMMIT"]).await?;
+    assert!(roll_back("--wait")?.status.success());
+    assert_eq!(f.count().await?, 100);
     Ok(())
 }

@@ -10,6 +10,9 @@ DECLARE
   columns text;
 BEGIN
   PERFORM accede_capture.record(NULL, NULL);
+  IF accede_capture.is_bulk('accede.skip') THEN
+    RETURN;
+  END IF;
   FOR batch IN
     SELECT split_part(note, ',', 1)::oid AS id, array_agg(substr(note, strpos(note, ',') + 1)) AS rows
     FROM generate_series(1, nullif(current_setting('accede.skips', true), '')::integer) n,
@@ -50,7 +53,20 @@ BEGIN
   columns := set_config('accede.skips', '', true);
 END $$;
 
--- Returns the images in the order of the changes, after any sign of a write that they do not show.
+-- Returns the skipped rows, then the images in the order of the changes.
+CREATE OR REPLACE FUNCTION accede_capture.notes() RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+BEGIN
+  IF concat(current_setting('accede.attempt', true), current_setting('accede.skips', true)) <> '' THEN
+    RETURN QUERY SELECT * FROM accede_capture.skipped();
+  END IF;
+  kind := 'images';
+  FOR n IN 1 .. coalesce(nullif(current_setting('accede.chunks', true), ''), '0')::integer LOOP
+    content := current_setting('accede.chunk' || n);
+    RETURN NEXT;
+  END LOOP;
+END $$;
+
+-- Returns the notes, after any sign of a write that they do not show.
 -- A caller that has used start() also gets the tables that were written, and those of which this
 -- transaction cannot tell: it may see an old catalog, and does not see what it has dropped.
 DROP FUNCTION IF EXISTS accede_capture.take(boolean);
@@ -68,6 +84,11 @@ BEGIN
       -- The images hold text in the client's encoding.
       WHEN pg_client_encoding() <> 'UTF8' THEN 'encoding'
       ELSE written.kind END;
+    IF kind = 'outbox' AND has_started AND branch <> 'library' THEN
+      -- These triggers hold its messages back.
+      CONTINUE WHEN 2 = (SELECT count(*) FROM pg_catalog.pg_trigger t WHERE t.tgrelid = written.id
+                           AND t.tgname IN ('accede_outbox_hold', 'accede_outbox_keep') AND t.tgenabled = 'A');
+    END IF;
     CONTINUE WHEN kind = 'own' OR kind = 'outbox' AND publishes OR kind IN ('captured', 'kept', 'locked') AND NOT has_started;
     IF NOT has_started OR kind NOT IN ('captured', 'kept', 'locked', 'unknown', 'dropped') THEN
       content := written.id::regclass;
@@ -82,40 +103,34 @@ BEGIN
     END IF;
     RETURN NEXT;
   END LOOP;
-  IF concat(current_setting('accede.attempt', true), current_setting('accede.skips', true)) <> '' THEN
-    RETURN QUERY SELECT * FROM accede_capture.skipped();
-  END IF;
-  kind := 'images';
-  FOR n IN 1 .. coalesce(nullif(current_setting('accede.chunks', true), ''), '0')::integer LOOP
-    content := current_setting('accede.chunk' || n);
-    RETURN NEXT;
-  END LOOP;
+  RETURN QUERY SELECT * FROM accede_capture.notes();
 END $$;
 
--- Makes the transaction a branch of the global transaction xid, or of none if that is NULL. Returns
--- the current snapshot. is_late: the transaction may have written already.
+-- Makes the transaction a branch of the global transaction xid, or 'local' or 'closed', or plain if xid
+-- is NULL. Returns the current snapshot. is_late: the transaction may have written already.
 CREATE OR REPLACE FUNCTION accede_capture.start(xid text, lock_timeout_ms integer, is_late boolean)
 RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
+  earlier text := CASE current_setting('accede.started', true) WHEN 'local' THEN 'local' ELSE accede_capture.branch() END;
   unused text;
 BEGIN
-  IF accede_capture.branch() IS DISTINCT FROM xid
-    OR NOT is_late AND current_setting('accede.started', true) IS DISTINCT FROM xid
-  THEN
-    IF is_late AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
+  IF earlier IS DISTINCT FROM xid OR NOT is_late AND current_setting('accede.started', true) IS DISTINCT FROM xid THEN
+    -- A plain transaction may become a local one at any time, since neither is undone.
+    IF is_late AND (earlier, xid) IS DISTINCT FROM (NULL, 'local') AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
       IF EXISTS (SELECT FROM accede_capture.written() WHERE kind NOT IN ('kept', 'locked')) THEN
         RAISE feature_not_supported USING
           MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s; '
             'begin and commit it inside the global transaction',
-            coalesce('in global transaction ' || accede_capture.branch(), 'outside a global transaction'),
-            coalesce('in global transaction ' || xid, 'outside of it'));
+            coalesce('in global transaction ' || nullif(earlier, 'local'), 'outside a global transaction'),
+            CASE xid WHEN 'closed' THEN 'after its request has responded or its global transaction has ended'
+              ELSE coalesce('in global transaction ' || nullif(xid, 'local'), 'outside of it') END);
       END IF;
     END IF;
-    unused := concat(set_config('accede.xid', xid, true), set_config('accede.started', xid, true),
-      set_config('accede.counters', accede_capture.counters()::text, true));
+    unused := concat(set_config('accede.xid', CASE xid WHEN 'local' THEN '' ELSE xid END, true),
+      set_config('accede.started', xid, true), set_config('accede.counters', accede_capture.counters()::text, true));
   END IF;
   IF current_setting('lock_timeout')::interval NOT BETWEEN '1 ms' AND lock_timeout_ms * interval '1 ms'
-    AND lock_timeout_ms IS NOT NULL
+    AND lock_timeout_ms IS NOT NULL AND xid IS DISTINCT FROM 'local'
   THEN
     unused := set_config('lock_timeout', lock_timeout_ms::text, true);
   END IF;
@@ -137,7 +152,7 @@ CREATE OR REPLACE FUNCTION accede_capture.collect(xid text, has_changes boolean,
 RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
 BEGIN
   -- Even without a write: the value could outlast the transaction, and belie the proxy's XID.
-  IF current_setting('accede.started', true) NOT IN ('', current_setting('accede.xid', true)) THEN
+  IF current_setting('accede.started', true) NOT IN ('', 'local', current_setting('accede.xid', true)) THEN
     RAISE feature_not_supported USING
       MESSAGE = 'accede: accede.xid was changed inside a global transaction, which the proxy does not follow',
       HINT = 'Send SET accede.xid as a statement of its own.';
@@ -145,7 +160,10 @@ BEGIN
   IF pg_current_xact_id_if_assigned() IS NOT NULL THEN
     SET CONSTRAINTS ALL IMMEDIATE;
   END IF;
-  FOR kind, content IN SELECT * FROM accede_capture.take(xid, false, has_started) LOOP
+  FOR kind, content IN
+    SELECT * FROM accede_capture.take(xid, false, has_started) WHERE xid <> 'local'
+    UNION ALL SELECT * FROM accede_capture.take_local() WHERE xid = 'local'
+  LOOP
     IF NOT has_changes AND kind NOT IN ('table', 'kept', 'locked') THEN
       RAISE USING ERRCODE = 'AC001', TABLE = left(content, 200), MESSAGE = kind;
     END IF;
@@ -166,5 +184,5 @@ EXCEPTION WHEN invalid_cursor_name THEN
   NULL;
 END $$;
 
-GRANT EXECUTE ON FUNCTION accede_capture.skipped, accede_capture.take, accede_capture.start,
+GRANT EXECUTE ON FUNCTION accede_capture.skipped, accede_capture.notes, accede_capture.take, accede_capture.start,
   accede_capture.join, accede_capture.collect, accede_capture.release TO PUBLIC;

@@ -3,7 +3,9 @@
 --                      an XID      a branch of accede proxy, which must not commit without its undo record
 --                      'library'   a branch of the Rust library
 --                      'required'  no branch, in a session that must not write outside of one
---   accede.started   what start() has put into accede.xid, so that a change of either is noticed
+--                      'closed'    no branch any more, so nothing may be written
+--   accede.started   what start() has put into accede.xid, so that a change of either is noticed,
+--                    or 'local'
 --   accede.counters  counters() at that moment
 --   accede.attempt   the row that an INSERT is about to write
 --   accede.chunks, accede.skips   the lengths of two series of notes; see append()
@@ -28,11 +30,16 @@ DECLARE
   n integer := nullif(current_setting(series || 's', true), '');
   chunk text;
 BEGIN
-  IF n IS NOT NULL THEN
+  IF n = 512 AND accede_capture.is_bulk(series) THEN
+    RETURN false;
+  ELSIF n IS NOT NULL THEN
     chunk := current_setting(series || n);
   END IF;
   IF n IS NULL OR octet_length(chunk) > 1024 * n THEN
-    IF n >= 512 OR octet_length(chunk) > 1 << 27 THEN
+    -- An ordinary write has no limit. Its notes end after about 8 MB.
+    IF (n >= 128 OR octet_length(chunk) > 1 << 23) AND current_setting('accede.started', true) = 'local' THEN
+      RETURN set_config(series || 's', '512', true) IS NULL;
+    ELSIF n >= 512 OR octet_length(chunk) > 1 << 27 THEN
       RAISE program_limit_exceeded USING
         MESSAGE = 'accede: the captured rows of this branch are too large',
         HINT = 'Change fewer rows in one local transaction, or use XA mode.';
@@ -51,15 +58,23 @@ DECLARE
   xid text := current_setting('accede.xid', true);
 BEGIN
   IF current_setting('accede.started', true) NOT IN ('', xid) THEN
-    RAISE feature_not_supported USING
-      MESSAGE = format('accede: a write to %s after accede.xid was changed inside the branch', home),
-      HINT = 'Remove SET accede.xid and set_config from the local transaction and its functions.';
+    IF xid <> '' OR current_setting('accede.started') <> 'local' THEN
+      RAISE feature_not_supported USING
+        MESSAGE = format('accede: a write to %s after accede.xid was changed inside the branch', home),
+        HINT = 'Remove SET accede.xid and set_config from the local transaction and its functions.';
+    END IF;
+    PERFORM accede_capture.note_table(home);
   ELSIF coalesce(current_setting('accede.chunks', true), '') <> '' OR xid = 'library' THEN
     NULL;
   ELSIF xid = 'required' THEN
     RAISE feature_not_supported USING
       MESSAGE = format('accede: a write to %s outside a global transaction, which this connection requires', home),
-      HINT = 'Check that the XID reaches this code. For a deliberate plain write, run SET LOCAL accede.xid = '''' first.';
+      HINT = 'Check that the XID reaches this code. For an ordinary write, use your package''s `local`, '
+        'or run SET LOCAL accede.xid = '''' first.';
+  ELSIF xid = 'closed' THEN
+    RAISE feature_not_supported USING
+      MESSAGE = format('accede: a write to %s after its request has responded or its global transaction has ended', home),
+      HINT = 'Finish the write before that, or move it into an after-commit hook or your package''s `local`.';
   ELSIF current_setting('accede.collected', true) = 'on' THEN
     RAISE feature_not_supported USING
       MESSAGE = format('accede: the query of a cursor WITH HOLD writes to %s during the commit, which cannot be undone', home),

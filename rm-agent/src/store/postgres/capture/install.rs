@@ -21,6 +21,8 @@ const SQL: &str = concat!(
     "\n",
     include_str!("branch.sql"),
     "\n",
+    include_str!("local.sql"),
+    "\n",
     include_str!("view.sql"),
 );
 

@@ -86,6 +86,43 @@ pub(in crate::store::postgres) async fn skipped_keys(
     Ok(keys)
 }
 
+/// What a local transaction outside any global one has written or skipped.
+#[derive(Debug, Default)]
+pub(in crate::store::postgres) struct Touched {
+    pub(in crate::store::postgres) keys: LockKeys,
+    /// It has removed a key that foreign keys may refer to.
+    pub(in crate::store::postgres) orphans: bool,
+}
+
+/// Leaves out the tables that no branch can write.
+pub(in crate::store::postgres) async fn touched(
+    planner: &Planner,
+    connection: &mut PgConnection,
+    report: &Report<'_>,
+) -> Result<Touched, Error> {
+    let (notes, mut touched) = (Note::read_all(&report.images)?, Touched::default());
+    touched.keys.shared = skipped_keys(planner, connection, report).await?;
+    for (oid, notes) in by_table(&notes) {
+        let info = match planner.captured_table(report.table(oid), connection).await {
+            Err(Error::Table { .. }) => continue,
+            info => info?,
+        };
+        let mut images = read_images(connection, &info, &notes).await?.into_iter();
+        for note in notes {
+            let [before, after] = note
+                .rows
+                .each_ref()
+                .map(|row| row.as_ref().and_then(|_| images.next()));
+            let mut keys = LockKeys::default();
+            keys.add(&info.table, before.as_ref(), after.as_ref());
+            let loses_key = before.is_some() && (after.is_none() || keys.exclusive.len() > 1);
+            touched.orphans |= loses_key && !info.table.incoming.is_empty();
+            touched.keys.merge(keys);
+        }
+    }
+    Ok(touched)
+}
+
 /// Records the changes in a report, in their order.
 pub(in crate::store::postgres) async fn record(
     planner: &Planner,
@@ -106,7 +143,10 @@ async fn record_as_planned(
     report: &Report<'_>,
     branch: &mut Branch,
 ) -> Result<(), Error> {
-    let notes = Note::read_all(&report.images)?;
+    let mut notes = Note::read_all(&report.images)?;
+    // A note without rows stands for a message in the outbox.
+    let messages = notes.extract_if(.., |note| note.rows == [None, None]);
+    branch.publishes |= messages.count() > 0;
     if notes.len() > 2 * limits::MAX_ROWS_PER_BRANCH {
         return Err(Error::TooLarge {
             what: format!("the branch's number of changed rows ({})", notes.len()),

@@ -7,25 +7,18 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Connection, Local, Mode, kinds, request, unless, within};
+use super::{Connection, Local, Mode, kinds, request, within};
 use crate::{
-    at::{
-        image::RowImage, lock_key::hash, postgres::rewrite::from_hex, statement::Wait, table::Table,
-    },
+    at::{image::RowImage, postgres::rewrite::from_hex, table::Table},
     error::{Error, sql_state},
-    limits,
     registrar::{LockKey, RowLocks},
-    store::{
-        postgres::{
-            capture::{
-                notes,
-                report::{Report, table_id, unknown_format},
-            },
-            catalog::TableInfo,
-            images::decode,
-            undone,
+    store::postgres::{
+        capture::{
+            notes,
+            report::{Report, table_id, unknown_format},
         },
-        transaction::lock_check::LockCheck,
+        catalog::TableInfo,
+        images::decode,
     },
 };
 
@@ -107,30 +100,16 @@ impl Local<'_> {
         }
     }
 
-    /// Waits until no other transaction holds the rows that were noted, and fails if one was undone
-    /// since the local transaction began. An undo commits before its locks are released.
+    /// Waits until no other transaction holds the rows that were noted, and fails if one was undone.
     ///
     /// # Errors
     /// The refusals of a wait for a row lock, and the one that [`failed`](Self::failed) explains.
     pub async fn confirm(&mut self) -> Result<(), Error> {
         let keys = std::mem::take(&mut self.doubted).into_iter();
-        let keys: Vec<LockKey> = keys.map(LockKey::from).collect();
-        self.branch.basis.keys = keys.iter().map(|key| hash(key)).collect();
-        let (pool, branch, wait) = (&self.proxied.pool, &self.branch, Wait::Block);
-        let waits = async {
-            for keys in keys.chunks(limits::MAX_ROW_LOCKS) {
-                let locks = RowLocks {
-                    shared: keys.to_vec(),
-                    ..RowLocks::default()
-                };
-                LockCheck { pool, branch, wait }.all(locks).await?;
-            }
-            Ok(())
+        let locks = RowLocks {
+            shared: keys.map(LockKey::from).collect(),
+            ..RowLocks::default()
         };
-        unless(&mut self.canceled, waits).await?;
-        let Some(since) = branch.basis.snapshot.clone().filter(|_| !keys.is_empty()) else {
-            return Ok(());
-        };
-        undone::check_aside(pool, &(since, branch.basis.keys.clone())).await
+        self.wait_for_rows(locks, false).await
     }
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use accede_link::context::TransactionContext;
+use accede_proto::Xid;
 
 use super::{Connection, HAS_WRITTEN, Local, Mode, Request, Rows, kinds, request, unless, within};
 use crate::{
@@ -37,7 +38,7 @@ const AGE: &str = "floor(1000 * date_part('epoch', clock_timestamp() - transacti
 /// What `accede_capture.collect` raises if there is something to report after all.
 const UNANNOUNCED: &str = "AC001";
 
-fn committing(error: sqlx::Error) -> Error {
+pub(super) fn committing(error: sqlx::Error) -> Error {
     Error::database("committing the branch")(error)
 }
 
@@ -51,8 +52,8 @@ impl Local<'_> {
         connection: &mut impl Connection,
         has_changes: bool,
     ) -> Result<(), Error> {
-        if self.proxied.mode == Mode::Xa {
-            let prepared = self.prepare(connection).await;
+        if let (Mode::Xa, Some(xid)) = (self.proxied.mode, self.branch.xid) {
+            let prepared = self.prepare(connection, xid).await;
             return prepared.map_err(|error| xa::explain(error, self.proxied.pool.resource()));
         }
         let mut look = vec![self.collect(true)];
@@ -74,12 +75,17 @@ impl Local<'_> {
         // The age comes with each row, so that it needs no statement of its own.
         let age = rows.iter_mut().filter_map(Vec::pop).last();
         self.branch.begun = age.as_deref().map(began).transpose()?;
-        self.record(connection, &rows).await
+        match self.branch.xid {
+            Some(xid) => self.record(connection, xid, &rows).await,
+            None => self.commit_ordinary(connection, &rows).await,
+        }
     }
 
     /// Makes the global transaction roll back, by way of a branch whose outcome is unknown.
     pub async fn doom(&mut self, detail: String) {
-        let (pool, xid) = (&self.proxied.pool, self.xid);
+        let (pool, Some(xid)) = (&self.proxied.pool, self.branch.xid) else {
+            return;
+        };
         let fresh = Branch::new(
             Kind::Branch(TransactionContext::new(xid)),
             pool,
@@ -97,14 +103,20 @@ impl Local<'_> {
 
     fn collect(&self, has_changes: bool) -> Request {
         let sql = format!("SELECT kind, content, {AGE} FROM accede_capture.collect($1, $2, true)");
-        (sql, vec![self.xid.to_string(), has_changes.to_string()])
+        (sql, vec![self.scope.text(), has_changes.to_string()])
     }
 
     /// Registers an AT branch if there is something to undo, and commits.
-    async fn record(&mut self, connection: &mut impl Connection, rows: &Rows) -> Result<(), Error> {
-        let (pool, xid) = (&self.proxied.pool, self.xid);
+    async fn record(
+        &mut self,
+        connection: &mut impl Connection,
+        xid: Xid,
+        rows: &Rows,
+    ) -> Result<(), Error> {
+        let pool = &self.proxied.pool;
         let report = Report::read(pool, &kinds(rows)?, false).await?;
-        let Written { locks, record } = self.describe(connection, &report).await?;
+        let written = self.describe(connection, &report).await?;
+        let Written { locks, record } = written.with_messages(self.branch.publishes);
         self.doubt_reported(&report, &locks.exclusive).await?;
         self.confirm().await?;
         self.branch.own.keeps_snapshot = report.has_old_snapshot;
@@ -125,7 +137,12 @@ impl Local<'_> {
         let schema = &within(self.branch.remaining(), self.proxied.facts())
             .await?
             .schema;
-        let keys = self.branch.own.row_keys.take().ok_or_else(unknown_format)?;
+        let keys = self
+            .branch
+            .own
+            .row_keys
+            .take()
+            .unwrap_or_else(|| "{}".to_owned());
         // Dropping a registration withdraws it.
         let register = async { Ok(self.branch.register(pool, xid, locks, record).await?) };
         let (joined, outcome) = unless(&mut self.canceled, register).await?;
@@ -144,8 +161,12 @@ impl Local<'_> {
         ];
         let check = self.branch.own.check.as_ref();
         values.extend(check.map_or(["0", "{}", "{}"].map(String::from), undone::arguments));
-        self.end(connection, &[(insert, values), request("COMMIT")], outcome)
-            .await
+        let requests = [(insert, values), request("COMMIT")];
+        end(connection, xid, &requests, outcome).await?;
+        if self.branch.publishes {
+            pool.written().notify_one();
+        }
+        Ok(())
     }
 
     /// Turns the captured images into row locks and an undo record.
@@ -183,7 +204,7 @@ impl Local<'_> {
     }
 
     /// Registers an XA branch if it has written, and prepares it.
-    async fn prepare(&mut self, connection: &mut impl Connection) -> Result<(), Error> {
+    async fn prepare(&mut self, connection: &mut impl Connection, xid: Xid) -> Result<(), Error> {
         let look = format!(
             "SELECT {AGE}, {HAS_WRITTEN}, current_user, nullif(current_setting('accede.xid', true), 'required')"
         );
@@ -209,7 +230,7 @@ impl Local<'_> {
                 .map_err(committing);
         }
         self.branch.begun = Some(began(age)?);
-        let (proxied, branch, xid) = (self.proxied, &self.branch, self.xid);
+        let (proxied, branch) = (self.proxied, &self.branch);
         let register = async {
             if let Some(own) = proxied
                 .facts()
@@ -241,30 +262,30 @@ impl Local<'_> {
             Ok((requests.map(request), outcome))
         };
         let (requests, outcome) = unless(&mut self.canceled, register).await?;
-        self.end(connection, &requests, outcome).await
+        end(connection, xid, &requests, outcome).await
     }
+}
 
-    /// Sends a statement that returns the transaction's id, then the one that ends phase one. Tells
-    /// the coordinator what came of it.
-    async fn end(
-        &mut self,
-        connection: &mut impl Connection,
-        requests: &[Request; 2],
-        mut outcome: Outcome,
-    ) -> Result<(), Error> {
-        outcome.sent = true;
-        let Err(error) = connection.ask(requests).await else {
-            return outcome.report(Ok(()));
-        };
-        let returned = connection.rows_before_error().concat();
-        let mut inquiry = Inquiry::new(self.xid, error, returned.first().map(String::as_str));
-        while let Some(question) = inquiry.question() {
-            let status = connection.ask(&[request(question)]).await;
-            let status = status.map(|rows| rows.concat().concat());
-            inquiry.answer(status.as_deref());
-        }
-        outcome.report(inquiry.conclude())
+/// Sends a statement that returns the transaction's id, then the one that ends phase one. Tells
+/// the coordinator what came of it.
+async fn end(
+    connection: &mut impl Connection,
+    xid: Xid,
+    requests: &[Request; 2],
+    mut outcome: Outcome,
+) -> Result<(), Error> {
+    outcome.sent = true;
+    let Err(error) = connection.ask(requests).await else {
+        return outcome.report(Ok(()));
+    };
+    let returned = connection.rows_before_error().concat();
+    let mut inquiry = Inquiry::new(xid, error, returned.first().map(String::as_str));
+    while let Some(question) = inquiry.question() {
+        let status = connection.ask(&[request(question)]).await;
+        let status = status.map(|rows| rows.concat().concat());
+        inquiry.answer(status.as_deref());
     }
+    outcome.report(inquiry.conclude())
 }
 
 /// When the transaction began at the latest, from its [`AGE`].

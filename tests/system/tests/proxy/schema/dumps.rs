@@ -21,7 +21,7 @@ DO $$ DECLARE found record; BEGIN
     END IF;
   END LOOP;
 END $$;
-DROP FUNCTION accede_outbox_order CASCADE;
+DROP FUNCTION accede_outbox_order, accede_outbox_hold CASCADE;
 ALTER TABLE accede_outbox RESET (autovacuum_vacuum_scale_factor, autovacuum_vacuum_threshold,
     autovacuum_analyze_scale_factor, autovacuum_analyze_threshold),
   DROP CONSTRAINT accede_outbox_created_is_finite;

@@ -1,0 +1,39 @@
+//! What a connection's local transactions belong to.
+
+use accede_proto::Xid;
+
+/// The value of `accede.xid`, as the client has set it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scope {
+    /// The proxy only passes them on.
+    #[default]
+    Plain,
+    /// They are branches of this global transaction.
+    Global(Xid),
+    /// They belong to no global transaction, and wait for the rows that one may still undo.
+    Local,
+    /// Their global transaction takes no more work, so they may only read.
+    Closed,
+}
+
+impl Scope {
+    /// The global transaction, if there is one.
+    #[must_use]
+    pub fn xid(self) -> Option<Xid> {
+        match self {
+            Self::Global(xid) => Some(xid),
+            Self::Plain | Self::Local | Self::Closed => None,
+        }
+    }
+
+    /// Whether statements that cannot be undone are refused.
+    pub(crate) fn is_guarded(self) -> bool {
+        matches!(self, Self::Global(_) | Self::Closed)
+    }
+}
+
+impl From<Option<Xid>> for Scope {
+    fn from(xid: Option<Xid>) -> Self {
+        xid.map_or(Self::Plain, Self::Global)
+    }
+}

@@ -1,0 +1,40 @@
+-- A local transaction of the proxy belongs to no global one, but must not overwrite a row that one may
+-- still undo. It has an empty accede.xid, and 'local' in accede.started. Its rows are noted only for
+-- their keys, and accede.tables lists their tables.
+
+-- Whether a series of notes has grown past what is worth noting row by row; see append().
+CREATE OR REPLACE FUNCTION accede_capture.is_bulk(series text) RETURNS boolean LANGUAGE sql STABLE
+RETURN current_setting(series || 's', true) = '512' AND current_setting('accede.started', true) = 'local';
+
+CREATE OR REPLACE FUNCTION accede_capture.note_table(home regclass) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+  tables oid[] := nullif(current_setting('accede.tables', true), '');
+BEGIN
+  IF tables IS NULL THEN
+    RAISE INFO USING MESSAGE = 'accede: first change', ERRCODE = 'AC000';
+  ELSIF home = ANY (tables) THEN
+    RETURN;
+  END IF;
+  PERFORM set_config('accede.tables', (tables || home::oid)::text, true);
+END $$;
+
+-- Like take(), but it refuses nothing. Where the rows' keys cannot be known, it returns only 'bulk'.
+CREATE OR REPLACE FUNCTION accede_capture.take_local() RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
+DECLARE
+  tables oid[] := nullif(current_setting('accede.tables', true), '');
+BEGIN
+  IF accede_capture.is_bulk('accede.chunk') OR accede_capture.is_bulk('accede.skip') THEN
+    RETURN QUERY SELECT 'bulk', '';
+    RETURN;
+  END IF;
+  IF tables IS NOT NULL THEN
+    IF pg_client_encoding() <> 'UTF8' OR EXISTS (SELECT FROM unnest(tables) id WHERE accede_capture.is_locked(id)) THEN
+      RETURN QUERY SELECT 'bulk', '';
+      RETURN;
+    END IF;
+    RETURN QUERY SELECT 'table', accede_capture.identify(id) FROM unnest(tables) id;
+  END IF;
+  RETURN QUERY SELECT * FROM accede_capture.notes();
+END $$;
+
+GRANT EXECUTE ON FUNCTION accede_capture.is_bulk, accede_capture.note_table, accede_capture.take_local TO PUBLIC;
