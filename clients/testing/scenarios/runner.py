@@ -1,0 +1,60 @@
+"""Plays the scenarios against one service, and exits with 1 if any fails."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import traceback
+from contextlib import ExitStack
+from pathlib import Path
+
+import web
+from servers import Servers
+from table import SCENARIOS
+from world import World
+
+_MAX_FAILURES = 5
+
+
+def play(world: World, only: str) -> int:
+    """Returns the number of failures."""
+    chosen = {name: scenario for name, scenario in SCENARIOS.items() if only in name}
+    if not chosen:
+        sys.exit(f"no scenario has {only!r} in its name")
+    failures = 0
+    for name, scenario in chosen.items():
+        logged = len(world.servers.log("service"))
+        try:
+            world.reset()
+            scenario(world)
+        except Exception as error:
+            failures += 1
+            details = [traceback.format_exc(), getattr(error, "stderr", None) or ""]
+            log = world.servers.log("service")[logged:][-3000:]
+            print(f"FAILED {name}", *details, "The service's log:", log, sep="\n", flush=True)
+            if failures == _MAX_FAILURES:
+                return failures
+    print(f"{len(chosen) - failures} of {len(chosen)} scenarios passed")
+    return failures
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="play")
+    parser.add_argument("--only", default="", help="play the scenarios with this in their name")
+    parser.add_argument("command", nargs=argparse.REMAINDER, help="starts the service")
+    arguments = parser.parse_args()
+    with ExitStack() as exits:
+        home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))
+        servers, peer = Servers(home, exits), web.Peer()
+        try:
+            servers.start(peer.url, arguments.command)
+        except Exception:
+            for log in home.glob("*.log"):
+                print(f"{log.name}:", servers.log(log.stem)[-3000:], sep="\n")
+            raise
+        sys.exit(1 if play(World(servers, peer), arguments.only) else 0)
+
+
+if __name__ == "__main__":
+    main()
