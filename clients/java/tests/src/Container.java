@@ -9,8 +9,9 @@ import java.util.Map;
 import java.util.logging.Logger;
 import org.apache.catalina.LifecycleException;
 import org.apache.catalina.startup.Tomcat;
+import org.apache.tomcat.util.descriptor.web.ErrorPage;
 
-/** A Tomcat that serves one servlet under /any, /strict and /unfiltered. */
+/** A Tomcat that serves one servlet under /any, /strict, /unfiltered and /once, which has no ASYNC filter. */
 final class Container {
     private static final Logger TOMCAT_LOG = Logger.getLogger("org.apache");
 
@@ -23,10 +24,18 @@ final class Container {
             tomcat.setPort(0);
             tomcat.getConnector().setProperty("address", "127.0.0.1");
             tomcat.getConnector().setProperty("maxThreads", String.valueOf(threads));
-            tomcat.addContext("", null).addServletContainerInitializer((classes, servlets) -> {
+            var context = tomcat.addContext("", null);
+            var page = new ErrorPage();
+            page.setErrorCode(410);
+            page.setLocation("/strict/write");
+            context.addErrorPage(page);
+            context.addServletContainerInitializer((classes, servlets) -> {
                 var service = servlets.addServlet("service", servlet);
                 service.setAsyncSupported(true);
-                service.addMapping("/any/*", "/strict/*", "/unfiltered/*");
+                service.addMapping("/any/*", "/strict/*", "/unfiltered/*", "/once/*");
+                var once = servlets.addFilter("once", new XidFilter());
+                once.setAsyncSupported(true);
+                once.addMappingForUrlPatterns(EnumSet.of(DispatcherType.REQUEST), true, "/once/*");
                 Map.of("any", new XidFilter(), "strict", XidFilter.strict().localByDefault()).forEach((path, each) -> {
                     var filter = servlets.addFilter(path, each);
                     filter.setAsyncSupported(true);

@@ -29,8 +29,10 @@ import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
+import java.util.logging.Logger;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -260,6 +262,25 @@ class CoordinatorTest {
                     "'decision': 'DECISION_ROLL_BACK', 'reason': {'code': '" + code.group(1) + "'}"));
             assertEquals(code.group(1), error.code());
             assertFalse(error.getMessage().contains(error.code()), error.getMessage());
+        }
+    }
+
+    @Test
+    void hooksOutlastAnOutageThatIsLoggedWithTheVariable() throws Exception {
+        var hasWarned = new AtomicBoolean();
+        var log = Logger.getLogger("accede.OutcomePoller");
+        log.setFilter(record -> {
+            hasWarned.compareAndSet(false, record.getMessage().contains("ACCEDE_COORDINATOR"));
+            return false;
+        });
+        try {
+            var ran = new CountDownLatch(1);
+            Runnable register = () -> XidContext.afterCommit(ran::countDown);
+            var accede = losing("GetOutcome", () -> !hasWarned.get()).build();
+            accede.transaction("leaks", () -> XidContext.carry(register)).run();
+            ran.await();
+        } finally {
+            log.setFilter(null);
         }
     }
 }

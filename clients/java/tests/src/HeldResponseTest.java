@@ -7,6 +7,7 @@ import accede.Action;
 import accede.Xid;
 import accede.XidContext;
 import jakarta.servlet.AsyncContext;
+import jakarta.servlet.DispatcherType;
 import jakarta.servlet.ServletException;
 import jakarta.servlet.http.HttpServlet;
 import jakarta.servlet.http.HttpServletRequest;
@@ -206,6 +207,23 @@ class HeldResponseTest {
         }).body());
         Support.ACCEDE.commit(xid);
         rows.expect("kept");
+    }
+
+    @Test
+    void dispatchEndsTheResponseWhileItsTaskIsStillRunning() throws Exception {
+        var hasArrived = new CountDownLatch(1);
+        assertReplaced("asked", post((request, response) -> {
+            if (request.getDispatcherType() == DispatcherType.ASYNC) {
+                XidContext.rollBackOnly("asked");
+                return;
+            }
+            AsyncContext async = request.startAsync();
+            async.start(unchecked(() -> {
+                async.dispatch();
+                hasArrived.await();
+            }));
+        }));
+        hasArrived.countDown();
     }
 
     @Test

@@ -18,6 +18,7 @@ import org.junit.jupiter.api.Test;
 class HttpTest {
     private static final String TEXT = "000c1f40a2e00001";
     private static final Xid XID = Xid.parse(TEXT);
+    private static final Customers ROWS = new Customers(1, true);
     /** With one thread, so that an XID left on it shows in the next request. */
     private static final Container CONTAINER = new Container(new Service(), 1);
     private static final HttpClient CLIENT =
@@ -31,9 +32,12 @@ class HttpTest {
                 throws IOException, ServletException {
             try {
                 switch (request.getPathInfo()) {
+                    case "/gone" -> response.sendError(410);
+                    case "/write" -> ROWS.insert("error page");
                     case "/fail" -> throw new ServletException("broken");
                     case "/redirect" -> response.sendRedirect("echo", 307);
                     case "/dispatch" -> request.startAsync().dispatch("/any/echo");
+                    case "/escape" -> request.startAsync().dispatch("/once/echo");
                     case "/start" -> request.startAsync().start(() -> {
                         response.setHeader("task", String.valueOf(Support.xid()));
                         request.getAsyncContext().complete();
@@ -51,6 +55,7 @@ class HttpTest {
     @AfterAll
     static void stop() throws Exception {
         CONTAINER.stop();
+        ROWS.close();
     }
 
     private static HttpRequest request(String method, String path, String... headers) {
@@ -96,6 +101,12 @@ class HttpTest {
     }
 
     @Test
+    void errorPageOfAnOrdinaryRequestIsLocalByDefault() throws Exception {
+        CLIENT.send(request("GET", "/strict/gone"), HttpResponse.BodyHandlers.discarding());
+        ROWS.expect("error page");
+    }
+
+    @Test
     void failedRequestLeavesNoXidOnItsThread() throws Exception {
         assertEquals(500, post("/any/fail", Xid.HEADER, TEXT).statusCode());
         assertEquals("null", post("/unfiltered/echo").body());
@@ -107,6 +118,11 @@ class HttpTest {
         assertEquals(List.of(TEXT), post("/any/start", Xid.HEADER, TEXT).headers().allValues("task"));
         assertEquals(TEXT, post("/any/forward").body());
         assertEquals(TEXT, post("/any/forward", Xid.HEADER, TEXT).body());
+    }
+
+    @Test
+    void heldBodyIsSentEvenIfTheFilterMissesAsyncDispatches() throws Exception {
+        assertEquals("null", post("/once/escape", Xid.HEADER, TEXT).body());
     }
 
     @Test

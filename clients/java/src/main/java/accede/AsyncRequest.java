@@ -53,7 +53,7 @@ final class AsyncRequest extends HttpServletRequestWrapper {
                 String name = method.getName();
                 if (name.equals("start")) {
                     Runnable task = XidContext.carry((Runnable) arguments[0]);
-                    arguments[0] = exchange == null ? task : (Runnable) () -> exchange.runPart(task);
+                    arguments[0] = exchange == null ? task : (Runnable) () -> exchange.runTask(task);
                 } else if (exchange != null && name.equals("complete")) {
                     exchange.complete();
                     return null;

@@ -13,8 +13,8 @@ import java.io.IOException;
 import java.lang.System.Logger.Level;
 
 /**
- * An HTTP request under an XID, over all its dispatches and tasks. It ends when none of those parts is running, and
- * the request is not asynchronous or has been completed.
+ * An HTTP request under an XID, over all its dispatches and tasks. It ends with a dispatch that does not make it
+ * asynchronous, or once it has been completed and none of its tasks is running.
  */
 final class Exchange implements AsyncListener {
     private static final System.Logger LOG = System.getLogger(XidFilter.class.getName());
@@ -22,7 +22,8 @@ final class Exchange implements AsyncListener {
     final Scope scope;
     final HeldResponse response;
 
-    private int runningParts;
+    private int runningDispatches;
+    private int runningTasks;
     /** Null unless the latest dispatch has made the request asynchronous. */
     private AsyncContext async;
     private boolean isCompleteRequested;
@@ -41,7 +42,7 @@ final class Exchange implements AsyncListener {
             throw abort();
         }
         synchronized (this) {
-            runningParts++;
+            runningDispatches++;
             if (request.getDispatcherType() == DispatcherType.ASYNC) {
                 async = null;
             }
@@ -56,7 +57,7 @@ final class Exchange implements AsyncListener {
         } finally {
             XidContext.swap(outer);
             synchronized (this) {
-                runningParts--;
+                runningDispatches--;
             }
         }
         endIfDone();
@@ -90,9 +91,9 @@ final class Exchange implements AsyncListener {
     }
 
     /** Runs a task of {@link AsyncContext#start}, which may still commit after it has called {@code complete}. */
-    void runPart(Runnable task) {
+    void runTask(Runnable task) {
         synchronized (this) {
-            runningParts++;
+            runningTasks++;
         }
         try {
             task.run();
@@ -101,7 +102,7 @@ final class Exchange implements AsyncListener {
             throw failure;
         } finally {
             synchronized (this) {
-                runningParts--;
+                runningTasks--;
             }
             endQuietly();
         }
@@ -125,7 +126,7 @@ final class Exchange implements AsyncListener {
     private void endIfDone() throws IOException {
         AsyncContext context;
         synchronized (this) {
-            if (hasEnded || runningParts > 0 || async != null && !isCompleteRequested) {
+            if (hasEnded || runningDispatches > 0 || async != null && (!isCompleteRequested || runningTasks > 0)) {
                 return;
             }
             hasEnded = true;

@@ -88,8 +88,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     void finishScope() {
         if (!scope.isFinished()) {
             scope.rollBackOnly("the call ended before the service was done with it");
-            scope.finishUnchecked();
-            OutcomePoller.watch(scope);
+            scope.finishRequest();
         }
     }
 
@@ -100,8 +99,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             }
             hasEnded = true;
         }
-        String objection = scope.finish().orElse(null);
-        OutcomePoller.watch(scope);
+        String objection = scope.finishRequest().orElse(null);
         if (objection != null && status.isOk()) {
             super.close(Status.ABORTED.withDescription(Admission.objection(scope, objection)), new Metadata());
         } else {

@@ -101,8 +101,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     void discard() {
         lock.lock();
         try {
-            scope.finishUnchecked();
-            OutcomePoller.watch(scope);
+            scope.finishRequest();
             body.clear();
             ending = null;
             if (state == State.HELD && !container.isCommitted()) {
@@ -115,11 +114,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     }
 
     private void release(State next) throws IOException {
-        String objection = scope.finish().orElse(null);
-        OutcomePoller.watch(scope);
-        if (objection != null) {
-            scope.work().forEach(PendingWork::abandon);
-        }
+        String objection = scope.finishRequest().orElse(null);
         if (objection != null && container.getStatus() < SC_BAD_REQUEST && !container.isCommitted()) {
             state = State.REPLACED;
             body.clear();

@@ -46,6 +46,12 @@ public final class HibernateIntegrator implements Integrator {
         }
     }
 
+    /** Called by Hibernate 5, which would not start without it. */
+    @SuppressWarnings({"deprecation", "removal"})
+    public void integrate(Metadata metadata, SessionFactoryImplementor factory, SessionFactoryServiceRegistry unused) {
+        integrate(metadata, null, factory);
+    }
+
     @Override
     public void disintegrate(SessionFactoryImplementor factory, SessionFactoryServiceRegistry services) {
         // The listeners end with their factory.

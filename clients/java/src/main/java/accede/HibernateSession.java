@@ -55,9 +55,13 @@ final class HibernateSession implements OrmSessions.Session {
         if (Thread.currentThread() != user || session == null || !hasChanges()) {
             return;
         }
-        if (session.isTransactionInProgress()) {
-            session.markForRollbackOnly();
+        try {
+            if (session.isTransactionInProgress()) {
+                session.markForRollbackOnly();
+            }
+            session.clear();
+        } catch (RuntimeException broken) {
+            // Such a session cannot flush either, and its error must not stop the rollback.
         }
-        session.clear();
     }
 }

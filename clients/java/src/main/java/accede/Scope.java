@@ -9,8 +9,8 @@ import java.util.Optional;
 import java.util.Set;
 
 /**
- * What the threads of one transaction, or of one request in it, share. Whoever creates a scope calls {@link #finish}
- * and then passes its hooks on.
+ * What the threads of one transaction, or of one request in it, share. Whoever creates a scope finishes it, and then
+ * passes its hooks on.
  */
 final class Scope {
     /** In no transaction. A database with {@code accede.xid=required} refuses its writes. */
@@ -110,6 +110,16 @@ final class Scope {
                     .ifPresent(this::rollBackOnly);
         }
         return Optional.ofNullable(rollBackReason);
+    }
+
+    /** Finishes a called service's scope and passes its hooks on. Returns why its response must not be a success. */
+    Optional<String> finishRequest() {
+        Optional<String> objection = finish();
+        if (objection.isPresent()) {
+            work().forEach(PendingWork::abandon);
+        }
+        OutcomePoller.watch(this);
+        return objection;
     }
 
     /** Finishes the scope without asking its work, for a transaction that fails anyway. */

@@ -59,6 +59,10 @@ public final class XidFilter implements Filter {
     public void doFilter(ServletRequest request, ServletResponse response, FilterChain chain)
             throws IOException, ServletException {
         DispatcherType type = request.getDispatcherType();
+        if (type == DispatcherType.ERROR && admission.isLocalByDefault() && request.getAttribute(EXCHANGE) == null) {
+            filterIn(Scope.LOCAL, request, response, chain);
+            return;
+        }
         // A forward or include stays on its thread, which may have begun a transaction since. An error page is in none.
         if (type != DispatcherType.REQUEST && type != DispatcherType.ASYNC) {
             chain.doFilter(request, response);
@@ -84,9 +88,14 @@ public final class XidFilter implements Filter {
             exchange.dispatch(AsyncRequest.wrap(http, exchange), exchange.response, chain);
             return;
         }
+        filterIn(scope, AsyncRequest.wrap(http, null), response, chain);
+    }
+
+    private static void filterIn(Scope scope, ServletRequest request, ServletResponse response, FilterChain chain)
+            throws IOException, ServletException {
         Scope outer = XidContext.swap(scope);
         try {
-            chain.doFilter(AsyncRequest.wrap(http, null), response);
+            chain.doFilter(request, response);
         } finally {
             XidContext.swap(outer);
         }

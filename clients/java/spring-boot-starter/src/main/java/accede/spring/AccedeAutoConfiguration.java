@@ -119,7 +119,7 @@ public final class AccedeAutoConfiguration {
             var settings = AccedeProperties.of(environment);
             XidFilter filter = (settings.strict() ? XidFilter.strict() : new XidFilter()).client(accede);
             var bean = new FilterRegistrationBean<>(settings.localByDefault() ? filter.localByDefault() : filter);
-            bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC);
+            bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
             bean.setOrder(ORDER);
             return bean;
         }

@@ -57,6 +57,9 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
         } catch (Throwable error) {
             call.failed(error);
             throw error;
+        } finally {
+            // An earlier interceptor may send the same request again.
+            request.getAttributes().remove(ALLOWED);
         }
     }
 
