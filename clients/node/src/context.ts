@@ -1,42 +1,41 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { parseXid } from "./xid.js";
+import type { Scope } from "./scope.js";
 
-/** The global transaction that a task runs in. */
-export interface Scope {
-  readonly xid: string;
-  /** When the transaction times out, on the clock of `performance.now()`. */
-  readonly deadline?: number;
-  /** The connections that it has used, if it was begun here. */
-  readonly sessions?: Set<{ hasOpenWrite(xid: string): Promise<boolean> }>;
-}
+/** Where a task runs: in a global transaction, inside `local`, or in neither. */
+export type Context = Scope | "local" | undefined;
 
-// A bundler or a second version can load this module twice. With a storage each, the copy that
-// hooks the pool would not see the XID that the other one has set.
+// A bundler can load this module twice. With a storage each, the copy that hooks the pool would not
+// see the XID that the other one has set.
 const STORAGE = Symbol.for("accede.scope");
-const shared = globalThis as { [STORAGE]?: AsyncLocalStorage<Scope | undefined> };
+const shared = globalThis as { [STORAGE]?: AsyncLocalStorage<Context> };
 const storage = (shared[STORAGE] ??= new AsyncLocalStorage());
 
-export function currentScope(): Scope | undefined {
+export function currentContext(): Context {
   return storage.getStore();
 }
 
-export function runIn<T>(scope: Scope | undefined, work: () => T): T {
-  return storage.run(scope, work);
+export function currentScope(): Scope | undefined {
+  const context = currentContext();
+  return context === "local" ? undefined : context;
 }
 
-/** Awaits the result inside the scope, because ORMs start a query only when it is awaited. */
-export function awaitIn<T>(scope: Scope | undefined, work: () => T): Promise<Awaited<T>> {
-  return runIn(scope, async (): Promise<Awaited<T>> => await work());
+export function runIn<T>(context: Context, work: () => T): T {
+  return storage.run(context, work);
 }
 
-/** Returns a function that runs in `scope`, whoever calls it. */
+/** Awaits the result inside the context, because ORMs start a query only when it is awaited. */
+export function awaitIn<T>(context: Context, work: () => T): Promise<Awaited<T>> {
+  return runIn(context, async (): Promise<Awaited<T>> => await work());
+}
+
+/** Returns a function that runs in `context`, whoever calls it. */
 export function bound<A extends unknown[], R>(
-  scope: Scope | undefined,
+  context: Context,
   callback: (...args: A) => R,
 ): (...args: A) => R {
   return function (this: unknown, ...args) {
-    return runIn(scope, () => callback.apply(this, args));
+    return runIn(context, () => callback.apply(this, args));
   };
 }
 
@@ -45,12 +44,15 @@ export function currentXid(): string | undefined {
   return currentScope()?.xid;
 }
 
-/** Runs `work` in a transaction that was begun elsewhere. It neither commits nor rolls back. */
-export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>> {
-  return await awaitIn({ xid: parseXid(xid) }, work);
+/**
+ * Runs `work`, and everything that it starts, outside any global transaction. Its writes pass
+ * `accede.xid=required`, and their commit waits for rows that are undecided.
+ */
+export function local<T>(work: () => T): Promise<Awaited<T>> {
+  return awaitIn("local", work);
 }
 
-/** Runs `work`, and everything that it starts, outside any global transaction. */
+/** Runs `work` as if it had lost its XID, so `accede.xid=required` refuses its writes. */
 export function withoutXid<T>(work: () => T): Promise<Awaited<T>> {
   return awaitIn(undefined, work);
 }

@@ -7,25 +7,32 @@ export class BeginError extends AccedeError {
 }
 
 const EXPLANATIONS: Partial<Record<string, string>> = {
+  CODE_UNSPECIFIED: "the coordinator gave no reason",
   REQUESTED: "the application requested it",
   TIMED_OUT: "it timed out before a decision",
   BRANCH_UNFINISHED: "a branch never reported its local commit",
+  LEASE_ENDED: "the process that began it died or was disconnected",
   LOCAL_COMMIT_UNKNOWN: "a service could not determine whether its local commit succeeded",
+  STEP_FAILED: "a saga step failed",
   BRANCH_FAILED: "a branch could be neither prepared nor committed",
+  LOCK_LOST: "a named lock under which it began was released or lost",
 };
 
 /** The work succeeded, but the transaction was rolled back. None of its changes persist. */
 export class RolledBackError extends AccedeError {
   override readonly name = "RolledBackError";
+  /** The same as `code`. */
+  readonly reason: string;
 
   constructor(
     readonly xid: string,
     /** The coordinator's code, such as `TIMED_OUT`. */
-    readonly reason: string,
+    readonly code: string,
     readonly detail: string,
   ) {
-    const why = (EXPLANATIONS[reason] ?? reason) + (detail ? ` (${detail})` : "");
+    const why = (EXPLANATIONS[code] ?? code) + (detail ? ` (${detail})` : "");
     super(`transaction ${xid} was rolled back: ${why}`);
+    this.reason = code;
   }
 }
 
@@ -68,4 +75,9 @@ export function messageOf(error: unknown): string {
   } catch {
     return "an error that has no text";
   }
+}
+
+/** Reports a problem that has no caller to be thrown to. */
+export function warn(message: string): void {
+  process.emitWarning(message, "AccedeWarning");
 }

@@ -1,7 +1,7 @@
 import type { IncomingHttpHeaders } from "node:http";
 
-import type { Scope } from "./context.js";
 import { messageOf } from "./errors.js";
+import { Scope } from "./scope.js";
 import { parseXid, quoted } from "./xid.js";
 
 export const XID_HEADER = "x-accede-xid";
@@ -30,7 +30,7 @@ export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
     );
   }
   const left = read(headers, DEADLINE_HEADER, parseMilliseconds);
-  return left.length === 0 ? { xid } : { xid, deadline: performance.now() + Math.min(...left) };
+  return new Scope(xid, left.length === 0 ? undefined : performance.now() + Math.min(...left));
 }
 
 function read<T>(headers: IncomingHttpHeaders, name: string, parse: (text: string) => T): T[] {

@@ -1,9 +1,13 @@
 // In the global registry, so that a second copy of this package sees it too.
 const HOOKED = Symbol.for("accede.hooked");
 
+export function isHooked(target: unknown): boolean {
+  return HOOKED in Object(target);
+}
+
 /** Runs `install` unless it has run for this object or for its prototype. */
 export function once(target: object, install: () => void): void {
-  if (HOOKED in target) return;
+  if (isHooked(target)) return;
   install();
   Object.defineProperty(target, HOOKED, { value: true });
 }

@@ -1,11 +1,7 @@
-export { currentXid, withoutXid, withXid } from "./context.js";
-export {
-  Coordinator,
-  type Outcome,
-  outcome,
-  transaction,
-  type TransactionOptions,
-} from "./coordinator.js";
+export { instrumentAxios } from "./axios.js";
+export { Outcome } from "./calls.js";
+export { currentXid, local, withoutXid } from "./context.js";
+export { Coordinator, outcome, type RollBackOptions, transaction } from "./coordinator.js";
 export {
   AccedeError,
   BeginError,
@@ -14,12 +10,28 @@ export {
   RolledBackError,
   VerificationError,
 } from "./errors.js";
+export { fastifyPlugin } from "./fastify.js";
+export {
+  type GrpcClientInterceptor,
+  grpcClientInterceptor,
+  type GrpcServerInterceptor,
+  grpcServerInterceptor,
+} from "./grpc.js";
+export type { MiddlewareOptions } from "./incoming.js";
+export { instrumentKnex } from "./knex.js";
 export type { LocalTransaction } from "./local-transaction.js";
 export { publish, type PublishOptions, receive, record } from "./messages.js";
+export { middleware, type Middleware } from "./middleware.js";
+export { afterCommit, afterRollback } from "./outcome-hooks.js";
 export { instrumentFetch, xidHeaders } from "./outgoing.js";
-export { middleware, type Middleware, type MiddlewareOptions } from "./middleware.js";
 export { instrumentPg } from "./pg.js";
+export { instrumentPostgres } from "./postgres.js";
 export { instrumentPrisma } from "./prisma.js";
+export { retry } from "./retry.js";
+export { rollBackOnly } from "./scope.js";
+export { instrumentSequelize } from "./sequelize.js";
 export type { CoordinatorOptions } from "./settings.js";
+export type { ClientOptions } from "./strict-call.js";
+export { type TransactionOptions, withXid } from "./transaction.js";
 export { instrumentTypeOrm } from "./typeorm.js";
 export { type Message, type SignedRequest, Verifier } from "./verifier.js";

@@ -1,8 +1,8 @@
 import { randomUUID } from "node:crypto";
 
-import { currentXid } from "./context.js";
+import { currentScope } from "./context.js";
 import { MessageError, messageOf } from "./errors.js";
-import { executorOf, type LocalTransaction } from "./local-transaction.js";
+import { type Executor, executorOf, type LocalTransaction } from "./local-transaction.js";
 import {
   isObjectOfStrings,
   type Message,
@@ -24,8 +24,10 @@ export interface PublishOptions {
 
 /**
  * Adds a message to a local transaction, and resolves to its id. The body is bytes, text or any
- * other JSON value. On MySQL and MariaDB, call this after the write to the row that the key stands
- * for, or the messages of that key may be reordered.
+ * other JSON value. Inside a global transaction, the message is sent only if that commits too.
+ *
+ * On MySQL and MariaDB, call this after the write to the row that the key stands for, or the
+ * messages of that key may be reordered.
  */
 export async function publish(
   local: LocalTransaction,
@@ -33,13 +35,6 @@ export async function publish(
   body: unknown,
   options: PublishOptions = {},
 ): Promise<string> {
-  const xid = currentXid();
-  if (xid) {
-    throw new MessageError(
-      `cannot publish inside the global transaction ${xid}, because the message would not ` +
-        "wait for its decision; publish in a local transaction after it has committed",
-    );
-  }
   // Checked first, because a row that cannot be sent blocks the rest of its key.
   checkName("topic", topic);
   const key = options.key?.toString() ?? null;
@@ -48,7 +43,7 @@ export async function publish(
   checkSize("body", content.length, MAX_BODY_BYTES, "store the data elsewhere and send its id");
   const headers = encodeHeaders(options.headers ?? {}, isJson);
 
-  const executor = executorOf(local);
+  const executor = await joinedExecutor(local);
   const id = randomUUID();
   await executor.run(
     "INSERT INTO accede_outbox (message_id, topic, ordering_key, headers, body) VALUES " +
@@ -69,7 +64,11 @@ export async function record(
   if (!UUID.test(messageId)) {
     throw new MessageError("the message id is not a UUID; pass the id of a Message");
   }
-  const executor = executorOf(local);
+  const executor = await joinedExecutor(local);
+  if (isPostgres(executor.database) && !currentScope()) {
+    // The handler has no XID to lose, so `accede.xid=required` must not refuse its writes.
+    await executor.run("SET LOCAL accede.xid = ''", []);
+  }
   const values = isPostgres(executor.database) ? "(CAST($1 AS uuid), $2)" : "(?, ?)";
   const into = `INTO accede_inbox (message_id, subscription) VALUES ${values}`;
   const sql = /mysql|mariadb/.test(executor.database)
@@ -92,6 +91,25 @@ export async function receive(
 ): Promise<Message | undefined> {
   const message = verifier.message(request);
   return (await record(local, message.id, subscription)) ? message : undefined;
+}
+
+/** Inside a global transaction, refuses a connection whose write would outlive a rollback. */
+async function joinedExecutor(local: LocalTransaction): Promise<Executor> {
+  const executor = await executorOf(local);
+  const scope = currentScope();
+  if (scope?.isFinished) {
+    throw new MessageError(
+      `this task has outlived its part of the global transaction ${scope.xid}; await it there, ` +
+        "or move it to afterCommit or local",
+    );
+  }
+  if (scope && !executor.isHooked) {
+    throw new MessageError(
+      `this connection cannot join the global transaction ${scope.xid}, so the message would not ` +
+        "wait for its decision; use an instrumented connection to PostgreSQL through accede proxy",
+    );
+  }
+  return executor;
 }
 
 function isPostgres(database: string): boolean {

@@ -1,15 +1,16 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { bound, runIn, type Scope } from "./context.js";
+import { bound, type Context, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
-import { readHeaders, XID_HEADER } from "./headers.js";
+import { watchExpressErrors } from "./express.js";
+import { HeldResponse } from "./held-response.js";
+import { contextOf, type MiddlewareOptions } from "./incoming.js";
 
 const SAFE_METHODS = new Set(["GET", "HEAD", "OPTIONS", "TRACE"]);
+// In the global registry, so that a second copy of this package finds it too.
+const HELD: unique symbol = Symbol.for("accede.held");
 
-export interface MiddlewareOptions {
-  /** Refuse requests without an XID, unless their method is GET, HEAD, OPTIONS or TRACE. */
-  strict?: boolean;
-}
+type Response = ServerResponse & { [HELD]?: { context: Context; held: HeldResponse } };
 
 export type Middleware = (
   request: IncomingMessage,
@@ -18,34 +19,50 @@ export type Middleware = (
 ) => void;
 
 /**
- * Returns middleware for Express or `node:http` that runs each request in the transaction that its
- * headers name. A request with invalid headers gets status 400.
+ * Returns middleware for Express, NestJS or `node:http` that runs each request in the transaction
+ * that its headers name. It holds that request's response until its work is in the transaction, and
+ * otherwise responds with 424. A request with invalid headers gets status 400.
  */
 export function middleware(options: MiddlewareOptions = {}): Middleware {
   // Express would otherwise leave every request unanswered.
   if ("headers" in options) throw new TypeError("write app.use(middleware()), with parentheses");
-  return (request, response, next) => {
-    let scope: Scope | undefined;
+  return (request, response: Response, next) => {
+    let context: Context;
     try {
-      scope = scopeOf(request, options);
+      const isSafe = SAFE_METHODS.has(request.method ?? "");
+      context = response[HELD]?.context ?? contextOf(request.headers, isSafe, options);
     } catch (error) {
       response.writeHead(400, { "content-type": "text/plain; charset=utf-8" });
       response.end(messageOf(error));
       return;
     }
+    if (typeof context === "object") {
+      response[HELD] ??= { context, held: new HeldResponse(response, context) };
+      watchExpressErrors(request, reportError);
+    }
     // Events come from the socket, whose context is not this request's. Body and upload parsers
     // call the next handler from such an event.
-    request.emit = bound(scope, request.emit.bind(request));
-    response.emit = bound(scope, response.emit.bind(response));
-    runIn(scope, next);
+    request.emit = bound(context, request.emit.bind(request));
+    response.emit = bound(context, response.emit.bind(response));
+    runIn(context, () => watchHandler(response, next));
   };
 }
 
-function scopeOf(request: IncomingMessage, { strict }: MiddlewareOptions): Scope | undefined {
-  const scope = readHeaders(request.headers);
-  if (scope || !strict || SAFE_METHODS.has(request.method ?? "")) return scope;
-  throw new Error(
-    `this service requires a transaction, and the request has no header ${XID_HEADER}; nothing ` +
-      "was done. Make the call inside a transaction, with an HTTP client that sends the header",
-  );
+/** Runs a handler, and keeps the response from succeeding if it throws after responding. */
+export function watchHandler(response: Response, handler: () => unknown): unknown {
+  if (!response[HELD]) return handler();
+  const fail = (error: unknown): never => {
+    reportError(response, error);
+    throw error;
+  };
+  try {
+    const result = handler();
+    return result instanceof Promise ? result.catch(fail) : result;
+  } catch (error) {
+    return fail(error);
+  }
+}
+
+function reportError(response: Response, error: unknown): void {
+  response[HELD]?.held.fail(error);
 }

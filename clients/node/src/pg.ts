@@ -1,7 +1,9 @@
-import { bound, currentScope, currentXid, runIn } from "./context.js";
-import { deferQuery } from "./deferred-query.js";
+import { bound, currentContext, currentScope, runIn } from "./context.js";
 import { once, wrap } from "./hook.js";
-import { type Connection, Session } from "./session.js";
+import { CONNECTION_WAIT, tracked } from "./pending-work.js";
+import { boundToCaller, deferQuery, observeQuery, type Query } from "./pg-query.js";
+import type { Scope } from "./scope.js";
+import { Session, type Statement } from "./session.js";
 
 // The parts of pg that are used here, so that neither pg nor its types are a dependency.
 interface Client {
@@ -9,8 +11,14 @@ interface Client {
   query(text: string): unknown;
 }
 
-/** A client of pg-native has no `connection`. */
-type Wired = Client & { connection?: Connection };
+interface Wired extends Client {
+  /** Emits the messages from the server. A client of pg-native has none. */
+  connection?: {
+    prependListener(event: string, listener: (message: { status: string }) => void): unknown;
+  };
+  /** Older versions of pg lack this. */
+  getTransactionStatus?: () => string | null;
+}
 
 interface Pool extends Client {
   readonly totalCount: number;
@@ -46,7 +54,15 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
     hookItsClients?.();
     // Whoever waits for a connection is called back in the context of the task that frees one.
     // `pool.query` waits in this way.
-    wrap(pool, "connect", (_, args, connect) => connect(...boundToCaller(args)));
+    wrap(pool, "connect", (_, args, connect) => {
+      const [callback] = boundToCaller(args) as [((...result: unknown[]) => void)?];
+      if (!callback) return tracked(CONNECTION_WAIT, connect);
+      const end = currentScope()?.work.start(CONNECTION_WAIT);
+      return connect((...result: unknown[]) => {
+        end?.(result[0]);
+        callback(...result);
+      });
+    });
     // A socket's events keep the context in which it was opened, for as long as it lives.
     wrap(pool as Pool & { newClient: unknown }, "newClient", (_, args, newClient) =>
       runIn(undefined, () => newClient(...args)),
@@ -55,28 +71,68 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
 }
 
 const sessions = new WeakMap<Client, Session>();
+const openers = new WeakMap<Client, WeakRef<Scope>>();
 
 function hookClient(target: Client): void {
   once(target, () => {
-    wrap(target, "connect", (_, given, connect) => {
+    wrap(target, "connect", (client, given, connect) => {
+      const scope = currentScope();
+      if (scope) openers.set(client, new WeakRef(scope));
       const args = boundToCaller(given);
       return runIn(undefined, () => connect(...args));
     });
     wrap(target, "query", (client, given, query) => {
-      const session = sessions.get(client) ?? new Session(query, (client as Wired).connection);
-      sessions.set(client, session);
-      currentScope()?.sessions?.add(session);
-      const xid = currentXid() ?? "";
-      const args = boundToCaller(given);
-      if (session.isReadyFor(xid) || given[0] == null) return query(...args);
-      const { result, ...statement } = deferQuery(client, args, bound(currentScope(), query));
-      session.enqueue({ xid, ...statement });
-      return result;
+      const config = given[0] as Query | null | undefined;
+      if (config == null) return query(...given);
+      const session = sessions.get(client) ?? newSession(client, query);
+      const statement = session.start(config.text ?? config, typeof config.submit === "function");
+      const end: Statement["end"] = (...result) => {
+        const { connection, getTransactionStatus } = client as Wired;
+        if (!connection) session.setStatus((getTransactionStatus?.call(client) ?? "I") !== "I");
+        statement.end(...result);
+      };
+      const send = (...args: unknown[]): unknown => {
+        if (session.isReadyFor(statement)) return query(...args);
+        const deferred = deferQuery(client, args, bound(currentContext(), query));
+        session.enqueue(statement, deferred);
+        return deferred.result;
+      };
+      try {
+        return observeQuery(given, send, end);
+      } catch (error) {
+        end(error);
+        throw error;
+      }
     });
   });
 }
 
-function boundToCaller(args: unknown[]): unknown[] {
-  const scope = currentScope();
-  return args.map((arg) => (typeof arg === "function" ? bound(scope, arg as () => void) : arg));
+function newSession(client: Wired, query: (sql: string) => unknown): Session {
+  const run = async (sql: string): Promise<number> =>
+    ((await query(sql)) as { rows: unknown[] }).rows.length;
+  const session = new Session(run, "", openers.get(client));
+  sessions.set(client, session);
+  session.setStatus((client.getTransactionStatus?.() ?? "I") !== "I");
+  // Before the client's own listeners, which call the application.
+  client.connection?.prependListener("readyForQuery", ({ status }) => {
+    session.setStatus(status !== "I");
+  });
+  client.connection?.prependListener("errorMessage", () => {
+    session.expectStatus();
+  });
+  client.connection?.prependListener("end", () => {
+    session.reportLoss("a connection was closed in a local transaction");
+    session.setStatus(false);
+  });
+  return session;
+}
+
+/** Hooks the connections of a pool other than pg's own. Returns the result of `acquire`. */
+export function acquireHooked(acquire: () => unknown): unknown {
+  // Outside any context, because the pool may open and prepare a connection for another task.
+  return tracked(CONNECTION_WAIT, async () => {
+    const client = (await runIn(undefined, acquire)) as Client;
+    hookClient(client);
+    return client;
+  });
 }

@@ -1,6 +1,8 @@
-import { currentScope, type Scope } from "./context.js";
+import { currentContext } from "./context.js";
 import { once, wrap } from "./hook.js";
+import { tracked } from "./pending-work.js";
 import { instrumentPg } from "./pg.js";
+import type { Scope } from "./scope.js";
 
 /** Prisma's batching of requests. */
 interface Loader {
@@ -15,6 +17,7 @@ interface Adapter {
 /** Prisma has no public way to reach these. */
 interface Internals {
   _clientVersion?: string;
+  _engine?: { transaction: unknown };
   _engineConfig?: { adapter?: { adapterName?: string; connect(): Promise<Adapter> } };
   _requestHandler?: { dataloader?: Loader };
 }
@@ -24,11 +27,11 @@ interface Internals {
  * returns the client. It needs Prisma 7 and `@prisma/adapter-pg`.
  */
 export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): T {
-  const { _clientVersion: version, _engineConfig, _requestHandler } = client as Internals;
+  const { _clientVersion: version, _engine, _engineConfig, _requestHandler } = client as Internals;
   const factory = _engineConfig?.adapter;
   const loader = _requestHandler?.dataloader;
   // Earlier versions run queries in a native engine, which calls back in no task's context.
-  if (!version?.startsWith("7.") || !loader?.options) {
+  if (!version?.startsWith("7.") || !loader?.options || !_engine?.transaction) {
     throw new TypeError(
       `instrumentPrisma takes a PrismaClient of Prisma 7, not ${String(version)}`,
     );
@@ -45,6 +48,11 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
   });
   once(loader, () => {
     separateBatches(loader);
+    // Prisma may load its query compiler first, so the pool learns of this work too late.
+    wrap(loader, "request", (_, args, request) => tracked("a query", () => request(...args)));
+    wrap(_engine, "transaction", (_, args, step) =>
+      tracked("the start or end of a local transaction", () => step(...args)),
+    );
   });
   return client;
 }
@@ -57,11 +65,13 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
 function separateBatches(shared: Loader): void {
   const Loader = shared.constructor as new (options: unknown) => Loader;
   const loaders = new WeakMap<Scope, Loader>();
+  const localLoader = new Loader(shared.options);
   wrap(shared, "request", (_, args, request) => {
-    const scope = currentScope();
-    if (!scope) return request(...args);
-    const loader = loaders.get(scope) ?? new Loader(shared.options);
-    loaders.set(scope, loader);
+    const context = currentContext();
+    if (!context) return request(...args);
+    if (context === "local") return localLoader.request(...args);
+    const loader = loaders.get(context) ?? new Loader(shared.options);
+    loaders.set(context, loader);
     return loader.request(...args);
   });
 }

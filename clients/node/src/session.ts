@@ -1,76 +1,189 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { currentContext, currentScope } from "./context.js";
+import { messageOf } from "./errors.js";
+import type { OpenTransaction } from "./pending-work.js";
+import { noteFailure } from "./retry.js";
+import type { Scope } from "./scope.js";
+
 /** `FOR UPDATE` also assigns a transaction id, and preparing a write also takes the lock. */
 const HAS_WRITTEN =
   "SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() " +
   "AND mode = 'RowExclusiveLock' AND pg_current_xact_id_if_assigned() IS NOT NULL";
 /** Behind an open cursor, the answer would never come. */
 const ANSWER_MS = 5000;
+/** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
+const ROLLBACK = /^\s*(rollback|abort)\b/i;
 
-/** The messages from the server. */
-export interface Connection {
-  on(event: "readyForQuery", listener: (message: { status: string }) => void): unknown;
-  on(event: "end", listener: () => void): unknown;
+/** A statement, from the application's call until its result. */
+export interface Statement {
+  /** The value of `accede.xid` that it must run under. */
+  readonly setting: string;
+  /** Whether to ask the database for earlier writes first, because afterwards it is too late. */
+  readonly asksFirst: boolean;
+  hadWritten?: boolean;
+  /** Call this before the application gets the result. `command` is the server's tag. */
+  readonly end: (error: unknown, command?: string) => void;
 }
 
-/** One statement that waits for its connection to be told its XID. */
-export interface Statement {
-  /** The XID, or "" for none. */
-  readonly xid: string;
+export interface Delivery {
   send(): void;
   fail(error: unknown): void;
 }
 
 /**
- * What the proxy was last told on one physical connection. A statement is sent only after the proxy
- * has confirmed its XID, and statements keep their order.
+ * One physical connection, for any driver: what the proxy was last told on it, and which scopes
+ * have used its open local transaction. A statement is sent only after the proxy has confirmed its
+ * setting, and statements keep their order.
  */
-export class Session {
-  /** Undefined after a failed SET, which may or may not have arrived. */
-  #told: string | undefined = "";
-  #isInLocalTransaction = false;
-  readonly #waiting: Statement[] = [];
-  readonly #run: (sql: string) => unknown;
+export class Session implements OpenTransaction {
+  /** The scope that opened the connection, unless a hooked pool did. */
+  readonly #opener: WeakRef<Scope> | undefined;
+  /** Undefined if unknown, as after a failed SET, which may or may not have arrived. */
+  #told: string | undefined;
+  readonly #waiting: [Statement, Delivery][] = [];
+  /** Resolves to the number of rows. */
+  readonly #run: (sql: string) => Promise<number>;
+  /** When the open local transaction began. */
+  #beganAt: number | undefined;
+  readonly #users = new Set<Scope>();
+  #cursor: Statement | undefined;
+  #nextStatus: { arrived: Promise<void>; resolve: () => void } | undefined;
 
-  constructor(run: (sql: string) => unknown, connection: Connection | undefined) {
+  constructor(run: (sql: string) => Promise<number>, told?: string, opener?: WeakRef<Scope>) {
+    this.#opener = opener;
     this.#run = run;
-    connection?.on("readyForQuery", ({ status }) => (this.#isInLocalTransaction = status !== "I"));
-    connection?.on("end", () => (this.#isInLocalTransaction = false));
+    this.#told = told;
   }
 
-  /** Whether an open local transaction has written under this XID, or cannot be asked. */
-  async hasOpenWrite(xid: string): Promise<boolean> {
-    if (!this.#isInLocalTransaction || !this.isReadyFor(xid)) return false;
-    const answer = (this.#run(HAS_WRITTEN) as Promise<{ rows: unknown[] }>).then(
-      ({ rows }) => rows.length > 0,
+  /** Takes the driver's word on whether a local transaction is open. */
+  setStatus(isOpen: boolean): void {
+    this.#beganAt = isOpen ? (this.#beganAt ?? performance.now()) : undefined;
+    this.#nextStatus?.resolve();
+    this.#nextStatus = undefined;
+    if (isOpen) return;
+    for (const scope of this.#users) scope.work.removeTransaction(this);
+    this.#users.clear();
+  }
+
+  /** For a driver that does not tell. The database is then asked, until the next `setStatus`. */
+  setStatusUnknown(): void {
+    // No attempt of `retry` can have started after this.
+    this.#beganAt = Infinity;
+  }
+
+  /** For a driver that reports an error before the status that follows it. */
+  expectStatus(): void {
+    let resolve!: () => void;
+    const arrived = new Promise<void>((given) => (resolve = given));
+    this.#nextStatus ??= { arrived, resolve };
+  }
+
+  /** Reports that the open local transaction, if any, has lost work. */
+  reportLoss(why: string): void {
+    for (const scope of this.#users) scope.work.reportFailure(why);
+  }
+
+  async hasWritten(): Promise<boolean> {
+    const beganAt = this.#beganAt;
+    await this.#nextStatus?.arrived;
+    if (beganAt === undefined || beganAt !== this.#beganAt) return false;
+    return this.#cursor?.hadWritten ?? (await this.#ask());
+  }
+
+  /** Registers a statement of the running task. */
+  start(text: unknown, isCursor: boolean): Statement {
+    const scope = currentScope();
+    this.#use(scope);
+    const involved = scope ? [scope, ...this.#users] : [...this.#users];
+    const isSetup = scope !== undefined && this.#opener?.deref() === scope;
+    const kind = isCursor ? "cursor" : isSetup ? "setup" : "plain";
+    const endTask = scope?.work.start("a statement", kind);
+    const isLateRollback =
+      involved.some(({ work }) => work.isSealed) && typeof text === "string" && ROLLBACK.test(text);
+    const statement: Statement = {
+      setting: currentSetting(),
+      asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
+      end: (error, command) => {
+        if (this.#cursor === statement) this.#cursor = undefined;
+        if (error) noteFailure(error, this.#beganAt);
+        const loss = lossOf(statement, error, command);
+        if (loss) for (const { work } of involved) work.reportFailure(loss);
+        this.#use(scope);
+        endTask?.();
+      },
+    };
+    if (isCursor) this.#cursor = statement;
+    return statement;
+  }
+
+  /** Whether the statement can be sent right now. Otherwise, pass it to `enqueue`. */
+  isReadyFor({ setting, asksFirst }: Statement): boolean {
+    return this.#waiting.length === 0 && this.#told === setting && !asksFirst;
+  }
+
+  enqueue(statement: Statement, delivery: Delivery): void {
+    if (this.#waiting.push([statement, delivery]) === 1) void this.#drain();
+  }
+
+  /** Tells the proxy the running task's setting, ahead of its first statement. */
+  async prepare(): Promise<void> {
+    const statement = this.start("", false);
+    await new Promise<void>((send, fail) => {
+      this.enqueue(statement, { send, fail });
+    }).finally(() => {
+      statement.end(undefined);
+    });
+  }
+
+  #use(scope: Scope | undefined): void {
+    if (!scope || this.#beganAt === undefined) return;
+    this.#users.add(scope);
+    scope.work.addTransaction(this);
+  }
+
+  #ask(): Promise<boolean> {
+    const answer = this.#run(HAS_WRITTEN).then(
+      (rows) => rows > 0,
       () => true,
     );
-    return await Promise.race([answer, sleep(ANSWER_MS, true, { ref: false })]);
-  }
-
-  /** Whether a statement under this XID can be sent right now. */
-  isReadyFor(xid: string): boolean {
-    return this.#waiting.length === 0 && this.#told === xid;
-  }
-
-  enqueue(statement: Statement): void {
-    if (this.#waiting.push(statement) === 1) void this.#drain();
+    return Promise.race([answer, sleep(ANSWER_MS, true, { ref: false })]);
   }
 
   async #drain(): Promise<void> {
     for (let next = this.#waiting[0]; next; next = this.#waiting[0]) {
+      const [statement, delivery] = next;
       try {
-        if (this.#told !== next.xid) {
+        if (statement.asksFirst) statement.hadWritten = await this.#ask();
+        if (this.#told !== statement.setting) {
           this.#told = undefined;
-          await this.#run(`SET accede.xid = '${next.xid}'`);
-          this.#told = next.xid;
+          await this.#run(settingStatement(statement.setting));
+          this.#told = statement.setting;
         }
-        next.send();
+        delivery.send();
       } catch (error) {
         // Later, so that a callback that throws or sends again does not run inside this loop.
-        process.nextTick(next.fail.bind(next), error);
+        process.nextTick(delivery.fail.bind(delivery), error);
       }
       this.#waiting.shift();
     }
   }
+}
+
+/** The value of `accede.xid` for a statement of the running task. */
+export function currentSetting(): string {
+  const context = currentContext();
+  if (typeof context !== "object") return context ?? "";
+  return context.isFinished ? "closed" : context.xid;
+}
+
+export function settingStatement(setting: string): string {
+  return `SET accede.xid = '${setting}'`;
+}
+
+function lossOf({ hadWritten }: Statement, error: unknown, command?: string): string | undefined {
+  if (error) return `a statement or commit failed: ${messageOf(error)}`;
+  // The server also answers the COMMIT of a failed transaction in this way.
+  const isUndone = command === "ROLLBACK" && hadWritten !== false;
+  return isUndone ? "a local transaction rolled back its writes" : undefined;
 }

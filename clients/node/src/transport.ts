@@ -19,7 +19,15 @@ const TRANSIENT_REFUSALS = new Set([
 export type Json = Partial<Record<string, unknown>>;
 
 /** The coordinator will not do this, and a retry does not help. */
-class Refused extends Error {}
+export class Refused extends Error {
+  constructor(
+    message: string,
+    /** The coordinator's code, such as `FORGOTTEN`. */
+    readonly refusal?: unknown,
+  ) {
+    super(message);
+  }
+}
 
 /** Makes the JSON calls of `accede.v1.Transactions`, at whichever address responds. */
 export class Transport {
@@ -52,7 +60,7 @@ export class Transport {
           return result;
         } catch (error) {
           const problem = `${address.origin}: ${messageOf(error)}`;
-          if (error instanceof Refused) throw new Error(problem, { cause: error });
+          if (error instanceof Refused) throw new Refused(problem, error.refusal);
           problems.set(address.origin, problem);
         }
       }
@@ -96,7 +104,7 @@ function decode(status: number, response: string): Json {
   }
   const isFinal =
     typeof body.refusal === "string" ? !TRANSIENT_REFUSALS.has(body.refusal) : status === 400;
-  throw isFinal ? new Refused(body.message) : new Error(body.message);
+  throw isFinal ? new Refused(body.message, body.refusal) : new Error(body.message);
 }
 
 function parseObject(json: string): Json | undefined {

@@ -6,9 +6,17 @@ import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { inspect, promisify } from "node:util";
 
-import { BeginError, Coordinator, outcome, OutcomeUnknownError } from "accede";
+import {
+  afterCommit,
+  BeginError,
+  Coordinator,
+  outcome,
+  OutcomeUnknownError,
+  transaction,
+  withXid,
+} from "accede";
 
-import { serve } from "./support.js";
+import { gate, serve, warning } from "./support.js";
 
 const { env } = process;
 const secure = { addresses: env.ACCEDE_TEST_SECURE_COORDINATOR, caFile: env.ACCEDE_TEST_CA_FILE };
@@ -70,6 +78,30 @@ test("a commit that is never confirmed has an unknown outcome, and is not rolled
   assert.ok(error instanceof OutcomeUnknownError, error);
   assert.deepEqual([...methods], ["Begin", "Commit"]);
   assert.equal(await outcome(error.xid), "committed");
+});
+
+test("a commit hook runs after an unknown outcome", async (t) => {
+  const addresses = await relay(t, (method, response) => method === "Commit" && response.destroy());
+  const ran = gate();
+  const coordinator = new Coordinator({ addresses, retryForMs: 1500 });
+  const attempt = coordinator.transaction("test", () => afterCommit(ran.open));
+  await assert.rejects(attempt, OutcomeUnknownError);
+  await ran;
+});
+
+test("an undo that is stuck or slow warns, and does not hide the work's error", async (t) => {
+  for (const [status, expected] of [
+    ["STATUS_STUCK", /is stuck/],
+    ["STATUS_ROLLING_BACK", /has not finished/],
+  ]) {
+    const state = JSON.stringify({ decision: "DECISION_ROLL_BACK", status });
+    const addresses = await relay(t, (method, r) => method !== "Begin" && r.end(state));
+    const warned = warning(expected);
+    const work = () => assert.fail("mine");
+    const attempt = new Coordinator({ addresses }).transaction("test", work, { undoWaitMs: 100 });
+    await assert.rejects(attempt, /mine/);
+    await warned;
+  }
 });
 
 test("a rollback that fails warns, and does not hide the work's error", async (t) => {
@@ -142,4 +174,27 @@ test("a script is configured by its environment, ignores HTTP proxies, and exits
     },
   });
   assert.equal(stdout, "done\n");
+});
+
+test("a hook that cannot reach the coordinator warns, and lets its process exit", async (t) => {
+  const script =
+    'const a = require("accede"); a.withXid("1".repeat(16), () => a.afterCommit(Date))';
+  const { stderr } = await promisify(execFile)(process.execPath, ["--eval", script], {
+    cwd: import.meta.dirname,
+    env: { ACCEDE_COORDINATOR: await serve(t, (request) => request.destroy()) },
+  });
+  assert.match(stderr, /check ACCEDE_COORDINATOR/);
+});
+
+test("waiting hooks are bounded, and dropped if the coordinator does not know their XID", async () => {
+  const dropped = warning(/hooks of transaction 7fffffffffffffff are dropped/);
+  const overflow = transaction("test", () =>
+    withXid("7fffffffffffffff", () => {
+      for (let count = 0; count < 10_000; count++) void afterCommit(assert.fail);
+      assert.throws(() => afterCommit(assert.fail), /10000 hooks/);
+    }),
+  );
+  await assert.rejects(overflow, { code: "REQUESTED", detail: /10000 hooks/ });
+  await dropped;
+  await transaction("test", () => afterCommit(() => {}));
 });

@@ -7,7 +7,6 @@ import { test } from "node:test";
 import {
   currentXid,
   instrumentFetch,
-  instrumentPg,
   middleware,
   transaction,
   withoutXid,
@@ -15,20 +14,13 @@ import {
   xidHeaders,
 } from "accede";
 import express from "express";
-import pg from "pg";
 
-import { checkXidsStayApart, connectionString, OTHER_XID, serve, XID } from "./support.js";
+import { checkXidsStayApart, newPool, OTHER_XID, serve, serveJoined, XID } from "./support.js";
 
+const EVENT_STREAM = { "content-type": "text/event-stream" };
 const fetch = instrumentFetch();
 const showXid = (_, response) => response.end(currentXid() ?? "none");
 const showHeaders = (request, response) => response.end(JSON.stringify(request.headers));
-
-function serveJoined(t, listener, options) {
-  const join = middleware(options);
-  return serve(t, (request, response) =>
-    join(request, response, () => listener(request, response)),
-  );
-}
 
 async function ask(url, options) {
   const [response] = await once(httpRequest(url, options).end(), "response");
@@ -36,8 +28,7 @@ async function ask(url, options) {
 }
 
 test("XIDs stay apart through fetch, Express and a pool of two", async (t) => {
-  const pool = instrumentPg(new pg.Pool({ connectionString, max: 2 }));
-  t.after(() => pool.end());
+  const pool = newPool(t);
   const app = express().use(middleware(), express.text());
   app.post("/", async (request, response) => {
     const insert = pool.query("INSERT INTO customer (email) VALUES ($1)", [request.body]);
@@ -46,10 +37,11 @@ test("XIDs stay apart through fetch, Express and a pool of two", async (t) => {
   const url = await serve(t, app);
   const add = async (...request) =>
     assert.ifError((await (await fetch(...request)).text()) || null);
-  await checkXidsStayApart([
+  const ways = [
     (body) => add(url, { method: "POST", body }),
     (body) => add(new Request(url, { method: "POST", body })),
-  ]);
+  ];
+  await checkXidsStayApart(ways, { withLocal: false });
 });
 
 test("headers are read by the protocol's rules", async (t) => {
@@ -93,7 +85,7 @@ test("a request inherits no XID from its connection or its server", async (t) =>
 
 test("the XID reaches the events of a body that comes late", async (t) => {
   const url = await serveJoined(t, (request, response) => {
-    response.flushHeaders();
+    response.writeHead(200, EVENT_STREAM).flushHeaders();
     request.resume().on("end", () => showXid(request, response));
   });
   const request = httpRequest(url, { method: "POST", headers: { "x-accede-xid": XID } });
@@ -107,7 +99,8 @@ test("the XID reaches the events of a response that the caller abandons", async 
   let report;
   const seen = new Promise((resolve) => (report = resolve));
   const url = await serveJoined(t, (_, response) => {
-    response.on("close", () => report(currentXid())).flushHeaders();
+    response.on("close", () => report(currentXid()));
+    response.writeHead(200, EVENT_STREAM).flushHeaders();
   });
   const request = httpRequest(url, { headers: { "x-accede-xid": XID } }).end();
   (await once(request, "response"))[0].destroy();

@@ -7,17 +7,17 @@ import { inspect } from "node:util";
 
 import { PrismaPg } from "@prisma/adapter-pg";
 import { PrismaClient } from "@prisma/client";
-import { instrumentPg, publish, receive, record, Verifier, withXid } from "accede";
+import { instrumentPg, local, publish, receive, record, Verifier, withXid } from "accede";
 import express from "express";
 import pg from "pg";
 import { DataSource } from "typeorm";
 
-import { connectionString, direct, eventually, XID } from "./support.js";
+import { connectionString, direct, eventually, locally, XID } from "./support.js";
 
 const { ACCEDE_TEST_RECEIVER: RECEIVER, ACCEDE_TEST_PROXY_URL: PROXY } = process.env;
 const SECRETS = process.env.ACCEDE_TEST_SECRETS.split(" ");
 const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
-const AWKWARD = "C:\\tmp \\x41 \"quoted\" it's %41 $1 ? + \n\u00e9\u4e16\u{1f600}";
+const AWKWARD = 'C:\\tmp \\x41 "quoted" it\'s %41 $1 ? + \n\u00e9\u4e16\u{1f600}';
 const verifier = new Verifier(SECRETS);
 
 const pool = instrumentPg(new pg.Pool({ connectionString }));
@@ -51,23 +51,12 @@ function subscribe(handle) {
   return topic;
 }
 
-async function inPg(from, work) {
-  const client = await from.connect();
-  try {
-    await client.query("BEGIN");
-    await client.query("SET LOCAL accede.xid = ''");
-    const result = await work(client, async (sql) => (await client.query(sql)).rows);
-    await client.query("COMMIT");
-    return result;
-  } catch (error) {
-    await client.query("ROLLBACK");
-    throw error;
-  } finally {
-    client.release();
-  }
+function inPg(from, work) {
+  const inTransaction = (client) => work(client, async (sql) => (await client.query(sql)).rows);
+  return local(() => locally(from, inTransaction));
 }
 
-/** Each runs `work(local, sql)` in a local transaction. */
+/** Each runs `work(tx, sql)` in a local transaction. */
 const STACKS = {
   pg: (work) => inPg(pool, work),
   "pg without the proxy": (work) => inPg(direct, work),
@@ -86,8 +75,8 @@ for (const [name, inTransaction] of Object.entries(STACKS)) {
     const received = [];
     let duplicates = 0;
     const topic = subscribe((request) =>
-      inTransaction(async (local, sql) => {
-        const message = await receive(local, verifier, topic, request);
+      inTransaction(async (tx, sql) => {
+        const message = await receive(tx, verifier, topic, request);
         if (!message) return void duplicates++;
         received.push(message);
         const { version } = JSON.parse(message.body);
@@ -100,12 +89,12 @@ for (const [name, inTransaction] of Object.entries(STACKS)) {
     );
     await query(`INSERT INTO balance VALUES ('${accounts[0]}', 0), ('${accounts[1]}', 0)`);
     const send = (_, n) =>
-      inTransaction(async (local, sql) => {
+      inTransaction(async (tx, sql) => {
         const [key, commits] = [accounts[n % 2], n % 3 !== 0];
         await sql(`UPDATE balance SET version = version + 1 WHERE id = '${key}'`);
         const [{ version }] = await sql(`SELECT version FROM balance WHERE id = '${key}'`);
         const body = { version: commits ? version : -1, text: AWKWARD };
-        await publish(local, topic, body, { key, headers: { note: AWKWARD } });
+        await publish(tx, topic, body, { key, headers: { note: AWKWARD } });
         if (!commits) throw abort;
       }).catch((error) => assert.equal(error, abort));
     await Promise.all(Array.from({ length: 12 }, send));
@@ -127,7 +116,7 @@ for (const [name, inTransaction] of Object.entries(STACKS)) {
 
   test(`${name}: one of several concurrent duplicates is new`, async () => {
     const id = randomUUID();
-    const attempts = [1, 2, 3].map(() => inTransaction((local) => record(local, id, "s")));
+    const attempts = [1, 2, 3].map(() => inTransaction((tx) => record(tx, id, "s")));
     assert.deepEqual((await Promise.all(attempts)).sort(), [false, false, true]);
   });
 }
@@ -142,7 +131,7 @@ test("bodies and keys arrive unchanged", async () => {
   const sent = [];
   for (const inTransaction of Object.values(STACKS)) {
     for (const [body, key] of [[""], [binary, "2026-01-02T03:04:05Z"], [AWKWARD, AWKWARD]]) {
-      const id = await inTransaction((local) => publish(local, topic, body, { key }));
+      const id = await inTransaction((tx) => publish(tx, topic, body, { key }));
       sent.push({ id, topic, key, headers: {}, body: Buffer.from(body) });
     }
   }
@@ -230,7 +219,7 @@ test("limits are in bytes, and leave the transaction usable", async () => {
   await runner.release();
 });
 
-test("a message needs a local transaction, and no global one", async (t) => {
+test("a message needs a local transaction", async (t) => {
   const client = await pool.connect();
   t.after(() => client.release());
   const typeOrmHandles = [typeorm, typeorm.manager, typeorm.createQueryRunner()];
@@ -238,6 +227,14 @@ test("a message needs a local transaction, and no global one", async (t) => {
     await assert.rejects(publish(handle, "t", ""), /not in a transaction/);
     await assert.rejects(record(handle, randomUUID(), "s"), /not in a transaction/);
   }
-  const inGlobal = STACKS.pg((local) => withXid(XID, () => publish(local, "t", "")));
-  await assert.rejects(inGlobal, /inside the global transaction/);
+});
+
+test("inside a global transaction, a connection that cannot join is refused", async () => {
+  for (const [name, inTransaction] of Object.entries(STACKS)) {
+    if (name === "pg") continue;
+    for (const use of [(tx) => publish(tx, "t", ""), (tx) => record(tx, randomUUID(), "s")]) {
+      const attempt = inTransaction((tx) => withXid(XID, () => use(tx)));
+      await assert.rejects(attempt, { name: "MessageError", message: /cannot join/ });
+    }
+  }
 });

@@ -3,29 +3,30 @@ import { test } from "node:test";
 
 import { PrismaPg } from "@prisma/adapter-pg";
 import { PrismaClient } from "@prisma/client";
-import { instrumentPg, instrumentPrisma, instrumentTypeOrm, transaction } from "accede";
+import {
+  instrumentKnex,
+  instrumentPg,
+  instrumentPostgres,
+  instrumentPrisma,
+  instrumentSequelize,
+  instrumentTypeOrm,
+  transaction,
+} from "accede";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { pgTable, serial, text } from "drizzle-orm/pg-core";
+import knex from "knex";
 import pg from "pg";
+import { Sequelize } from "sequelize";
 import { DataSource, EntitySchema } from "typeorm";
 
+import { newPrisma } from "./libraries.js";
 import {
   awaitEmails,
   barrier,
   checkXidsStayApart,
   connectionString,
   rolledBack,
-  STILL_OPEN,
 } from "./support.js";
-
-function newPrisma(t) {
-  const adapter = new PrismaPg({ connectionString, max: 2 });
-  const transactionOptions = { maxWait: 60_000, timeout: 60_000 };
-  const log = [{ level: "query", emit: "event" }];
-  const prisma = instrumentPrisma(new PrismaClient({ adapter, transactionOptions, log }));
-  t.after(() => prisma.$disconnect());
-  return prisma;
-}
 
 test("Prisma keeps XIDs apart", async (t) => {
   const prisma = newPrisma(t);
@@ -59,13 +60,6 @@ test("Prisma's interactive transactions keep their XIDs when they query in one t
     rolledBack(() => add("tick undone")),
   ]);
   await awaitEmails("tick", ["tick kept"]);
-});
-
-test("a transaction that writes inside one of Prisma's rolls back", async (t) => {
-  const inverted = newPrisma(t).$transaction((local) =>
-    transaction("test", () => local.customer.create({ data: { email: "inverted" } })),
-  );
-  await assert.rejects(inverted, STILL_OPEN);
 });
 
 test("Prisma batches findUnique within a transaction, but not across two", async (t) => {
@@ -106,8 +100,6 @@ test("Drizzle keeps XIDs apart", async (t) => {
     (email) => db.transaction((local) => local.transaction((inner) => add(inner, email))),
     (email) => db.transaction((local) => add(local, email), { isolationLevel: "repeatable read" }),
   ]);
-  const inverted = db.transaction((local) => transaction("test", () => add(local, "inverted")));
-  await assert.rejects(inverted, STILL_OPEN);
 });
 
 test("TypeORM keeps XIDs apart", async (t) => {
@@ -121,10 +113,6 @@ test("TypeORM keeps XIDs apart", async (t) => {
     (email) => db.getRepository(customer).insert({ email }),
     (email) => db.transaction((local) => local.transaction((tx) => tx.save(customer, { email }))),
   ]);
-  const inverted = db.transaction((local) =>
-    transaction("test", () => local.save(customer, { email: "inverted" })),
-  );
-  await assert.rejects(inverted, STILL_OPEN);
 });
 
 test("what cannot be instrumented is refused", () => {
@@ -133,4 +121,7 @@ test("what cannot be instrumented is refused", () => {
   const adapter = Object.assign(new PrismaPg({ connectionString }), { adapterName: "other" });
   assert.throws(() => instrumentPrisma(new PrismaClient({ adapter })), /@prisma\/adapter-pg/);
   assert.throws(() => instrumentTypeOrm({ options: { type: "mysql" } }), /not "mysql"/);
+  assert.throws(() => instrumentKnex(knex({ client: "mysql2" })), /not "mysql"/);
+  assert.throws(() => instrumentSequelize(new Sequelize({ dialect: "mysql" })), /not "mysql"/);
+  assert.throws(() => instrumentPostgres(new pg.Pool()), /result of postgres/);
 });

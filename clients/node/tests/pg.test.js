@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 
-import { currentXid, instrumentPg, transaction, withoutXid, withXid } from "accede";
+import { currentXid, instrumentPg, retry, transaction, withoutXid, withXid } from "accede";
 import pg from "pg";
 import Cursor from "pg-cursor";
 import QueryStream from "pg-query-stream";
@@ -13,39 +13,22 @@ import {
   connectionString,
   direct,
   emails,
+  gate,
+  INSERT,
+  locally,
+  newPool,
   OTHER_XID,
   rolledBack,
   STILL_OPEN,
+  STILL_RUNNING,
   XID,
 } from "./support.js";
-
-const INSERT = "INSERT INTO customer (email) VALUES ($1)";
-
-function newPool(t, options) {
-  const pool = instrumentPg(new pg.Pool({ connectionString, max: 2, ...options }));
-  t.after(() => pool.end());
-  return pool;
-}
 
 async function newClient(t, options) {
   const client = instrumentPg(new pg.Client({ connectionString, ...options }));
   await client.connect();
   t.after(() => client.end());
   return client;
-}
-
-async function locally(pool, work) {
-  const client = await pool.connect();
-  try {
-    await client.query("BEGIN");
-    await work(client);
-    await client.query("COMMIT");
-  } catch (error) {
-    await client.query("ROLLBACK");
-    throw error;
-  } finally {
-    client.release();
-  }
 }
 
 const settle = (resolve, reject) => (error) => (error ? reject(error) : resolve());
@@ -155,12 +138,12 @@ for (const [kind, write] of Object.entries({
   });
 }
 
-test("an open local transaction that cannot be asked rolls the transaction back", async (t) => {
+test("an open cursor or a failed local transaction rolls the transaction back", async (t) => {
   const client = await newClient(t);
   const cursor = new Cursor("SELECT id FROM note");
   await client.query("BEGIN");
   const busy = transaction("test", () => client.query(cursor).read(1));
-  await assert.rejects(busy, STILL_OPEN);
+  await assert.rejects(busy, STILL_RUNNING);
   await cursor.close();
   const failed = transaction("test", () => assert.rejects(client.query("SELECT 1 / 0")));
   await assert.rejects(failed, STILL_OPEN);
@@ -180,16 +163,78 @@ test("a local read, or a write that has ended, does not prevent the commit", asy
   await awaitEmails("read", ["read kept"]);
 });
 
-test("a task that outlives its transaction cannot write, even in a nested one", async (t) => {
-  const pool = newPool(t);
-  const gate = new EventTarget();
+test("a task that outlives its transaction reads, cannot write, and begins its own", async (t) => {
+  // Without `required`, a write without an XID would succeed.
+  const pool = newPool(t, { connectionString: process.env.ACCEDE_TEST_PROXY_URL });
+  const ended = gate();
   let late;
-  await rolledBack(() => {
-    late = once(gate, "open").then(() => transaction("late", () => pool.query(INSERT, ["late"])));
+  await transaction("test", (xid) => {
+    late = ended.then(async () => {
+      await pool.query("SELECT FROM customer");
+      await assert.rejects(pool.query(INSERT, ["late refused"]), { code: "0A000" });
+      await transaction("late", (own) => {
+        assert.notEqual(own, xid);
+        return pool.query(INSERT, ["late own"]);
+      });
+    });
   });
-  gate.dispatchEvent(new Event("open"));
-  await assert.rejects(late, { code: "40000" });
-  assert.deepEqual(await emails("late"), []);
+  ended.open();
+  await late;
+  assert.deepEqual(await emails("late"), ["late own"]);
+});
+
+test("an unawaited statement rolls the transaction back, also while it waits for the pool", async (t) => {
+  const pool = newPool(t, { max: 1 });
+  const client = await pool.connect();
+  let waiting, running;
+  const waits = transaction("test", () => {
+    waiting = assert.rejects(pool.query(INSERT, ["unawaited"]), { code: "0A000" });
+  });
+  await assert.rejects(waits, STILL_RUNNING);
+  const runs = transaction("test", () => void (running = client.query("SELECT pg_sleep(0.2)")));
+  await assert.rejects(runs, STILL_RUNNING);
+  await running;
+  client.release();
+  await waiting;
+  assert.deepEqual(await emails("unawaited"), []);
+});
+
+test("the setup of a connection that a foreign pool opens is awaited, not refused", async (t) => {
+  await transaction("test", async () => {
+    const client = await newClient(t);
+    void client.query("SELECT pg_sleep(0.05)").then(() => client.query("SELECT 1"));
+  });
+});
+
+test("an open write is found after its connection was used in another context", async (t) => {
+  const client = await newClient(t);
+  await client.query("BEGIN");
+  const attempt = transaction("test", async () => {
+    await client.query(INSERT, ["hidden"]);
+    await assert.rejects(withoutXid(() => client.query("SELECT 1")));
+  });
+  await assert.rejects(attempt, STILL_OPEN);
+  await client.query("ROLLBACK");
+});
+
+test("a caught error in a local transaction that has ended does not prevent the commit", async (t) => {
+  const pool = newPool(t);
+  await transaction("test", async () => {
+    await assert.rejects(locally(pool, (client) => client.query("SELECT 1 / 0")));
+    await assert.rejects(pool.query("SELECT 1 / 0"));
+  });
+});
+
+test("retry does not repeat inside a local transaction that began before it", async (t) => {
+  const client = await newClient(t);
+  let attempts = 0;
+  const conflict = () => {
+    attempts++;
+    return client.query("DO $$ BEGIN RAISE serialization_failure; END $$");
+  };
+  await client.query("BEGIN");
+  await assert.rejects(retry(conflict), { code: "40001" });
+  assert.equal(attempts, 1);
 });
 
 test("the XID is sent only when it changes, and a reset does not lose it", async (t) => {

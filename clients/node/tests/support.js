@@ -1,22 +1,61 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
+import { on, once } from "node:events";
 import { createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
-import { transaction } from "accede";
+import { instrumentPg, local, middleware, transaction } from "accede";
 import pg from "pg";
 
 export const XID = "01c4095368400000";
 export const OTHER_XID = "01c4095368400001";
-export const STILL_OPEN = { name: "RolledBackError", reason: "REQUESTED", message: /still open/ };
+export const STILL_OPEN = { name: "RolledBackError", code: "REQUESTED", message: /still open/ };
+export const STILL_RUNNING = { ...STILL_OPEN, message: /still running/ };
+export const INSERT = "INSERT INTO customer (email) VALUES ($1)";
 export const connectionString = `${process.env.ACCEDE_TEST_PROXY_URL}?options=-c%20accede.xid%3Drequired`;
 
 export const direct = new pg.Pool({
   connectionString: process.env.ACCEDE_TEST_DIRECT_URL,
   allowExitOnIdle: true,
 });
+
+export function newPool(t, options) {
+  const pool = instrumentPg(new pg.Pool({ connectionString, max: 2, ...options }));
+  t.after(() => pool.end());
+  return pool;
+}
+
+/** Runs `work(client)` in a local transaction. */
+export async function locally(pool, work) {
+  const client = await pool.connect();
+  try {
+    await client.query("BEGIN");
+    const result = await work(client);
+    await client.query("COMMIT");
+    return result;
+  } catch (error) {
+    await client.query("ROLLBACK");
+    throw error;
+  } finally {
+    client.release();
+  }
+}
+
+/** Makes the commit of a customer slow if its address ends in `slow`, and fail for `bad`. */
+export async function installCommitFaults() {
+  await direct.query(`
+    SET LOCAL ROLE app;
+    CREATE OR REPLACE FUNCTION commit_fault() RETURNS trigger LANGUAGE plpgsql AS $$
+    BEGIN
+      IF NEW.email LIKE '% slow' THEN PERFORM pg_sleep(0.15); END IF;
+      IF NEW.email LIKE '% bad' THEN RAISE 'a bad customer'; END IF;
+      RETURN NULL;
+    END $$;
+    DROP TRIGGER IF EXISTS commit_fault ON customer;
+    CREATE CONSTRAINT TRIGGER commit_fault AFTER INSERT ON customer INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION commit_fault()`);
+}
 
 /** The customers whose address starts with `prefix`. */
 export async function emails(prefix) {
@@ -71,11 +110,33 @@ export async function serve(t, listener) {
   return `http://127.0.0.1:${server.address().port}`;
 }
 
+/** Like `serve`, behind the middleware. */
+export function serveJoined(t, listener, options) {
+  const join = middleware(options);
+  return serve(t, (request, response) =>
+    join(request, response, () => listener(request, response)),
+  );
+}
+
+/** Returns a promise with its `resolve`. */
+export function gate() {
+  let open;
+  return Object.assign(new Promise((resolve) => (open = resolve)), { open });
+}
+
+/** Resolves to the next warning that matches. */
+export async function warning(pattern) {
+  for await (const [{ message }] of on(process, "warning")) {
+    if (pattern.test(message)) return message;
+  }
+}
+
 /**
- * Runs transactions that commit, transactions that roll back and plain tasks, all at once. Each
- * uses every one of `ways` to add a customer with a given address. Only the committed ones may stay.
+ * Runs transactions that commit, transactions that roll back, `local` tasks and tasks without a
+ * context, all at once. Each uses every one of `ways` to add a customer with a given address. Only
+ * the committed and the local ones may stay.
  */
-export async function checkXidsStayApart(ways) {
+export async function checkXidsStayApart(ways, { withLocal = true } = {}) {
   const prefix = randomUUID();
   const tasks = 12;
   const steps = ways.map(() => barrier(tasks));
@@ -98,8 +159,10 @@ export async function checkXidsStayApart(ways) {
     (task) => transaction("test", () => run(task)),
     (task) => rolledBack(() => run(task)).then(() => []),
     (task) => run(task, refused).then(() => []),
+    (task) => local(() => run(task)),
   ];
-  const kept = await Promise.all(Array.from({ length: tasks }, (_, task) => kinds[task % 3](task)));
+  const start = (_, task) => kinds[task % (withLocal ? 4 : 3)](task);
+  const kept = await Promise.all(Array.from({ length: tasks }, start));
   assert.ifError(problems[0]);
   await awaitEmails(prefix, kept.flat());
 }

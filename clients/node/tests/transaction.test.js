@@ -2,9 +2,21 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 
-import { currentXid, outcome, RolledBackError, transaction, withoutXid, withXid } from "accede";
+import {
+  Coordinator,
+  currentXid,
+  local,
+  outcome,
+  retry,
+  rollBackOnly,
+  RolledBackError,
+  transaction,
+  withoutXid,
+  withXid,
+  xidHeaders,
+} from "accede";
 
-import { eventually, rolledBack, XID } from "./support.js";
+import { emails, eventually, gate, INSERT, newPool, rolledBack, warning, XID } from "./support.js";
 
 const accede = (...args) => execFileSync(process.env.ACCEDE_TEST_DAEMON, args).toString();
 
@@ -43,7 +55,6 @@ test("a nested transaction joins, and the outer one decides", async () => {
     assert.equal(inner, xid);
   });
   assert.equal(await outcome(inner), "rolled-back");
-  await transaction("outer", () => assert.rejects(transaction("inner", () => assert.fail())));
 });
 
 test("a timeout is a rollback with its reason", async () => {
@@ -85,7 +96,55 @@ test("invalid arguments are refused before the work runs", async () => {
   }
 });
 
-test("withXid and withoutXid nest", async () => {
+test("withXid, withoutXid and local nest", async () => {
   const seen = await withXid(XID, async () => [await withoutXid(currentXid), currentXid()]);
   assert.deepEqual(seen, [undefined, XID]);
+  assert.deepEqual(await withXid(XID, () => local(xidHeaders)), {});
+});
+
+test("the first reason for a rollback counts, and a late one warns", async () => {
+  const attempt = transaction("test", () => {
+    rollBackOnly("first");
+    rollBackOnly("second");
+  });
+  await assert.rejects(attempt, { code: "REQUESTED", reason: "REQUESTED", detail: "first" });
+  const [ended, warned] = [gate(), warning(/too late.*an afterthought/)];
+  await transaction("test", () => void ended.then(() => rollBackOnly("an afterthought")));
+  ended.open();
+  await warned;
+  assert.throws(rollBackOnly, /needs a global transaction/);
+  await assert.rejects(local(rollBackOnly), /needs a global transaction/);
+});
+
+test("rollBackOnly inside withXid reaches the transaction's owner", async () => {
+  const elsewhere = (xid) => withoutXid(() => withXid(xid, () => rollBackOnly("worker")));
+  const attempt = transaction("test", (xid) => assert.rejects(elsewhere(xid), RolledBackError));
+  await assert.rejects(attempt, { code: "REQUESTED", detail: /worker/ });
+});
+
+test("the client's rollBack can wait for the undo", async (t) => {
+  const pool = newPool(t);
+  const attempt = transaction("test", async (xid) => {
+    await pool.query(INSERT, ["awaited undo"]);
+    const options = { reason: "by hand", undoWaitMs: 60_000 };
+    assert.equal(await new Coordinator().rollBack(xid, options), "rolled-back");
+    assert.deepEqual(await emails("awaited undo"), []);
+  });
+  await assert.rejects(attempt, { detail: /by hand/ });
+});
+
+test("retry stops at the deadline, and once the transaction must roll back", async () => {
+  const conflict = new Error("wrapped", { cause: new AggregateError([{ code: "40P01" }]) });
+  const endless = () => retry(() => Promise.reject(conflict));
+  await assert.rejects(transaction("test", endless, { timeoutMs: 300 }), conflict);
+  let attempts = 0;
+  const doomed = () => {
+    if (++attempts === 3) rollBackOnly();
+    throw conflict;
+  };
+  await assert.rejects(
+    transaction("test", () => retry(doomed)),
+    conflict,
+  );
+  assert.equal(attempts, 3);
 });

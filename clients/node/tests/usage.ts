@@ -1,10 +1,17 @@
 // Compiled but never run: the package's types must fit the real libraries, and keep theirs.
 
+import * as grpc from "@grpc/grpc-js";
 import { PrismaPg } from "@prisma/adapter-pg";
 import { PrismaClient } from "@prisma/client";
 import * as accede from "accede";
+import axios, { type AxiosInstance } from "axios";
+import { drizzle } from "drizzle-orm/node-postgres";
 import express from "express";
+import fastify from "fastify";
+import knex from "knex";
 import pg from "pg";
+import postgres from "postgres";
+import { Sequelize } from "sequelize";
 import { DataSource } from "typeorm";
 
 accede.instrumentPg(pg);
@@ -22,6 +29,18 @@ express().post("/", (request) =>
   prisma.$transaction((local) => accede.receive(local, verifier, "s", request)),
 );
 verifier.verify({ headers: new Headers(), body: new ArrayBuffer(0) });
+
+await accede.instrumentKnex(knex({})).transaction((tx) => accede.publish(tx, "t", ""));
+await accede.instrumentSequelize(new Sequelize()).transaction((tx) => accede.publish(tx, "t", ""));
+await accede.instrumentPostgres(postgres()).begin((tx) => accede.publish(tx, "t", ""));
+await drizzle(pool).transaction((tx) => accede.publish(tx, "t", ""));
+
+await fastify().register(accede.fastifyPlugin, { localByDefault: true });
+export const api: AxiosInstance = accede.instrumentAxios(axios.create(), { allow: [404] });
+export const strictFetch: typeof fetch = accede.instrumentFetch({ strict: true });
+new grpc.Server({ interceptors: [accede.grpcServerInterceptor()] });
+export const options: grpc.ClientOptions = { interceptors: [accede.grpcClientInterceptor()] };
+export const released: accede.Outcome[] = ["rolled-back", accede.Outcome.ROLLED_BACK];
 
 // @ts-expect-error -- a URL is no pool
 accede.instrumentPg("postgres://");

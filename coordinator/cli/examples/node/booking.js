@@ -15,7 +15,7 @@ const WALLET = "http://127.0.0.1:8081";
 const connectionString = process.env.DATABASE_URL ?? DEFAULT_DATABASE;
 const pool = instrumentPg(new pg.Pool({ connectionString }));
 pool.on("error", console.error); // otherwise a lost idle connection ends the process
-const fetch = instrumentFetch();
+const fetch = instrumentFetch({ strict: true }); // a failed call rolls the transaction back
 
 /**
  * A global transaction: returning commits in both databases, throwing undoes both.

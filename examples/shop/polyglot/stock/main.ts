@@ -1,15 +1,12 @@
 // The shop's stock service with Express and Prisma. It takes part in the caller's transaction
 // through `middleware` and `instrumentPrisma`, and a database URL that points to `accede proxy`.
 
-import { setTimeout as sleep } from "node:timers/promises";
-
 import { PrismaPg } from "@prisma/adapter-pg";
-import { instrumentPrisma, middleware } from "accede";
+import { instrumentPrisma, middleware, retry } from "accede";
 import express, { type NextFunction, type Request, type Response } from "express";
 
 import { PrismaClient } from "./generated/client.js";
 
-const ATTEMPTS = 5;
 /** COMMIT can wait seconds for a global lock, while other requests wait for the row or the pool. */
 const WAIT_MS = 30_000;
 
@@ -54,24 +51,6 @@ function take({ user, product, count }: Order): Promise<number> {
   });
 }
 
-/** Repeats a local transaction that met the row lock of another global transaction. */
-async function retrying<T>(work: () => Promise<T>): Promise<T> {
-  for (let attempt = 1; ; attempt++) {
-    try {
-      return await work();
-    } catch (error) {
-      if (attempt === ATTEMPTS || !isConflict(error)) throw error;
-      await sleep(Math.random() * 20 * attempt);
-    }
-  }
-}
-
-/** SQLSTATE 40001. Prisma passes on the adapter's error from COMMIT, and otherwise says P2034. */
-function isConflict(error: unknown): boolean {
-  const { code, cause } = error as { code?: string; cause?: { originalCode?: string } };
-  return code === "P2034" || cause?.originalCode === "40001";
-}
-
 const app = express();
 app.use(middleware({ strict: true }));
 
@@ -82,7 +61,7 @@ app.get("/health", (_request, response) => {
 app.post("/", express.json(), async (request, response) => {
   const order = request.body as Partial<Order> | undefined;
   if (!isOrder(order)) throw new Refusal(400, "user, product and count must be positive integers");
-  response.json(await retrying(() => take(order)));
+  response.json(await retry(() => take(order)));
 });
 
 // Express's own errors, such as that for invalid JSON, have a status too.

@@ -1,0 +1,157 @@
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { BeginError, messageOf, OutcomeUnknownError, RolledBackError, warn } from "./errors.js";
+import { type CoordinatorOptions, Settings } from "./settings.js";
+import { type Json, Transport } from "./transport.js";
+import { fromDecimal, toDecimal } from "./xid.js";
+
+const MAX_DURATION_MS = 24 * 60 * 60 * 1000;
+const MAX_REASON_BYTES = 512;
+const RETRY_MS = 5000;
+/** Long enough for a restart of the coordinator or a change of leader. */
+const COMMIT_RETRY_MS = 30_000;
+const FIRST_POLL_MS = 2;
+const LONGEST_POLL_MS = 200;
+export const UNDO_WAIT_MS = 5000;
+
+export const Outcome = {
+  ACTIVE: "active",
+  COMMITTED: "committed",
+  ROLLED_BACK: "rolled-back",
+} as const;
+export type Outcome = (typeof Outcome)[keyof typeof Outcome];
+
+/** What the coordinator says of a transaction. */
+export interface State {
+  readonly xid: string;
+  readonly outcome: Outcome;
+  /** Goes on changing after the decision, while the branches finish. */
+  readonly status: unknown;
+  readonly reason: { readonly code?: string; readonly detail?: string };
+}
+
+/** The calls of `accede.v1.Transactions`. */
+export class Calls {
+  readonly #transport: Transport;
+  readonly #retryForMs: number | undefined;
+
+  constructor(options: CoordinatorOptions) {
+    this.#transport = new Transport(new Settings(options));
+    this.#retryForMs = options.retryForMs;
+    checkDuration("retryForMs", this.#retryForMs ?? RETRY_MS);
+  }
+
+  /** Resolves to the new XID. */
+  async begin(name: string, timeoutMs: number): Promise<string> {
+    try {
+      // If a response is lost, the retry leaves an empty transaction behind, which times out.
+      const request = { name, timeout_ms: Math.ceil(timeoutMs) };
+      return await this.#transport.call("Begin", request, this.#retryForMs ?? RETRY_MS, xidOf);
+    } catch (cause) {
+      const message = `cannot begin transaction ${JSON.stringify(name)}: ${messageOf(cause)}`;
+      throw new BeginError(message, { cause });
+    }
+  }
+
+  /** Resolves to the decision, which may be a rollback. */
+  async commit(xid: string): Promise<State> {
+    const forMs = this.#retryForMs ?? COMMIT_RETRY_MS;
+    try {
+      return await this.#transport.call("Commit", { xid: toDecimal(xid) }, forMs, (response) => {
+        const state = stateOf(xid, response);
+        if (state.outcome === Outcome.ACTIVE)
+          throw new Error("the coordinator has not decided yet");
+        return state;
+      });
+    } catch (error) {
+      throw new OutcomeUnknownError(xid, error);
+    }
+  }
+
+  rollBack(xid: string, reason: unknown): Promise<State> {
+    const request = { xid: toDecimal(xid), reason: lineOf(reason) };
+    const forMs = this.#retryForMs ?? RETRY_MS;
+    return this.#transport.call("RollBack", request, forMs, (response) => stateOf(xid, response));
+  }
+
+  /** Warns instead of throwing, because the caller must get the error of its own work. */
+  async tryRollBack(xid: string, reason: unknown): Promise<State | undefined> {
+    const complain = (problem: string): void => {
+      warn(`cannot roll back transaction ${xid}: ${problem}`);
+    };
+    try {
+      const state = await this.rollBack(xid, reason);
+      if (state.outcome === Outcome.COMMITTED) complain("someone else has committed it");
+      return state;
+    } catch (failure) {
+      complain(`${messageOf(failure)}. If undecided, it rolls back at its timeout`);
+      return undefined;
+    }
+  }
+
+  state(xid: string, forMs: number = this.#retryForMs ?? RETRY_MS): Promise<State> {
+    const request = { xid: toDecimal(xid) };
+    return this.#transport.call("GetOutcome", request, forMs, (response) => stateOf(xid, response));
+  }
+
+  /** After a rollback, waits until its rows are restored. Warns instead of throwing. */
+  async awaitUndo({ xid, outcome, status }: State, forMs: number): Promise<void> {
+    if (outcome !== Outcome.ROLLED_BACK || forMs === 0) return;
+    const deadline = performance.now() + forMs;
+    let pause = FIRST_POLL_MS;
+    while (status !== "STATUS_ROLLED_BACK") {
+      const left = deadline - performance.now() - pause;
+      if (status === "STATUS_STUCK" || left <= 0) {
+        const how = status === "STATUS_STUCK" ? "is stuck" : "has not finished yet";
+        warn(`the undo of transaction ${xid} ${how}; run \`accede tx why ${xid}\``);
+        return;
+      }
+      await sleep(pause);
+      pause = Math.min(2 * pause, LONGEST_POLL_MS);
+      status = (await this.state(xid, left).catch(() => undefined))?.status;
+    }
+  }
+}
+
+// Created at its first use, so that a `.env` file can be loaded after this module.
+let fromEnvironment: Calls | undefined;
+
+export function defaultCalls(): Calls {
+  return (fromEnvironment ??= new Calls({}));
+}
+
+export function rolledBackError({ xid, reason }: State): RolledBackError {
+  return new RolledBackError(xid, reason.code ?? "CODE_UNSPECIFIED", reason.detail ?? "");
+}
+
+export function checkDuration(option: string, ms: number, least = 1): void {
+  if (!(Number.isFinite(ms) && ms >= least && ms <= MAX_DURATION_MS)) {
+    throw new RangeError(
+      `${option} is ${String(ms)}; use milliseconds from ${String(least)} up to 24 hours`,
+    );
+  }
+}
+
+function xidOf({ xid }: Json): string {
+  if (typeof xid !== "string") throw new Error("the response has no XID");
+  return fromDecimal(xid);
+}
+
+const OUTCOMES = new Map<unknown, Outcome>([
+  ["DECISION_COMMIT", Outcome.COMMITTED],
+  ["DECISION_ROLL_BACK", Outcome.ROLLED_BACK],
+  ["DECISION_UNSPECIFIED", Outcome.ACTIVE],
+]);
+
+function stateOf(xid: string, { decision, status, reason }: Json): State {
+  const outcome = OUTCOMES.get(decision);
+  if (!outcome) throw new Error("the response is not an outcome");
+  return { xid, outcome, status, reason: reason ?? {} };
+}
+
+/** One line of valid UTF-8 within the limit, or the coordinator would refuse the rollback. */
+function lineOf(reason: unknown): string {
+  const line = messageOf(reason).replace(/[\s\p{Cc}]+/gu, " ");
+  const bytes = Buffer.alloc(MAX_REASON_BYTES);
+  return bytes.toString("utf8", 0, bytes.write(line.trim()));
+}

@@ -1,0 +1,86 @@
+import { type Calls, defaultCalls, Outcome, type State, UNDO_WAIT_MS } from "./calls.js";
+import { currentScope, local } from "./context.js";
+import { AccedeError, messageOf, warn } from "./errors.js";
+import { Poller } from "./poller.js";
+import type { Scope } from "./scope.js";
+
+const MAX_WAITING = 10_000;
+
+export interface Hook {
+  readonly on: Outcome;
+  readonly run: () => unknown;
+}
+
+const poller = new Poller();
+/** The hooks of transactions that are decided elsewhere, by XID. */
+const polled = new Map<string, Hook[]>();
+const waiting = new Set<Hook>();
+
+/**
+ * Runs `hook` inside `local` once the global transaction has committed. Outside a transaction it
+ * runs at once, and the returned promise waits for it. An error in it only causes a warning.
+ *
+ * A hook is lost if the process ends first. Use `publish` for what must not be lost.
+ */
+export function afterCommit(hook: () => unknown): Promise<void> {
+  return register({ on: Outcome.COMMITTED, run: hook }) ? Promise.resolve() : runHook(hook);
+}
+
+/** Like {@link afterCommit}, for a rollback. Outside a transaction, `hook` never runs. */
+export function afterRollback(hook: () => unknown): void {
+  register({ on: Outcome.ROLLED_BACK, run: hook });
+}
+
+/** Returns false outside a transaction. */
+function register(hook: Hook): boolean {
+  if (typeof hook.run !== "function") throw new TypeError("a hook must be a function");
+  const scope = currentScope();
+  if (!scope) return false;
+  if (waiting.size >= MAX_WAITING) {
+    const reason = `${String(MAX_WAITING)} hooks are already waiting for their transactions`;
+    scope.markRollbackOnly(reason);
+    throw new AccedeError(`${reason}; check that ACCEDE_COORDINATOR names the coordinator`);
+  }
+  if (scope.hooks) scope.hooks.push(hook);
+  else runHooksLater([hook], scope, defaultCalls());
+  waiting.add(hook);
+  return true;
+}
+
+export async function runHooks(hooks: Hook[], { xid, outcome }: State): Promise<void> {
+  for (const hook of hooks) waiting.delete(hook);
+  for (const { on, run } of hooks) if (on === outcome) await runHook(run, xid);
+}
+
+/** Runs the hooks in the background, when the coordinator reports a decision. */
+export function runHooksLater(added: Hook[], { xid, deadline }: Scope, calls: Calls): void {
+  if (added.length === 0) return;
+  const known = polled.get(xid);
+  if (known) {
+    known.push(...added);
+    return;
+  }
+  const hooks = [...added];
+  polled.set(xid, hooks);
+  poller.decision(xid, deadline, calls).then(
+    async (state) => {
+      if (hooks.some(({ on }) => on === state.outcome)) await calls.awaitUndo(state, UNDO_WAIT_MS);
+      // Hooks that are registered meanwhile keep their order.
+      while (hooks.length > 0) await runHooks(hooks.splice(0), state);
+      polled.delete(xid);
+    },
+    (error: unknown) => {
+      polled.delete(xid);
+      for (const hook of hooks) waiting.delete(hook);
+      warn(`the hooks of transaction ${xid} are dropped: ${messageOf(error)}`);
+    },
+  );
+}
+
+async function runHook(hook: () => unknown, xid?: string): Promise<void> {
+  try {
+    await local(hook);
+  } catch (error) {
+    warn(`a hook${xid ? ` of transaction ${xid}` : ""} failed: ${messageOf(error)}`);
+  }
+}

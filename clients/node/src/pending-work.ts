@@ -1,0 +1,181 @@
+import { setImmediate as nextTurn } from "node:timers/promises";
+
+import { currentScope } from "./context.js";
+import { messageOf } from "./errors.js";
+
+/** How long a response waits for an open local transaction that has not written yet. */
+const GRACE_MS = 500;
+const SETUP_MS = 5000;
+const STILL_OPEN =
+  "a local transaction that wrote or failed was still open; begin it inside the global " +
+  "transaction, and await its commit there";
+
+/**
+ * - `cursor` goes on only as fast as its rows are consumed.
+ * - `setup` runs on a connection that this scope has opened. The pools of Knex and Sequelize set up
+ *   a new connection in the context of a task that may get another one and move on.
+ */
+export type TaskKind = "plain" | "cursor" | "setup";
+
+interface Task {
+  readonly what: string;
+  readonly kind: TaskKind;
+}
+
+export interface OpenTransaction {
+  /** Also true if it has failed, or cannot be asked. */
+  hasWritten(): Promise<boolean>;
+}
+
+/**
+ * What a scope has started and not yet ended. The coordinator learns of a branch only at its local
+ * commit, so it would commit without this work.
+ *
+ * It is first *sealed*, when the application has stated its result and can no longer react to a
+ * failure, and then *closed*, when that result is passed on.
+ */
+export class PendingWork {
+  readonly #tasks = new Set<Task>();
+  readonly #transactions = new Set<OpenTransaction>();
+  readonly #onLateFailure: (reason: string) => void;
+  readonly #waiters = new Set<() => void>();
+  #changes = 0;
+  #isSealed = false;
+  #isClosed = false;
+
+  constructor(onLateFailure: (reason: string) => void) {
+    this.#onLateFailure = onLateFailure;
+  }
+
+  get isSealed(): boolean {
+    return this.#isSealed;
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
+  /** Whether a local transaction is open, and may keep its locks for as long as it likes. */
+  get mayHoldLocks(): boolean {
+    return this.#transactions.size > 0 || [...this.#tasks].some(({ kind }) => kind === "cursor");
+  }
+
+  /** Returns the function that ends the task, with its error if it has failed. */
+  start(what: string, kind: TaskKind = "plain"): (error?: unknown) => void {
+    const task = { what, kind };
+    this.#tasks.add(task);
+    this.#changes++;
+    return (error) => {
+      if (!this.#tasks.delete(task)) return;
+      if (error) this.reportFailure(`${what} failed: ${messageOf(error)}`);
+      this.#notify();
+    };
+  }
+
+  addTransaction(transaction: OpenTransaction): void {
+    this.#transactions.add(transaction);
+  }
+
+  removeTransaction(transaction: OpenTransaction): void {
+    this.#transactions.delete(transaction);
+    this.#notify();
+  }
+
+  /** Before the seal, the application gets the error and decides for itself. */
+  reportFailure(reason: string): void {
+    if (this.#isSealed) this.#onLateFailure(`after the result was produced, ${reason}`);
+  }
+
+  seal(): void {
+    this.#isSealed = true;
+  }
+
+  close(): void {
+    this.#isSealed = this.#isClosed = true;
+  }
+
+  /** Closes, and describes what is pending. For the end of `transaction`. */
+  async closeAndCheck(): Promise<string | undefined> {
+    this.seal();
+    const until = performance.now() + SETUP_MS;
+    // An ORM takes some ticks to pass a statement to its driver.
+    await nextTurn();
+    while (this.#tasks.size > 0 && performance.now() < until) {
+      if ([...this.#tasks].some(({ kind }) => kind !== "setup")) break;
+      await this.#nextChange(until);
+      await nextTurn();
+    }
+    this.close();
+    return this.#running(true) ?? (await this.#openWrite());
+  }
+
+  /** Waits for the work to end, closes, and describes what was still pending at `until`. */
+  async closeWhenDone(until: number, awaitsCursors: boolean): Promise<string | undefined> {
+    this.seal();
+    const graceEnd = Math.min(performance.now() + GRACE_MS, until);
+    for (;;) {
+      await nextTurn();
+      if (performance.now() >= until) break;
+      const changes = this.#changes;
+      const isGrace = performance.now() < graceEnd;
+      const isPending =
+        this.#running(awaitsCursors) !== undefined ||
+        (this.#transactions.size > 0 && (isGrace || (await this.#openWrite()) !== undefined));
+      if (changes !== this.#changes) continue;
+      if (!isPending) {
+        this.close();
+        return undefined;
+      }
+      await this.#nextChange(isGrace ? graceEnd : until);
+    }
+    this.close();
+    return this.#running(awaitsCursors) ?? (await this.#openWrite());
+  }
+
+  #running(withCursors: boolean): string | undefined {
+    const task = [...this.#tasks].find(({ kind }) => withCursors || kind !== "cursor");
+    return task && `${task.what} was still running; await it`;
+  }
+
+  async #openWrite(): Promise<string | undefined> {
+    for (const transaction of [...this.#transactions]) {
+      if (await transaction.hasWritten()) return STILL_OPEN;
+    }
+    return undefined;
+  }
+
+  #notify(): void {
+    this.#changes++;
+    for (const wake of this.#waiters) wake();
+  }
+
+  #nextChange(until: number): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        clearTimeout(timer);
+        this.#waiters.delete(wake);
+        resolve();
+      };
+      const timer = setTimeout(wake, Math.max(1, until - performance.now()));
+      this.#waiters.add(wake);
+    });
+  }
+}
+
+export const CONNECTION_WAIT = "a wait for a database connection";
+
+/** Runs `work` as pending work of the current scope, if there is one. */
+export function tracked<T>(what: string, work: () => T): T | Promise<Awaited<T>> {
+  const end = currentScope()?.work.start(what);
+  if (!end) return work();
+  return (async (): Promise<Awaited<T>> => {
+    try {
+      return await work();
+    } catch (error) {
+      end(error);
+      throw error;
+    } finally {
+      end();
+    }
+  })();
+}

@@ -1,0 +1,179 @@
+import { readFile } from "node:fs/promises";
+
+import { currentScope, runIn } from "./context.js";
+import { messageOf } from "./errors.js";
+import { once, wrap } from "./hook.js";
+import { CONNECTION_WAIT, tracked } from "./pending-work.js";
+import {
+  type Lease,
+  type Leaser,
+  leaserOf,
+  type Pool,
+  type Reserved,
+  runOn,
+} from "./postgres-lease.js";
+import { divert, type Handler, onEnd, type Query, type Sql, undiverted } from "./postgres-query.js";
+import { currentSetting, Session, settingStatement } from "./session.js";
+
+type Callback = (sql: Sql) => unknown;
+
+/**
+ * Makes every query of a postgres.js instance run under the XID of the task that awaits it, and
+ * returns the instance.
+ */
+export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unknown }>(sql: T): T {
+  if (typeof sql.reserve !== "function" || typeof sql.unsafe !== "function") {
+    throw new TypeError("instrumentPostgres takes the result of postgres(…), version 3.4 or later");
+  }
+  const pool = sql as unknown as Pool;
+  once(pool, () => {
+    const leaser = leaserOf(pool);
+    divertAll(pool, (query) => {
+      runAlone(pool, leaser, query);
+    });
+    wrap(pool, "reserve", (_, __, reserve) =>
+      tracked(CONNECTION_WAIT, () =>
+        runIn(undefined, reserve as Pool["reserve"]).then(hookReserved),
+      ),
+    );
+    wrap(pool, "begin", (_, args, begin) => runTransaction(args, begin));
+  });
+  return sql;
+}
+
+function divertAll(sql: Sql, route: Handler): void {
+  divert(sql.unsafe(""), route);
+  // The handler of such a query would read the file and go straight to the connection.
+  wrap(sql, "file", (_, args, file) => {
+    const query = file(...args) as Query;
+    const load = async (): Promise<void> => {
+      query.strings = [(await readFile(args[0] as string, "utf8")).replace(/^\uFEFF/, "")];
+      route(query);
+    };
+    divert(
+      query,
+      () => void tracked("the loading of an SQL file", load).catch(query.reject.bind(query)),
+    );
+    return query;
+  });
+}
+
+/** The pool does not say which connection it hands out, so each use of one starts with a SET. */
+function sessionOn(sql: Sql): Session {
+  return new Session(async (text) => (await undiverted(sql.unsafe(text))).length);
+}
+
+function send(session: Session, query: Query, handler: Handler): void {
+  const statement = session.start(query.strings[0], Boolean(query.cursorFn ?? query.streaming));
+  const isSettled = onEnd(query, statement.end);
+  const deliver = (): void => {
+    if (!isSettled()) handler(query);
+  };
+  if (session.isReadyFor(statement)) deliver();
+  else session.enqueue(statement, { send: deliver, fail: query.reject });
+}
+
+/** Runs a query of the pool on a connection of its own. */
+function runAlone(pool: Pool, leaser: Leaser, query: Query): void {
+  const endWait = currentScope()?.work.start(CONNECTION_WAIT);
+  const isSettled = onEnd(query, (error) => endWait?.(error));
+  const setting = currentSetting();
+  const run = (lease: Lease): void => {
+    if (isSettled()) {
+      lease.release();
+      return;
+    }
+    onEnd(query, (_, command) => {
+      if (!/^(BEGIN|START)/.test(command ?? "")) {
+        lease.release();
+        return;
+      }
+      runOn(lease, pool, "ROLLBACK").then(lease.release, lease.release);
+      query.reject(
+        new Error("an instrumented pool cannot run BEGIN; use sql.begin or sql.reserve"),
+      );
+    });
+    const session = new Session(async (text) => (await runOn(lease, pool, text)).length, setting);
+    send(session, query, lease.send);
+    endWait?.();
+  };
+  leaser(settingStatement(setting)).then(run).catch(query.reject);
+}
+
+function hookReserved(reserved: Reserved): Reserved {
+  const session = sessionOn(reserved);
+  session.setStatusUnknown();
+  hookConnection(reserved, session);
+  wrap(reserved, "release", (_, args, release) => {
+    session.setStatus(false);
+    return release(...args);
+  });
+  // Version 4 has captured the original `release` for `using`.
+  const { dispose } = Symbol as { dispose?: symbol };
+  if (dispose && dispose in reserved) {
+    Object.assign(reserved, { [dispose]: reserved.release.bind(reserved) });
+  }
+  return reserved;
+}
+
+/** `sql` belongs to a reserved connection, a transaction or a savepoint. */
+function hookConnection(sql: Sql, session: Session): void {
+  once(sql, () => {
+    const { handler } = sql.unsafe("");
+    divertAll(sql, (query) => {
+      send(session, query, handler);
+    });
+    for (const name of ["savepoint", "begin"] as const) {
+      if (!sql[name]) continue;
+      wrap(sql, name, (_, args, nest) => {
+        const hooked = (callback: Callback) => (inner: Sql) => {
+          hookConnection(inner, session);
+          return callback(inner);
+        };
+        const isTemplate = Array.isArray(args[0]);
+        const template: Callback = (inner) => Reflect.apply(inner as never, undefined, args);
+        const given = isTemplate ? [template] : args;
+        const nested = nest(...given.with(-1, hooked(given.at(-1) as Callback)));
+        return (nested as Promise<unknown>).catch((error: unknown) => {
+          session.reportLoss(`a savepoint was rolled back: ${messageOf(error)}`);
+          throw error;
+        });
+      });
+    }
+    if (!sql.rollback) return;
+    wrap(sql, "rollback", (_, args, rollBack) => {
+      session.reportLoss("a local transaction was rolled back");
+      return rollBack(...args);
+    });
+  });
+}
+
+function runTransaction(args: unknown[], begin: (...args: unknown[]) => unknown): unknown {
+  const endWait = currentScope()?.work.start(CONNECTION_WAIT);
+  let session: Session | undefined;
+  const callback = async (sql: Sql): Promise<unknown> => {
+    session = sessionOn(sql);
+    session.setStatus(true);
+    hookConnection(sql, session);
+    // At once, or the COMMIT could overtake a statement that waits for the SET.
+    await session.prepare();
+    endWait?.();
+    const result = (args.at(-1) as Callback)(sql);
+    return Array.isArray(result) ? Promise.all(result) : result;
+  };
+  const begun = begin(...args.with(-1, callback));
+  const ended = (begun as Promise<unknown>)
+    .catch((error: unknown) => {
+      endWait?.(error);
+      session?.reportLoss(`a local transaction failed: ${messageOf(error)}`);
+      throw error;
+    })
+    .finally(() => session?.setStatus(false));
+  // Version 4 adds `cancel` and `signal` to its promise.
+  const { cancel, signal } = begun as { cancel?: unknown; signal?: (signal: unknown) => unknown };
+  const withSignal = (given: unknown): unknown => {
+    signal?.(given);
+    return ended;
+  };
+  return Object.assign(ended, signal && { cancel, signal: withSignal });
+}

@@ -1,0 +1,57 @@
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { currentScope } from "./context.js";
+
+const FIRST_PAUSE_MS = 5;
+const LONGEST_PAUSE_MS = 250;
+const WITHOUT_DEADLINE_MS = 10_000;
+/** A serialization failure, a deadlock, and Prisma's code for both. */
+const CONFLICTS = new Set<unknown>(["40001", "40P01", "P2034"]);
+const CODES = ["code", "sqlState", "originalCode"];
+/** Where JavaScript, Sequelize, TypeORM and Prisma keep the error that they wrap. */
+const CAUSES = ["cause", "errors", "original", "driverError", "meta", "driverAdapterError"];
+
+type Failure = Partial<Record<string, unknown>>;
+
+/** For a driver's error, when the local transaction in which it occurred began. */
+const beginnings = new WeakMap<object, number>();
+
+export function noteFailure(error: unknown, transactionBeganAt: number | undefined): void {
+  if (isObject(error) && transactionBeganAt !== undefined)
+    beginnings.set(error, transactionBeganAt);
+}
+
+/**
+ * Runs `work`, and again after SQLSTATE 40001 or 40P01, until the global transaction's deadline or
+ * for 10 s without one. `work` must contain its whole local transaction.
+ */
+export async function retry<T>(work: () => T): Promise<Awaited<T>> {
+  const scope = currentScope();
+  const deadline = scope?.deadline ?? performance.now() + WITHOUT_DEADLINE_MS;
+  for (let longest = FIRST_PAUSE_MS; ; longest = Math.min(2 * longest, LONGEST_PAUSE_MS)) {
+    const startedAt = performance.now();
+    try {
+      return await work();
+    } catch (error) {
+      const pause = Math.random() * longest;
+      if (!isRepeatable(error, startedAt) || performance.now() + pause >= deadline) throw error;
+      await sleep(pause);
+      if (scope && (scope.isFinished || scope.rollbackReason !== undefined)) throw error;
+    }
+  }
+}
+
+function isRepeatable(error: unknown, startedAt: number): boolean {
+  const chain = new Set([error].filter(isObject));
+  for (const link of chain) {
+    for (const cause of CAUSES.flatMap((name) => link[name]).filter(isObject)) chain.add(cause);
+  }
+  const links = [...chain];
+  // Repeating would leave out what an enclosing local transaction did before.
+  if (links.some((link) => (beginnings.get(link) ?? Infinity) < startedAt)) return false;
+  return links.some((link) => CODES.some((name) => CONFLICTS.has(link[name])));
+}
+
+function isObject(value: unknown): value is Failure {
+  return typeof value === "object" && value !== null;
+}

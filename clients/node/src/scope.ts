@@ -1,0 +1,57 @@
+import { currentScope } from "./context.js";
+import { warn } from "./errors.js";
+import type { Hook } from "./outcome-hooks.js";
+import { PendingWork } from "./pending-work.js";
+
+/** One `transaction` or request in a global transaction. All tasks that inherit it share it. */
+export class Scope {
+  readonly work: PendingWork = new PendingWork((reason) => {
+    this.markRollbackOnly(reason);
+  });
+  /** The hooks that `transaction` will run. Unset where the decision is made elsewhere. */
+  hooks: Hook[] | undefined;
+  onRollbackOnly: (() => void) | undefined;
+  #rollbackReason: string | undefined;
+
+  constructor(
+    readonly xid: string,
+    /** When the transaction times out, on the clock of `performance.now()`. */
+    readonly deadline?: number,
+  ) {}
+
+  /** Whether its `transaction` has ended or its request has responded. It then takes no writes. */
+  get isFinished(): boolean {
+    return this.work.isClosed;
+  }
+
+  /** Why the transaction must not commit. */
+  get rollbackReason(): string | undefined {
+    return this.#rollbackReason;
+  }
+
+  markRollbackOnly(reason: string): void {
+    if (this.#rollbackReason !== undefined) return;
+    this.#rollbackReason = reason;
+    this.onRollbackOnly?.();
+  }
+
+  /** Like `markRollbackOnly`, for callers that need to hear when it is too late. */
+  requestRollback(reason: string): void {
+    if (this.isFinished && this.#rollbackReason === undefined) {
+      warn(`it may be too late to roll back transaction ${this.xid}: ${reason}`);
+    }
+    this.markRollbackOnly(reason);
+  }
+}
+
+/**
+ * Makes the running transaction roll back, even if its work returns. In a called service, the
+ * response becomes 424. The first reason counts.
+ */
+export function rollBackOnly(reason = "rollBackOnly was called"): void {
+  const scope = currentScope();
+  if (!scope) {
+    throw new Error("rollBackOnly needs a global transaction, and this task is not in one");
+  }
+  scope.requestRollback(reason);
+}

@@ -1,0 +1,134 @@
+import {
+  type Calls,
+  checkDuration,
+  defaultCalls,
+  Outcome,
+  rolledBackError,
+  type State,
+  UNDO_WAIT_MS,
+} from "./calls.js";
+import { awaitIn, currentScope } from "./context.js";
+import { messageOf, RolledBackError } from "./errors.js";
+import { runHooks, runHooksLater } from "./outcome-hooks.js";
+import { Scope } from "./scope.js";
+import { parseXid } from "./xid.js";
+
+const DEFAULT_TIMEOUT_MS = 60_000;
+const MAX_NAME_BYTES = 128;
+
+export interface TransactionOptions {
+  /** How long the transaction may stay undecided before it is rolled back. Defaults to 60 s. */
+  timeoutMs?: number;
+  /** How long a rollback waits for its rows to be restored. Defaults to 5 s; 0 does not wait. */
+  undoWaitMs?: number;
+  /** Rolls back at once, unless the work has already finished. */
+  signal?: AbortSignal;
+}
+
+export async function runTransaction<T>(
+  calls: Calls,
+  name: string,
+  work: (xid: string) => T,
+  { timeoutMs = DEFAULT_TIMEOUT_MS, undoWaitMs = UNDO_WAIT_MS, signal }: TransactionOptions = {},
+): Promise<Awaited<T>> {
+  if (typeof work !== "function") {
+    throw new TypeError("the work must be a function: transaction(name, async () => …, options)");
+  }
+  checkName(name);
+  checkDuration("timeoutMs", timeoutMs);
+  checkDuration("undoWaitMs", undoWaitMs, 0);
+  signal?.throwIfAborted();
+  const run = (scope: Scope): Promise<Awaited<T>> =>
+    unlessAborted(signal, () => awaitIn(scope, () => work(scope.xid)));
+
+  const outer = currentScope();
+  if (outer && !outer.isFinished) {
+    return await run(outer).catch((error: unknown) => {
+      outer.requestRollback(`the inner transaction "${name}" failed: ${messageOf(error)}`);
+      throw error;
+    });
+  }
+
+  const deadline = performance.now() + timeoutMs;
+  const scope = new Scope(await calls.begin(name, timeoutMs), deadline);
+  scope.hooks = [];
+  let state: State | undefined;
+  try {
+    const result = await runToEnd(scope, run).catch(async (error: unknown) => {
+      scope.work.close();
+      scope.markRollbackOnly(messageOf(error));
+      const isOwn = error instanceof RolledBackError && error.xid === scope.xid;
+      state = await calls.tryRollBack(scope.xid, isOwn ? error.detail : error);
+      throw error;
+    });
+    state = await calls.commit(scope.xid);
+    if (state.outcome !== Outcome.COMMITTED) throw rolledBackError(state);
+    return result;
+  } finally {
+    // The undo would wait for the locks of a local transaction that ends only after this function.
+    if (state && !scope.work.mayHoldLocks && !signal?.aborted)
+      await calls.awaitUndo(state, undoWaitMs);
+    const { hooks } = scope;
+    scope.hooks = undefined;
+    if (state) await runHooks(hooks, state);
+    else runHooksLater(hooks, scope, calls);
+  }
+}
+
+/** Runs the work, finishes the scope, and throws unless the transaction may commit. */
+async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>): Promise<T> {
+  const result = await run(scope);
+  const pending = await scope.work.closeAndCheck();
+  const reason = scope.rollbackReason ?? pending;
+  if (reason !== undefined) throw new RolledBackError(scope.xid, "REQUESTED", reason);
+  return result;
+}
+
+/**
+ * Runs `work` in a transaction that was begun elsewhere, and leaves the decision to that place.
+ * There is no response to carry a rollback-only mark, so the mark rolls the transaction back.
+ *
+ * @throws {RolledBackError} if `work` returns after such a mark.
+ */
+export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>> {
+  const checked = parseXid(xid);
+  const outer = currentScope();
+  if (outer?.xid === checked && !outer.isFinished) return await awaitIn(outer, work);
+  const scope = new Scope(checked);
+  const result = await awaitIn(scope, work).finally(async () => {
+    const rollBack = (): unknown => defaultCalls().tryRollBack(checked, scope.rollbackReason);
+    // Tasks that `work` has started keep the XID, and may set the mark later.
+    scope.onRollbackOnly = rollBack;
+    if (scope.rollbackReason !== undefined) await rollBack();
+  });
+  if (scope.rollbackReason === undefined) return result;
+  throw new RolledBackError(checked, "REQUESTED", scope.rollbackReason);
+}
+
+function checkName(name: unknown): void {
+  const isText = typeof name === "string" && /^\P{Cc}+$/u.test(name);
+  if (!isText || Buffer.byteLength(name) > MAX_NAME_BYTES) {
+    const limit = String(MAX_NAME_BYTES);
+    throw new TypeError(`a transaction's name must be one line of 1 to ${limit} bytes`);
+  }
+}
+
+async function unlessAborted<T>(
+  signal: AbortSignal | undefined,
+  work: () => Promise<T>,
+): Promise<T> {
+  if (!signal) return work();
+  signal.throwIfAborted();
+  let abort = (): void => undefined;
+  const aborted = new Promise<never>((_, reject) => {
+    abort = () => {
+      reject(signal.reason as Error);
+    };
+  });
+  signal.addEventListener("abort", abort);
+  try {
+    return await Promise.race([aborted, work()]);
+  } finally {
+    signal.removeEventListener("abort", abort);
+  }
+}

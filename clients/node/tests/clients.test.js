@@ -1,0 +1,77 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { instrumentAxios, instrumentFetch, transaction } from "accede";
+import axios from "axios";
+
+import { serve, STILL_RUNNING } from "./support.js";
+
+/** Each returns a function that gets a URL's text, and may or may not throw for an error status. */
+const CLIENTS = {
+  fetch: (options) => {
+    const fetch = instrumentFetch({ strict: true, ...options });
+    return async (url, signal) => (await fetch(url, { signal })).text();
+  },
+  axios: (options) => {
+    const api = axios.create({ proxy: false, responseType: "text" });
+    api.interceptors.response.use(
+      ({ data }) => data,
+      () => "a fallback",
+    );
+    instrumentAxios(api, options);
+    return (url, signal) => api.get(url, { signal });
+  },
+};
+
+function serveFaults(t) {
+  return serve(t, (request, response) => {
+    const [, action] = /^\/(\w*)/.exec(request.url);
+    if (action === "drop") response.destroy();
+    else if (action === "break") response.write("half", () => response.destroy());
+    else if (action === "moved") response.writeHead(307, { location: "/200" }).end();
+    else if (action !== "hang") response.writeHead(+action).end(request.headers["x-accede-xid"]);
+  });
+}
+
+const swallowing = (call) => transaction("test", () => call().catch(() => {}));
+
+for (const [name, newClient] of Object.entries(CLIENTS)) {
+  test(`${name}: the XID is sent, also after a redirect, and only in a transaction`, async (t) => {
+    const [url, get] = [await serveFaults(t), newClient()];
+    await transaction("test", async (xid) => assert.equal(await get(`${url}/moved`), xid));
+    assert.equal(await get(`${url}/200`), "");
+  });
+
+  test(`${name}: a failed call rolls back, even if it is caught`, async (t) => {
+    const [url, get] = [await serveFaults(t), newClient()];
+    await assert.rejects(
+      swallowing(() => get(`${url}/409?secret`)),
+      { code: "REQUESTED", detail: `GET ${url}/409 responded with status 409` },
+    );
+    for (const call of [
+      () => get(`${url.replace("//", "//user:secret@")}/drop`),
+      () => get(`${url}/drop`),
+      () => get(`${url}/break`),
+      () => get(`${url}/hang`, AbortSignal.timeout(20)),
+    ]) {
+      await assert.rejects(swallowing(call), { detail: /^GET http:\/\/127[^ ]* failed: \w+$/ });
+    }
+    const unawaited = transaction("test", () => void get(`${url}/hang`).catch(() => {}));
+    await assert.rejects(unawaited, STILL_RUNNING);
+  });
+
+  test(`${name}: an allowed status, or a client that is not strict, commits`, async (t) => {
+    const url = await serveFaults(t);
+    await swallowing(() => newClient({ allow: [404] })(`${url}/404`));
+    await swallowing(() => newClient({ strict: false })(`${url}/drop`));
+  });
+}
+
+test("fetch: aborting a body that was never read does not roll back", async (t) => {
+  const url = await serve(t, (_, response) => response.write("endless"));
+  const controller = new AbortController();
+  await transaction("test", async () => {
+    await instrumentFetch(fetch, { strict: true })(url, controller);
+    controller.abort();
+  });
+});

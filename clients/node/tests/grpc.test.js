@@ -1,0 +1,131 @@
+import assert from "node:assert/strict";
+import { before, test } from "node:test";
+import { promisify } from "node:util";
+
+import grpc from "@grpc/grpc-js";
+import {
+  currentXid,
+  grpcClientInterceptor,
+  grpcServerInterceptor,
+  rollBackOnly,
+  transaction,
+} from "accede";
+
+import {
+  checkXidsStayApart,
+  emails,
+  INSERT,
+  installCommitFaults,
+  locally,
+  newPool,
+  STILL_RUNNING,
+} from "./support.js";
+
+const { ABORTED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND } = grpc.status;
+
+const method = (path, isStream) => ({
+  path,
+  requestStream: isStream,
+  responseStream: isStream,
+  requestSerialize: Buffer.from,
+  requestDeserialize: String,
+  responseSerialize: Buffer.from,
+  responseDeserialize: String,
+});
+const SERVICE = {
+  unary: method("/test.Shop/Unary", false),
+  stream: method("/test.Shop/Stream", true),
+  check: method("/grpc.health.v1.Health/Check", false),
+};
+
+before(installCommitFaults);
+
+async function connect(t, handlers, { server: serverOptions, client: clientOptions } = {}) {
+  const server = new grpc.Server({ interceptors: [grpcServerInterceptor(serverOptions)] });
+  server.addService(SERVICE, handlers);
+  const bind = promisify(server.bindAsync.bind(server));
+  const port = await bind("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
+  const Client = grpc.makeGenericClientConstructor(SERVICE, "Shop");
+  const client = new Client(`127.0.0.1:${port}`, grpc.credentials.createInsecure(), {
+    interceptors: [grpcClientInterceptor(clientOptions)],
+    "grpc.enable_http_proxy": 0,
+  });
+  t.after(() => {
+    client.close();
+    server.forceShutdown();
+  });
+  const [unary, check] = [client.unary, client.check].map((call) => promisify(call.bind(client)));
+  return { client, unary, check, stream: (text) => client.stream().end(text).toArray() };
+}
+
+test("XIDs stay apart in unary calls, streams and callbacks", async (t) => {
+  const pool = newPool(t);
+  const { client, unary, stream } = await connect(t, {
+    unary: ({ request }, respond) =>
+      (request !== "ping" ? pool.query(INSERT, [request]) : Promise.resolve()).then(
+        () => respond(null, ""),
+        ({ message }) => respond(new Error(message)),
+      ),
+    stream: (call) =>
+      call.on("data", (email) =>
+        pool.query(INSERT, [email]).then(
+          () => call.end(),
+          ({ message }) => call.emit("error", new Error(message)),
+        ),
+      ),
+  });
+  const inCallback = (email) =>
+    new Promise((done) => client.unary("ping", () => done(unary(email))));
+  await checkXidsStayApart([unary, stream, inCallback], { withLocal: false });
+});
+
+test("the status waits for the local commit, and is ABORTED if that fails", async (t) => {
+  const pool = newPool(t);
+  const unary = ({ request }, respond) =>
+    locally(pool, async (client) => {
+      await client.query(INSERT, [request]);
+      respond(null, "taken");
+    }).catch(() => {});
+  const shop = await connect(t, { unary });
+  assert.equal(await transaction("test", () => shop.unary("grpc slow")), "taken");
+  const swallowed = () => assert.rejects(shop.unary("grpc bad"), { code: ABORTED });
+  await assert.rejects(transaction("test", swallowed), { detail: /Shop\/Unary .* status 10/ });
+  assert.deepEqual(await emails("grpc"), ["grpc slow"]);
+});
+
+test("a stream's messages pass, and its status carries the verdict", async (t) => {
+  const stream = (call) => {
+    call.write(currentXid());
+    call.resume().on("end", () => {
+      rollBackOnly("sold out \ud800");
+      call.end();
+    });
+  };
+  const { client } = await connect(t, { stream });
+  const attempt = transaction("test", async (xid) => {
+    const call = client.stream();
+    for await (const message of call) {
+      assert.equal(message, xid);
+      call.end();
+    }
+  });
+  await assert.rejects(attempt, { code: ABORTED, details: /sold out/ });
+});
+
+test("an allowed status commits, and an unawaited call does not", async (t) => {
+  const unary = ({ request }, respond) => request !== "hang" && respond({ code: NOT_FOUND });
+  const shop = await connect(t, { unary }, { client: { allow: [NOT_FOUND] } });
+  await transaction("test", () => assert.rejects(shop.unary("x"), { code: NOT_FOUND }));
+  const unawaited = transaction("test", () => void shop.unary("hang").catch(() => {}));
+  await assert.rejects(unawaited, STILL_RUNNING);
+});
+
+test("a strict server refuses missing and invalid XIDs, but answers health checks", async (t) => {
+  const handlers = { unary: assert.fail, check: (_, respond) => respond(null, "serving") };
+  const { unary, check } = await connect(t, handlers, { server: { strict: true } });
+  await assert.rejects(unary("x"), { code: FAILED_PRECONDITION });
+  const metadata = new grpc.Metadata();
+  metadata.set("x-accede-xid", "x");
+  await assert.rejects(unary("x", metadata), { code: INVALID_ARGUMENT });
+  assert.equal(await check("x"), "serving");
+});

@@ -1,0 +1,227 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { Readable } from "node:stream";
+import { pipeline } from "node:stream/promises";
+import { before, test } from "node:test";
+
+import {
+  fastifyPlugin,
+  instrumentFetch,
+  middleware,
+  rollBackOnly,
+  transaction,
+  xidHeaders,
+} from "accede";
+import compression from "compression";
+import express from "express";
+import fastify from "fastify";
+import Koa from "koa";
+import QueryStream from "pg-query-stream";
+
+import {
+  emails,
+  gate,
+  INSERT,
+  installCommitFaults,
+  locally,
+  newPool,
+  serve,
+  serveJoined,
+  XID,
+} from "./support.js";
+
+const MIB = 1024 * 1024;
+const TEXT = "text ".repeat(1000);
+const fetch = instrumentFetch();
+const inXid = { headers: { "x-accede-xid": XID } };
+const newApp = (...layers) => express().set("env", "test").use(layers);
+
+before(installCommitFaults);
+
+/** Commits as soon as the status arrives. */
+async function ask(url, options) {
+  const response = await transaction("test", () => fetch(url, options));
+  return `${response.status} ${await response.text()}`;
+}
+
+function* chunks(bytes) {
+  for (let sent = 0; sent < bytes; sent += 8192) yield "x".repeat(8192);
+}
+
+const ORDERS = {
+  "no compression": () => [middleware()],
+  "compression first": () => [compression({ threshold: 0 }), middleware()],
+  "compression last": () => [middleware(), compression({ threshold: 0 })],
+};
+
+for (const [order, layers] of Object.entries(ORDERS)) {
+  test(`Express, ${order}: a response waits for the commit, and fails with it`, async (t) => {
+    const pool = newPool(t);
+    const app = newApp(...layers()).get("/:kind", (request, response) =>
+      locally(pool, async (client) => {
+        await client.query(INSERT, [`${order} ${request.params.kind}`]);
+        response.status(201).cookie("a", "b").send(TEXT);
+      }),
+    );
+    const url = await serve(t, app);
+    assert.equal(await ask(`${url}/slow`), `201 ${TEXT}`);
+    const refusal = await transaction("test", () => fetch(`${url}/bad`));
+    assert.match(await refusal.text(), /must roll back: .*a bad customer/);
+    const { status, headers } = refusal;
+    assert.deepEqual([status, headers.get("set-cookie"), headers.get("etag")], [424, null, null]);
+    assert.deepEqual(await emails(order), [`${order} slow`]);
+  });
+
+  test(`Express, ${order}: piped bodies of any size arrive`, async (t) => {
+    const app = newApp(...layers()).get("/:bytes", (request, response) => {
+      Readable.from(chunks(Number(request.params.bytes))).pipe(response.type("text"));
+    });
+    const url = await serve(t, app);
+    for (const bytes of [0, 8192, MIB, 3 * MIB]) {
+      assert.equal((await (await fetch(`${url}/${bytes}`, inXid)).text()).length, bytes);
+    }
+  });
+
+  test(`Express, ${order}: an error after the response gives 424`, async (t) => {
+    const router = express.Router().get("/", async (_, response) => {
+      response.send(TEXT);
+      await Promise.reject(new Error("an afterthought"));
+    });
+    assert.match(await ask(await serve(t, newApp(...layers(), router))), /^424 .*an afterthought/);
+  });
+}
+
+test("Fastify: a reply waits for the commit, and fails with it or with a later error", async (t) => {
+  const pool = newPool(t);
+  const app = fastify({ forceCloseConnections: true });
+  t.after(() => app.close());
+  await app.register(fastifyPlugin, { localByDefault: true });
+  app.post("/", async (request, reply) => {
+    await locally(pool, async (client) => {
+      await client.query(INSERT, [`fastify ${request.body}`]);
+      reply.send("taken");
+    });
+    return reply;
+  });
+  app.get("/late", async (_, reply) => {
+    reply.send("taken");
+    throw new Error("an afterthought");
+  });
+  app.get("/stream", () => Readable.from(chunks(2 * MIB)));
+  const url = await app.listen({ host: "127.0.0.1", port: 0 });
+  assert.equal(await ask(url, { method: "POST", body: "slow" }), "200 taken");
+  assert.match(await ask(url, { method: "POST", body: "bad" }), /^424 /);
+  assert.match(await ask(`${url}/late`), /^424 .*an afterthought/);
+  assert.equal((await ask(`${url}/stream`)).length, "200 ".length + 2 * MIB);
+  assert.equal((await fetch(url, { headers: { tx_xid: "x" } })).status, 400);
+  const injected = await transaction("test", () =>
+    app.inject({ method: "POST", url: "/", headers: xidHeaders(), payload: { a: 1 } }),
+  );
+  assert.equal(injected.body, "taken");
+  assert.deepEqual(await emails("fastify s"), ["fastify slow"]);
+});
+
+test("Koa: a response waits for an unawaited statement, and fails with it", async (t) => {
+  const pool = newPool(t);
+  const app = new Koa().use((context) => {
+    pool.query(INSERT, [`koa ${context.path.slice(1)}`]).catch(() => {});
+    context.body = { taken: true };
+  });
+  const url = await serveJoined(t, app.callback());
+  assert.equal(await ask(`${url}/slow`), '200 {"taken":true}');
+  assert.match(await ask(`${url}/bad`), /^424 /);
+  assert.deepEqual(await emails("koa"), ["koa slow"]);
+});
+
+test("a held response looks sent to the application, and arrives as it was written", async (t) => {
+  const finished = gate();
+  const url = await serveJoined(t, async (_, response) => {
+    response.writeHead(202, "Taken", ["set-cookie", "a=1", "set-cookie", "b=2"]);
+    assert.ok(response.headersSent);
+    assert.throws(() => response.setHeader("late", "1"), { code: "ERR_HTTP_HEADERS_SENT" });
+    assert.throws(() => response.writeHead(500), { code: "ERR_HTTP_HEADERS_SENT" });
+    response.statusCode = 500;
+    const reused = Buffer.from("a");
+    await new Promise((written) => response.write(reused, written));
+    response.write(reused.fill("b"));
+    response.end("63", "hex", finished.open);
+    assert.ok(response.writableEnded);
+  });
+  const response = await fetch(url, inXid);
+  assert.deepEqual(
+    [response.status, response.statusText, response.headers.getSetCookie(), await response.text()],
+    [202, "Taken", ["a=1", "b=2"], "abc"],
+  );
+  await finished;
+});
+
+test("an error status is kept, and a request without an XID is not held", async (t) => {
+  const url = await serveJoined(t, (request, response) => {
+    if (request.url === "/open") return response.write("early");
+    rollBackOnly();
+    return response.writeHead(409).end("sold out");
+  });
+  assert.equal(await ask(url), "409 sold out");
+  assert.equal((await fetch(`${url}/open`)).status, 200);
+});
+
+test("a local transaction that waits for the response fails it only if it has written", async (t) => {
+  const pool = newPool(t);
+  const url = await serveJoined(t, async (request, response) => {
+    const client = await pool.connect();
+    await client.query("BEGIN");
+    await client.query(request.url === "/read" ? "SELECT 1" : INSERT.replace("$1", "'held'"));
+    await once(response.end("done"), "finish");
+    await client.query("ROLLBACK").finally(() => client.release());
+  });
+  assert.equal(await ask(`${url}/read`), "200 done");
+  const hurried = (xid) =>
+    globalThis.fetch(url, { headers: { "x-accede-xid": xid, "x-accede-deadline-ms": "300" } });
+  assert.match(await (await transaction("test", hurried)).text(), /still open/);
+});
+
+test("a read may roll back after the response, but a failed transaction may not commit", async (t) => {
+  const pool = newPool(t);
+  const url = await serveJoined(t, async (request, response) => {
+    const isRead = request.url === "/read";
+    const client = await pool.connect();
+    await client.query("BEGIN");
+    await client.query(isRead ? "SELECT 1" : "SELECT 1 / 0").catch(() => {});
+    response.end("done");
+    await client.query(isRead ? "ROLLBACK" : "COMMIT").finally(() => client.release());
+  });
+  assert.equal(await ask(`${url}/read`), "200 done");
+  assert.match(await ask(url), /^424 .*rolled back/);
+});
+
+test("a cursor can feed a long stream, also inside a local transaction", async (t) => {
+  const pool = newPool(t);
+  const rows = "SELECT repeat('x', 1024) AS text FROM generate_series(1, 3072)";
+  const url = await serveJoined(t, (_, response) =>
+    locally(pool, (client) =>
+      pipeline(
+        client.query(new QueryStream(rows)).map(({ text }) => text),
+        response,
+      ),
+    ),
+  );
+  assert.equal((await ask(url)).length, "200 ".length + 3 * MIB);
+});
+
+test("an event stream is released at once, and breaks if it then writes", async (t) => {
+  const pool = newPool(t);
+  const seen = gate();
+  const url = await serveJoined(t, async (_, response) => {
+    response.setHeader("content-type", "text/event-stream").write("data: 1\n\n");
+    await seen;
+    await pool.query(INSERT, ["event"]).catch(() => {});
+    response.end();
+  });
+  const attempt = transaction("test", async () => {
+    const response = await instrumentFetch({ strict: true })(url);
+    seen.open();
+    await assert.rejects(response.text());
+  });
+  await assert.rejects(attempt, { name: "RolledBackError", detail: /^GET http.* failed/ });
+  assert.deepEqual(await emails("event"), []);
+});
