@@ -21,13 +21,18 @@ use std::{
 
 use accede_link::{
     context::{TransactionContext, sync_scope},
-    propagate::{Admitted, DEADLINE_HEADER, Refusal, XID_HEADER, XID_HEADER_SEATA},
+    propagate::{
+        Admitted, DEADLINE_HEADER, ROLLBACK_ONLY_HEADER, Refusal, XID_HEADER, XID_HEADER_SEATA,
+    },
 };
 use actix_web::{
     Error, HttpResponse,
     body::{BodySize, BoxBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
-    http::{StatusCode, header::ContentType},
+    http::{
+        StatusCode,
+        header::{ContentType, HeaderName, HeaderValue},
+    },
     web::Bytes,
 };
 use futures_util::future::LocalBoxFuture;
@@ -99,14 +104,20 @@ where
         let response = admitted.call(|| self.inner.call(request));
         Box::pin(async move {
             let response = response.await?;
-            Ok(match admitted.doomed() {
+            let doomed = admitted.doomed();
+            let mut response = match &doomed {
                 Some(refusal) if response.status().as_u16() < 400 => {
-                    response.into_response(refuse(&refusal))
+                    response.into_response(refuse(refusal))
                 }
                 _ => {
                     response.map_body(|_, body| ScopedBody(body.boxed(), admitted.context).boxed())
                 }
-            })
+            };
+            if doomed.is_some() {
+                let name = HeaderName::from_static(ROLLBACK_ONLY_HEADER);
+                response.headers_mut().insert(name, HeaderValue::from(1));
+            }
+            Ok(response)
         })
     }
 }

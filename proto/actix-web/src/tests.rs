@@ -106,6 +106,7 @@ fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
             ),
             ("POST /plain/dooms/200", own, 424, "the bank said no"),
             ("POST /strict/dooms/409", own, 409, "of the handler"),
+            ("POST /strict/dooms/404", own, 404, "x-accede-rollback-only"),
         ] {
             let response = ask(address, line, headers).await?;
             let is_expected =

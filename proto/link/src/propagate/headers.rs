@@ -10,6 +10,9 @@ use crate::context::TransactionContext;
 /// The header that carries the time left before the transaction's deadline, in milliseconds.
 pub const DEADLINE_HEADER: &str = "x-accede-deadline-ms";
 
+/// Marks an error response whose transaction must roll back, even if the caller allows its status.
+pub const ROLLBACK_ONLY_HEADER: &str = "x-accede-rollback-only";
+
 const XID: HeaderName = HeaderName::from_static(XID_HEADER);
 const XID_SEATA: HeaderName = HeaderName::from_static(XID_HEADER_SEATA);
 const DEADLINE: HeaderName = HeaderName::from_static(DEADLINE_HEADER);

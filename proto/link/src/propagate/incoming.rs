@@ -6,14 +6,14 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use pin_project_lite::pin_project;
 use tonic::server::NamedService;
 use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    Admitted, IncomingBody,
+    Admitted, IncomingBody, ROLLBACK_ONLY_HEADER,
     refusal::{Refusal, is_grpc, is_success},
 };
 use crate::context::Scoped;
@@ -164,9 +164,15 @@ where
             StateProject::Run { future, admitted } => (ready!(future.poll(cx))?, admitted),
             StateProject::Refuse { refusal } => return Poll::Ready(Ok(refusal.answer(grpc))),
         };
-        Poll::Ready(Ok(match admitted.doomed() {
+        let doomed = admitted.doomed();
+        let mut response = match &doomed {
             Some(refusal) if is_success(&response, grpc) => refusal.answer(grpc),
             _ => response.map(|body| IncomingBody::handler(body, admitted.context)),
-        }))
+        };
+        if doomed.is_some() {
+            let headers = response.headers_mut();
+            headers.insert(ROLLBACK_ONLY_HEADER, HeaderValue::from(1));
+        }
+        Poll::Ready(Ok(response))
     }
 }

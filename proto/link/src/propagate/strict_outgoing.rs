@@ -13,7 +13,7 @@ use pin_project_lite::pin_project;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::{OutgoingXid, lost, refusal::needs_transaction};
+use super::{OutgoingXid, ROLLBACK_ONLY_HEADER, lost, refusal::needs_transaction};
 use crate::context::{doom_transaction, in_scope};
 
 /// Like [`OutgoingXidLayer`](super::OutgoingXidLayer), but a 4xx or 5xx response rolls the
@@ -113,7 +113,7 @@ where
         let this = self.project();
         let answer = ready!(this.answer.poll(cx));
         if let (Some(call), Ok(answer)) = (this.call.take(), &answer) {
-            call.answered(answer.status());
+            call.answered(answer.status(), answer.headers());
         }
         Poll::Ready(answer)
     }
@@ -157,9 +157,11 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn answered(self, status: StatusCode) {
+    pub(super) fn answered(self, status: StatusCode, headers: &HeaderMap) {
         let failed = status.is_client_error() || status.is_server_error();
-        if failed && !self.rule.allowed.contains(&status) {
+        let is_allowed =
+            self.rule.allowed.contains(&status) && !headers.contains_key(ROLLBACK_ONLY_HEADER);
+        if failed && !is_allowed {
             let Self { method, path, .. } = self;
             let reason = format_args!("{method} {path} returned {status}");
             doom_transaction(self.xid, reason);

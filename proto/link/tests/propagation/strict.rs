@@ -123,6 +123,35 @@ async fn an_error_status_dooms_the_transaction_of_the_call() {
 }
 
 #[tokio::test]
+async fn an_allowed_status_does_not_hide_that_the_called_service_is_doomed() {
+    let not_found = || async {
+        doom("half of the work is done").unwrap();
+        StatusCode::NOT_FOUND
+    };
+    let app = Router::new()
+        .route("/", post(not_found))
+        .layer(IncomingXidLayer);
+    let request = Request::post("/").body(Body::empty()).unwrap();
+    let response = scope(Some(xid(20).into()), async {
+        OutgoingXid::new(app).oneshot(request).await
+    });
+    let headers = response.await.unwrap().into_parts().0.headers;
+
+    // A process shares what is doomed, so the caller has another XID.
+    let replay = tower::service_fn(|_: Request<()>| {
+        let mut response = Response::new(());
+        (*response.status_mut(), *response.headers_mut()) =
+            (StatusCode::NOT_FOUND, headers.clone());
+        std::future::ready(Ok::<_, Infallible>(response))
+    });
+    let client = StrictOutgoingXidLayer::default().allow(StatusCode::NOT_FOUND);
+    let watch = DoomWatch::new(xid(21));
+    let call = client.layer(replay).oneshot(Request::new(()));
+    scope(Some(xid(21).into()), call).await.unwrap();
+    assert!(watch.reason().is_some());
+}
+
+#[tokio::test]
 async fn only_the_transaction_of_the_call_is_doomed() {
     let (outer, inner) = (DoomWatch::new(xid(7)), DoomWatch::new(xid(8)));
     scope(Some(xid(7).into()), async {
