@@ -117,7 +117,7 @@ impl<'a> Start<'a> {
             return Statement::Irreversible(irreversible(what));
         }
         if let Some(value) = self.signs.sets_xid {
-            return bypasses_proxy("set_config", value, true);
+            return bypasses_proxy("set_config", value, Statement::Work);
         }
         let Token::Word(first) = self.tokens[0] else {
             return Statement::Work;
@@ -160,8 +160,10 @@ impl<'a> Start<'a> {
     /// Whether PostgreSQL refuses it inside a transaction.
     fn is_standalone(&self) -> bool {
         let is_shared = self.is(1, &["database", "tablespace"]) && !self.is(0, &["alter"]);
-        self.is(0, &["create", "drop", "alter", "reindex"])
-            && (is_shared || self.is(1, &["system"]) || self.signs.is_concurrent)
+        let is_whole = is_shared || self.is(1, &["system"]) || self.signs.is_concurrent;
+        self.is(0, &["create", "drop", "alter", "reindex"]) && is_whole
+            || self.is(0, &["reindex"]) && self.is(1, &["schema"])
+            || self.is(0, &["cluster"]) && self.length == 1
     }
 
     /// Whether it may do nothing because of a row that it names.
@@ -241,8 +243,14 @@ impl<'a> Start<'a> {
             _ => "?",
         };
         Some(match (value, value.parse()) {
-            _ if self.is(1, &["local"]) => bypasses_proxy("SET LOCAL", value, false),
-            ("required", _) => bypasses_proxy("`required`", value, false),
+            // The default may be `required`.
+            _ if self.is(1, &["local"])
+                && self.is(self.length.min(FIRST_TOKENS) - 1, &["default"]) =>
+            {
+                bypasses_proxy("SET LOCAL", "required", Statement::Neutral)
+            }
+            _ if self.is(1, &["local"]) => bypasses_proxy("SET LOCAL", value, Statement::Neutral),
+            ("required", _) => bypasses_proxy("`required`", value, Statement::Neutral),
             ("local", _) => Statement::SetScope(Scope::Local),
             ("closed", _) => Statement::SetScope(Scope::Closed),
             ("", _) => Statement::SetXid(None),
@@ -277,7 +285,7 @@ fn is_name(token: Token<'_>, name: &str) -> bool {
 
 /// A statement that changes accede.xid on the server alone. Without an XID, it may switch `required`
 /// on and off.
-fn bypasses_proxy(how: &str, value: &str, has_work: bool) -> Statement {
+fn bypasses_proxy(how: &str, value: &str, then: Statement) -> Statement {
     let advice = "send SET accede.xid = '…' on its own, or SET accede.xid = '' to leave the global \
                   transaction";
     let in_branch = || {
@@ -288,7 +296,7 @@ fn bypasses_proxy(how: &str, value: &str, has_work: bool) -> Statement {
     match value {
         "" => Statement::Outside {
             refusal: in_branch(),
-            has_work,
+            then: then.into(),
         },
         "required" => Statement::Irreversible(in_branch()),
         _ => Statement::Invalid(refusal(&format!(
@@ -300,11 +308,21 @@ fn bypasses_proxy(how: &str, value: &str, has_work: bool) -> Statement {
 /// What two statements do in one text. The proxy can step in only before and after the whole text.
 fn combine(first: Statement, second: Statement) -> Statement {
     use Statement::*;
+    let outside = |refusal, then| match then {
+        refused @ (Invalid(_) | HiddenEnd(_)) => refused,
+        then => Outside {
+            refusal,
+            then: then.into(),
+        },
+    };
     match (first, second) {
+        (Outside { refusal, then }, Outside { then: second, .. }) => {
+            outside(refusal, combine(*then, *second))
+        }
+        (Outside { refusal, then }, second) => outside(refusal, combine(*then, second)),
+        (first, Outside { refusal, then }) => outside(refusal, combine(first, *then)),
         (Isolated(level, first), second) => match combine(*first, second) {
-            work @ (Work | Search(_) | Copy | Neutral | Outside { .. }) => {
-                Isolated(level, work.into())
-            }
+            work @ (Work | Search(_) | Copy | Neutral) => Isolated(level, work.into()),
             other => other,
         },
         (Neutral, isolated @ Isolated(..)) => isolated,
@@ -320,11 +338,6 @@ fn combine(first: Statement, second: Statement) -> Statement {
             "BEGIN, COMMIT and ROLLBACK cannot share a text with other statements while \
              accede.xid is set; send each on its own",
         )),
-        (outside @ Outside { .. }, Neutral) | (Neutral, outside @ Outside { .. }) => outside,
-        (Outside { refusal, .. }, _) | (_, Outside { refusal, .. }) => Outside {
-            refusal,
-            has_work: true,
-        },
         (Irreversible(refusal) | Standalone(refusal), _)
         | (_, Irreversible(refusal) | Standalone(refusal)) => Irreversible(refusal),
         (Copy, _) | (_, Copy) => Copy,

@@ -57,9 +57,10 @@ impl Rules for Sql<'_> {
                 Statement::Invalid(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
             }
             // There is nothing to wait for.
-            Statement::Outside { refusal, .. } if !self.is_captured() => {
-                Statement::Irreversible(refusal)
-            }
+            Statement::Outside { refusal, then } if !self.is_captured() => match *then {
+                Statement::Begin | Statement::RollbackTo => Statement::HiddenEnd(refusal),
+                _ => Statement::Irreversible(refusal),
+            },
             statement => statement,
         }
     }

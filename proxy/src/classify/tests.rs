@@ -156,6 +156,7 @@ fn texts_are_classified_by_their_first_words() {
                 "SELECT 1; CREATE TABLE t ()",
                 "NOTIFY a",
                 "SET accede.xid = required",
+                "SET LOCAL accede.xid TO DEFAULT",
                 "SELECT \"lo_unlink\"(1)",
                 "SELECT dblink_exec('a', 'DELETE FROM t')",
                 "DO $x$ BEGIN PERFORM 1; NOTIFY a; END $x$",

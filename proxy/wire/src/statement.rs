@@ -42,8 +42,8 @@ pub enum Statement {
     Outside {
         /// The error for that case.
         refusal: ErrorResponse,
-        /// The text also reads or writes.
-        has_work: bool,
+        /// What the text does besides.
+        then: Box<Statement>,
     },
     /// It cannot be undone. Refused under an XID, and work otherwise.
     Irreversible(ErrorResponse),

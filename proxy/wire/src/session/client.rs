@@ -124,6 +124,19 @@ impl<R: Rules> Session<R> {
         let Some((statement, change)) = self.inspect(header) else {
             return Ok(Verdict::Incomplete);
         };
+        let statement = match statement {
+            Statement::Outside { then, .. } if tag == PARSE => *then,
+            Statement::Outside { refusal, .. } if self.scope.is_guarded() => {
+                return Ok(self.refuse(tag, &refusal));
+            }
+            // An earlier transaction's end may still be on its way, and would reset the mark.
+            Statement::Outside { .. } if !self.is_up_to_date() => return Ok(Verdict::Wait),
+            Statement::Outside { then, .. } => {
+                self.step_outside(tag);
+                *then
+            }
+            statement => statement,
+        };
         let (isolation, statement) = match statement {
             Statement::Isolated(level, statement) => (Some(level), *statement),
             statement => (None, statement),
@@ -146,28 +159,13 @@ impl<R: Rules> Session<R> {
             }
             _ if tag == PARSE => {}
             Statement::Invalid(error) => return Ok(self.refuse(tag, error)),
-            Statement::Irreversible(refusal)
-            | Statement::Standalone(refusal)
-            | Statement::Outside { refusal, .. }
+            Statement::Irreversible(refusal) | Statement::Standalone(refusal)
                 if self.scope.is_guarded() =>
             {
                 return Ok(self.refuse(tag, refusal));
             }
             Statement::HiddenEnd(error) if self.must_see_the_end() => {
                 return Ok(self.refuse(tag, error));
-            }
-            // An earlier transaction's end may still be on its way, and would reset the mark.
-            Statement::Outside { .. } if !self.is_up_to_date() => return Ok(Verdict::Wait),
-            Statement::Outside { has_work, .. } => {
-                if self.transaction.joined.is_guarded() {
-                    // It must leave that scope first, which fails if it has written there.
-                    self.join(tag, isolation);
-                }
-                self.transaction.is_outside = true;
-                self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
-                if *has_work {
-                    self.join(tag, isolation);
-                }
             }
             Statement::Work
             | Statement::Copy
@@ -218,6 +216,16 @@ impl<R: Rules> Session<R> {
             self.note_created(header);
         }
         Ok(Verdict::Pass)
+    }
+
+    /// Puts the rest of the transaction in [`Scope::Local`].
+    fn step_outside(&mut self, tag: u8) {
+        if self.transaction.joined.is_guarded() {
+            // It must leave that scope first, which fails if it has written there.
+            self.join(tag, None);
+        }
+        self.transaction.is_outside = true;
+        self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
     }
 
     /// Notes the name in the Parse that was just sent, whose answer may have to be discarded.
@@ -368,6 +376,10 @@ fn with_text(statement: Statement, text: &[u8]) -> Statement {
         Statement::Isolated(level, rest) => {
             Statement::Isolated(level, with_text(*rest, text).into())
         }
+        Statement::Outside { refusal, then } => Statement::Outside {
+            refusal,
+            then: with_text(*then, text).into(),
+        },
         other => other,
     }
 }

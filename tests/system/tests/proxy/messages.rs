@@ -56,6 +56,10 @@ async fn a_message_waits_for_the_decision_even_if_its_branch_writes_nothing_else
 async fn a_message_that_would_not_wait_is_refused() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let mut lost = proxy.client().await?;
+    lost.ok(&["SET accede.xid = required"]).await?;
+    assert_eq!(lost.run(PUBLISH).await?, "error 0A000, idle");
+    lost.ok(&["SET accede.xid = 'local'", PUBLISH]).await?;
     let mut direct = f.client().await?;
     direct.set(xid).await?;
     assert!(direct.run(PUBLISH).await?.ends_with("error 0A000, idle"));

@@ -26,7 +26,7 @@ async fn an_ordinary_write_waits_for_an_undecided_row() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&[]).await?;
     let in_one_text = format!("SELECT set_config('accede.xid', '', true); {TOP_UP}");
-    let ways: [(&[&str], &str); 5] = [
+    let ways: [(&[&str], &str); 6] = [
         (&[LOCAL], TOP_UP),
         (
             &[LOCAL, "BEGIN", "SET LOCAL accede.xid = ''", TOP_UP],
@@ -45,6 +45,7 @@ async fn an_ordinary_write_waits_for_an_undecided_row() -> Result<()> {
             &[LOCAL, "BEGIN", "SAVEPOINT a", TAKE, "ROLLBACK TO a", TOP_UP],
             "COMMIT",
         ),
+        (&["BEGIN; SET LOCAL accede.xid = ''", TOP_UP], "COMMIT"),
         (&[], &in_one_text),
     ];
     for ((before, last), commits) in ways.iter().flat_map(|way| [(way, false), (way, true)]) {
@@ -69,8 +70,14 @@ async fn an_ordinary_write_waits_for_an_undecided_row() -> Result<()> {
 #[tokio::test]
 async fn an_ordinary_write_waits_for_keys_and_references_too() -> Result<()> {
     let f = Fixture::new().await?;
+    let child = "ALTER TABLE keyless ADD customer_id int REFERENCES customer";
+    f.client().await?.ok(&[child]).await?;
     let proxy = f.proxy(&[]).await?;
     for (branch, ordinary) in [
+        (
+            "INSERT INTO customer (id, email) VALUES (98, 'new')",
+            "INSERT INTO keyless VALUES ('a', 98)",
+        ),
         (
             "DELETE FROM stock WHERE product = 2",
             "INSERT INTO stock VALUES (2, 0)",
@@ -148,6 +155,16 @@ async fn ordinary_work_needs_no_coordinator_and_no_undo() -> Result<()> {
         .await?;
     assert_eq!(f.number("SELECT count(*) FROM stock").await?, 6);
     assert_eq!(client.run(TOP_UP).await?, "error 0A000, idle");
+    client
+        .ok(&[
+            LOCAL,
+            "CLUSTER",
+            "BEGIN",
+            "TRUNCATE undo_log, stock",
+            "INSERT INTO stock VALUES (1, 1)",
+            "COMMIT",
+        ])
+        .await?;
     Client::connect(proxy.port, "postgres", "")
         .await?
         .ok(&[LOCAL, "SELECT pg_backend_pid()"])

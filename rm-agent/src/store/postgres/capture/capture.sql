@@ -18,8 +18,10 @@ DROP FUNCTION IF EXISTS accede_capture.note CASCADE;
 CREATE OR REPLACE FUNCTION accede_capture.guard() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
   RAISE feature_not_supported USING
-    MESSAGE = 'accede: a write in a global transaction cannot commit without its undo record; '
-      'connect to accede proxy instead of the database',
+    MESSAGE = CASE current_setting('accede.xid', true)
+      WHEN 'local' THEN 'accede: an ordinary write cannot wait for undecided rows on this connection; '
+      ELSE 'accede: a write in a global transaction cannot commit without its undo record; ' END
+      || 'connect to accede proxy instead of the database',
     HINT = 'If you do, send SET accede.xid as a statement of its own.';
 END $$;
 

@@ -22,19 +22,26 @@ END $$;
 CREATE OR REPLACE FUNCTION accede_capture.take_local() RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
 DECLARE
   tables oid[] := nullif(current_setting('accede.tables', true), '');
+  locked oid[];
 BEGIN
-  IF accede_capture.is_bulk('accede.chunk') OR accede_capture.is_bulk('accede.skip') THEN
-    RETURN QUERY SELECT 'bulk', '';
-    RETURN;
-  END IF;
   IF tables IS NOT NULL THEN
-    IF pg_client_encoding() <> 'UTF8' OR EXISTS (SELECT FROM unnest(tables) id WHERE accede_capture.is_locked(id)) THEN
-      RETURN QUERY SELECT 'bulk', '';
+    locked := ARRAY(SELECT l.relation FROM pg_lock_status() l
+                    WHERE l.pid = pg_backend_pid() AND l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock');
+  END IF;
+  IF locked <> '{}' THEN
+    -- A test fixture that truncates all tables keeps the proxy from reading the undo records.
+    IF EXISTS (SELECT FROM accede_capture.own o WHERE o.name = 'undo_log' AND o.id = ANY (locked)) THEN
       RETURN;
     END IF;
-    RETURN QUERY SELECT 'table', accede_capture.identify(id) FROM unnest(tables) id;
   END IF;
-  RETURN QUERY SELECT * FROM accede_capture.notes();
+  IF accede_capture.is_bulk('accede.chunk') OR accede_capture.is_bulk('accede.skip') OR locked && tables
+    OR tables IS NOT NULL AND pg_client_encoding() <> 'UTF8'
+  THEN
+    RETURN QUERY SELECT 'bulk', '';
+  ELSE
+    RETURN QUERY SELECT 'table', accede_capture.identify(id) FROM unnest(tables) id;
+    RETURN QUERY SELECT * FROM accede_capture.notes();
+  END IF;
 END $$;
 
 GRANT EXECUTE ON FUNCTION accede_capture.is_bulk, accede_capture.note_table, accede_capture.take_local TO PUBLIC;

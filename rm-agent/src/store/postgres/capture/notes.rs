@@ -94,7 +94,7 @@ pub(in crate::store::postgres) struct Touched {
     pub(in crate::store::postgres) orphans: bool,
 }
 
-/// Leaves out the tables that no branch can write.
+/// Leaves out the tables that no branch can write, unless foreign keys tie them to others.
 pub(in crate::store::postgres) async fn touched(
     planner: &Planner,
     connection: &mut PgConnection,
@@ -103,10 +103,14 @@ pub(in crate::store::postgres) async fn touched(
     let (notes, mut touched) = (Note::read_all(&report.images)?, Touched::default());
     touched.keys.shared = skipped_keys(planner, connection, report).await?;
     for (oid, notes) in by_table(&notes) {
-        let info = match planner.captured_table(report.table(oid), connection).await {
-            Err(Error::Table { .. }) => continue,
-            info => info?,
-        };
+        let id = report.table(oid);
+        let info = planner.written_table(id, connection).await?;
+        if info.table.incoming.is_empty() && info.table.outgoing.is_empty() {
+            match planner.captured_table(id, connection).await {
+                Err(Error::Table { .. }) => continue,
+                checked => checked?,
+            };
+        }
         let mut images = read_images(connection, &info, &notes).await?.into_iter();
         for note in notes {
             let [before, after] = note

@@ -9,9 +9,7 @@ use accede_proto::Xid;
 use sqlx::{AssertSqlSafe, Row as _};
 use tokio::time::sleep;
 
-use super::{
-    Connection, Local, Proxied, Rows, Scope, commit::committing, kinds, request, unless, within,
-};
+use super::{Connection, Local, Rows, Scope, commit::committing, kinds, request, unless, within};
 use crate::{
     at::{lock_key::hash, statement::Wait},
     error::Error,
@@ -95,7 +93,7 @@ impl Local<'_> {
                 undone::array(keys.iter().copied())
             );
             let then = check.as_ref().map(undone::statement).unwrap_or_default();
-            if self.proxied.undecided(&overlaps, &then).await?.is_empty() {
+            if self.undecided(&overlaps, &then).await?.is_empty() {
                 return Ok(());
             }
         }
@@ -124,7 +122,7 @@ impl Local<'_> {
     /// Waits for every transaction that is undecided in this database now. If the rollback of one needs
     /// these rows, it cannot finish, and the wait times out.
     async fn wait_for_all(&mut self) -> Result<(), Error> {
-        let mut awaited = self.proxied.undecided("true", "").await?;
+        let mut awaited = self.undecided("true", "").await?;
         while let Some(&first) = awaited.first() {
             if self.branch.wait_limit().is_zero() {
                 let holder = Xid::from_u64(first.cast_unsigned());
@@ -143,26 +141,30 @@ impl Local<'_> {
             };
             unless(&mut self.canceled, pause).await?;
             let among = format!("xid = ANY ('{}')", undone::array(awaited.into_iter()));
-            awaited = self.proxied.undecided(&among, "").await?;
+            awaited = self.undecided(&among, "").await?;
         }
         Ok(())
     }
-}
 
-impl Proxied {
     /// The XIDs of the undo records that meet a condition. `then` runs afterward, in the same round trip.
-    async fn undecided(&self, condition: &str, then: &str) -> Result<Vec<i64>, Error> {
+    async fn undecided(&mut self, condition: &str, then: &str) -> Result<Vec<i64>, Error> {
         let ask = format!(
             "SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition}); {then}"
         );
-        // Not on a connection of phase two: those may be waiting for this transaction's rows.
-        let mut catalog = self.catalog().await?;
-        let rows = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_all(catalog.get());
-        let rows = rows
-            .await
-            .map_err(Error::database("looking for undecided rows"))?;
-        self.release(catalog).await?;
-        let xids = rows.iter().filter_map(|row| row.try_get("xid").ok());
-        Ok(xids.collect())
+        let proxied = self.proxied;
+        let read = async {
+            // Not on a connection of phase two: those may be waiting for this transaction's rows.
+            let mut catalog = proxied.catalog().await?;
+            let rows = sqlx::raw_sql(AssertSqlSafe(ask)).fetch_all(catalog.get());
+            let rows = rows
+                .await
+                .map_err(Error::database("looking for undecided rows"))?;
+            proxied.release(catalog).await.map(|()| rows)
+        };
+        let rows = unless(&mut self.canceled, within(proxied.pool.lock_wait(), read)).await?;
+        Ok(rows
+            .iter()
+            .filter_map(|row| row.try_get("xid").ok())
+            .collect())
     }
 }
