@@ -92,6 +92,13 @@ TABLE: list[tuple[str, list[Step], list[str], str]] = [
         ["failed"],
         "a",
     ),
+    ("an allowed status is harmless", [transaction(A, call(SELF, ["respond", 404]))], [], "a"),
+    (
+        "a message that has lost its context is refused",
+        [transaction(lose(["publish", "a"]))],
+        ["0A000"],
+        "",
+    ),
     ("a request without an XID may write", [A], [], "a"),
     ("a write that has lost its context is refused", [transaction(A, lose(B))], ["0A000"], ""),
     ("a lost context is refused in an ordinary request too", [lose(B)], ["0A000"], ""),
@@ -164,6 +171,14 @@ def a_called_service_reports_rollback_only_with_424(world: World) -> None:
     response = world.call(xid, A, ["roll_back_only"])
     same((response.status, b"asked" in response.body), (424, True))
     world.roll_back(xid)
+    same(world.entries(), set())
+
+
+@scenario
+def an_allowed_status_does_not_hide_rollback_only(world: World) -> None:
+    result = world.run(transaction(call(world.own_url, B, ["roll_back_only"], ["respond", 404])))
+    # A client library may raise the error itself.
+    assert result in ([REQUESTED], ["failed"]), result
     same(world.entries(), set())
 
 
