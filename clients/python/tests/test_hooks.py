@@ -75,6 +75,15 @@ def test_a_rollback_hook_runs_after_a_cancellation():
     asyncio.run(main())
 
 
+def test_a_hook_that_its_event_loop_cancels_is_logged(caplog):
+    async def main():
+        with accede.transaction("cannot await") as xid:
+            accede.after_commit(asyncio.Event().wait)
+        return xid
+
+    assert f"of transaction {asyncio.run(main())} was canceled" in caplog.text
+
+
 def test_a_slow_hook_does_not_delay_another_transaction():
     coordinator, second_ran = accede.Coordinator(), threading.Event()
     for hook in (lambda: second_ran.wait(120), second_ran.set):

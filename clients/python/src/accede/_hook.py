@@ -41,7 +41,7 @@ class Hook:
                 else:
                     # The caller cannot await, and would block the loop by waiting.
                     _tasks.add(task := here.create_task(self._finish(result)))
-                    task.add_done_callback(_tasks.discard)
+                    task.add_done_callback(self._forget)
 
     def run_in_own_thread(self) -> None:
         self.run()
@@ -67,6 +67,11 @@ class Hook:
     async def _finish(self, result: Awaitable[Any]) -> None:
         with self._guarded():
             await result
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        _tasks.discard(task)
+        if task.cancelled():
+            log.error("the hook %r of transaction %s was canceled", self._function, self._xid)
 
     @contextmanager
     def _guarded(self) -> Iterator[None]:
