@@ -1,7 +1,7 @@
 """asyncpg and psycopg, used directly."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import asyncpg
 import psycopg
@@ -212,6 +212,21 @@ def test_a_write_that_a_refused_local_block_follows_is_still_pending():
             with suppress(psycopg.NotSupportedError):
                 connection.execute(insert(unique()))
             connection.execute("ROLLBACK TO before")
+
+
+def test_a_write_in_a_pipeline_is_pending_until_the_sync():
+    prefix = unique()
+    with (  # noqa: PT012
+        pytest.raises(psycopg.OperationalError),
+        closing(connect(autocommit=True)) as connection,
+        connection.pipeline() as pipeline,
+    ):
+        with accede.transaction("synced"):
+            connection.execute(hidden_insert(f"{prefix}1")).fetchone()
+            pipeline.sync()
+        with pytest.raises(accede.RolledBackError, match="running"), accede.transaction("test"):
+            connection.execute(hidden_insert(f"{prefix}2")).fetchone()
+    assert emails(prefix) == {"1"}
 
 
 def test_other_objects_are_refused():

@@ -215,7 +215,7 @@ def test_a_session_that_only_reads_after_its_commit(engine, prefix):
     assert emails(prefix) == {"1"}
 
 
-@pytest.mark.parametrize(
+with_every_change = pytest.mark.parametrize(
     "change",
     [
         lambda session, loaded: session.add(Customer(email=unique())),
@@ -224,6 +224,9 @@ def test_a_session_that_only_reads_after_its_commit(engine, prefix):
     ],
     ids=["add", "delete", "modify"],
 )
+
+
+@with_every_change
 def test_unflushed_changes_prevent_the_commit(change):
     engine = make_engine("psycopg")
     with Session(engine) as session:
@@ -235,10 +238,71 @@ def test_unflushed_changes_prevent_the_commit(change):
     engine.dispose()
 
 
+@with_every_change
+def test_unflushed_changes_cannot_leave_their_transaction(change):
+    engine, prefix = make_engine("psycopg"), unique()
+    with accede.local(), Session(engine) as session:
+        session.add(loaded := Customer(email=f"{prefix}1"))
+        session.commit()
+        session.refresh(loaded)
+        with rolled_back():
+            change(session, loaded)
+            with accede.local(), pytest.raises(accede.UsageError, match="flush"):
+                session.scalar(select(Customer))
+        loaded.email = f"{prefix}2"
+        with pytest.raises(accede.UsageError, match="flush"):
+            session.commit()
+        with accede.transaction("another"), pytest.raises(accede.UsageError, match="flush"):
+            session.flush()
+        session.rollback()
+        loaded.email = f"{prefix}3"
+        session.commit()
+    assert emails(prefix) == {"3"}
+    engine.dispose()
+
+
+def test_an_object_that_a_transaction_left_unchanged_can_change_after_it():
+    engine, prefix = make_engine("psycopg"), unique()
+    with accede.local(), Session(engine) as session:
+        session.add(loaded := Customer(email=f"{prefix}1"))
+        session.commit()
+        with accede.transaction("no change"):
+            loaded.email = loaded.email
+        loaded.email = f"{prefix}2"
+        session.commit()
+    assert emails(prefix) == {"2"}
+    engine.dispose()
+
+
 def test_a_session_on_another_engine_is_not_pending():
     make_engine("psycopg")
-    with Session(create_engine("sqlite://")) as session, accede.transaction("test"):
-        session.add(Customer(email="cached"))
+    with Session(create_engine("sqlite://")) as session:
+        Customer.metadata.create_all(session.connection())
+        with accede.transaction("test"):
+            session.add(Customer(email="cached"))
+        session.commit()
+
+
+@on_every_driver
+def test_a_savepoint_under_local_does_not_hide_a_pending_write(engine, prefix):
+    with (  # noqa: PT012
+        engine.connect() as connection,
+        pytest.raises(accede.RolledBackError, match="still open"),
+        accede.transaction("test"),
+    ):
+        add(connection, prefix)
+        with accede.local():
+            connection.begin_nested().commit()
+
+
+@on_every_driver
+def test_a_pending_write_whose_connection_is_lost_prevents_the_commit(engine, prefix):
+    with engine.connect() as connection:
+        with pytest.raises(accede.RolledBackError), accede.transaction("test"):  # noqa: PT012
+            add(connection, prefix)
+            backend = connection.scalar(text("SELECT pg_backend_pid()"))
+            direct("SELECT pg_terminate_backend(%s, 60000)", backend)
+        connection.invalidate()
 
 
 @on_every_driver

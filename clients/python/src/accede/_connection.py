@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from typing import Any
@@ -28,6 +28,7 @@ ENDING = re.compile(r"\s*(COMMIT|ROLLBACK)(\s+TO\s+(SAVEPOINT\s+)?\w+)?\s*;?\s*"
 
 _RUNNING = "a statement was still running at the end; wait for the thread or task that sent it"
 _FAILED = "a local transaction had failed and was still open at the end; roll it back, or raise"
+_BROKEN = "a connection broke while its local transaction was still open"
 _OPEN = (
     "a local transaction that wrote was still open at the end; commit the session, or leave "
     "atomic(), inside accede.transaction or the request"
@@ -105,6 +106,8 @@ class Link:
             local.joined = setting
         if state is State.OPEN:
             yield from local.look_before_attempts()
+        if state is not State.IDLE and setting != self.told:
+            yield from local.look_before_leaving(can_ask=state is State.OPEN)
         local.found = None
         yield from self.tell(setting)
 
@@ -116,7 +119,7 @@ class Link:
     def stop(self, succeeded: bool) -> None:
         if not (local := self.local):
             return
-        state = self.state()
+        state, local.has_just_failed = self.state(), not succeeded
         if not succeeded:
             local.note_failure()
         elif local.joining is not None:
@@ -151,9 +154,13 @@ class LocalTransaction(Work):
         self.commits = commits
         """If the running statement succeeds and leaves the connection idle, it has committed."""
         self.is_running = False
+        self.has_just_failed = False
+        """Not every driver knows a failed transaction from an open one."""
         self.statements = 0
         self.joined: str | None = None
-        """The setting of the last statement that succeeded. After a write, it cannot change."""
+        """The setting of the last statement that succeeded."""
+        self._left_with_writes: set[str | None] = set()
+        """Earlier values of `joined` under which this may have written."""
         self.joining: str | None = None
         self.found: Found | None = None
         """The database's answer since the last statement."""
@@ -164,6 +171,8 @@ class LocalTransaction(Work):
             return _FAILED
         if state is State.BUSY and scope.xid in (self.joined, self.joining):
             return _RUNNING
+        if state is not State.IDLE and scope.xid in self._left_with_writes:
+            return _OPEN
         is_ours = state is State.OPEN and self.joined == scope.xid
         return _OPEN if is_ours and self.found in (None, Found.WRITES) else None
 
@@ -175,23 +184,43 @@ class LocalTransaction(Work):
         is_ours = self.joined == self._link.told == scope.xid
         return is_ours and self.found is None and self._state() is State.OPEN
 
-    def ask(self) -> None:
-        # Without an answer, the work counts as pending.
-        with suppress(Exception):
+    def ask(self, scope: Scope) -> None:
+        with self._asking(scope):
             self._note(self.statements, self._link.probe())
 
-    async def ask_async(self) -> None:
-        with suppress(Exception):
+    async def ask_async(self, scope: Scope) -> None:
+        with self._asking(scope):
             self._note(self.statements, await self._link.probe_async())
 
     def look_before_attempts(self) -> Iterator[Query]:
         """Tells each enclosing `retry` whether a rollback would lose writes from before it."""
         for attempt in attempts.get():
             if attempt.began > self.began and self not in attempt.had_written:
-                if self.found is None:
-                    yield (query := Query(PROBE))
-                    self.found = Found(query.rows)
+                yield from self._look()
                 attempt.had_written[self] = self.found is Found.WRITES
+
+    def look_before_leaving(self, can_ask: bool) -> Iterator[Query]:
+        """After a write, the proxy still allows SAVEPOINT, SET and SHOW under another setting."""
+        if not any(scope.xid == self.joined == self._link.told for scope in list(self._scopes)):
+            return
+        if can_ask and not self.has_just_failed:
+            yield from self._look()
+        if self.found in (None, Found.WRITES):
+            self._left_with_writes.add(self.joined)
+
+    def _look(self) -> Iterator[Query]:
+        if self.found is None:
+            yield (query := Query(PROBE))
+            self.found = Found(query.rows)
+
+    @contextmanager
+    def _asking(self, scope: Scope) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            # Without an answer, open work counts as pending. But a broken connection looks idle.
+            if self._state() is State.IDLE and not self.has_committed:
+                scope.rollback_reason = scope.rollback_reason or _BROKEN
 
     def _note(self, statements_before: int, rows: int) -> None:
         # Another thread's statement may have made the answer stale.

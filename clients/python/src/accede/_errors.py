@@ -12,7 +12,7 @@ class InvalidXidError(AccedeError, ValueError):
 
 
 class UsageError(AccedeError, RuntimeError):
-    """A function was called where it has no meaning."""
+    """A function was called where it has no meaning, or where it would break a transaction."""
 
 
 class TooManyHooksError(AccedeError):

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterable
 from typing import Any
-from weakref import WeakSet, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 from sqlalchemy import Dialect, event
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, object_mapper
+from sqlalchemy.orm.attributes import instance_state
 
-from ._context import Scope, current_scope
+from ._context import Scope, current_scope, current_xid
+from ._errors import UsageError
 from ._work import Work
 
 _KEY = "accede_changes"
@@ -35,6 +38,8 @@ class _Changes(Work):
         # Weak, so that a session that is dropped still returns its connection at once.
         self._session = ref(session)
         self.commits = False
+        self.xids: WeakKeyDictionary[InstanceState[Any], str] = WeakKeyDictionary()
+        """The global transaction in which each object was changed. It may be flushed by now."""
 
     def problem(self, scope: Scope) -> str | None:
         session = self._session()
@@ -42,11 +47,25 @@ class _Changes(Work):
             return _UNFLUSHED
         try:
             changed = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
-            binds = (session.get_bind(mapper) for mapper in set(map(object_mapper, changed)))
-            return _UNFLUSHED if any(bind.dialect in _dialects for bind in binds) else None
         except Exception:
-            # Another thread is changing the session, or it chooses its engines in its own way.
+            # Another thread is changing the session.
             return _UNFLUSHED
+        return _UNFLUSHED if _any_is_hooked(session, changed) else None
+
+
+def _any_is_hooked(session: Session, objects: Iterable[object]) -> bool:
+    try:
+        binds = (session.get_bind(mapper) for mapper in set(map(object_mapper, objects)))
+        return any(bind.dialect in _dialects for bind in binds)
+    except Exception:
+        # The session chooses its engines in its own way.
+        return True
+
+
+def _is_unflushed(session: Session, state: InstanceState[Any]) -> bool:
+    if state.pending or state in session._deleted:
+        return True
+    return state.persistent and session.is_modified(state.obj())
 
 
 @functools.cache
@@ -57,24 +76,48 @@ def _listen() -> None:
     modify, attach = state_class._modified_event, session_class._before_attach
 
     def modified_event(state: InstanceState[Any], *args: Any, **kwargs: Any) -> None:
-        modify(state, *args, **kwargs)
+        # First, while the object's history shows only the earlier changes.
         if state.session_id and (session := state.session):
-            _note_change(session)
+            _note_change(session, state)
+        modify(state, *args, **kwargs)
 
-    def before_attach(session: Session, *args: Any, **kwargs: Any) -> Any:
-        result = attach(session, *args, **kwargs)
-        _note_change(session)
+    def before_attach(session: Session, state: InstanceState[Any], instance: object) -> Any:
+        result = attach(session, state, instance)
+        _note_change(session, state)
         return result
 
     state_class._modified_event, session_class._before_attach = modified_event, before_attach
+    event.listen(Session, "before_flush", _before_flush)
     event.listen(Session, "after_commit", _after_commit)
     event.listen(Session, "after_transaction_end", _after_transaction_end)
 
 
-def _note_change(session: Session) -> None:
+def _note_change(session: Session, state: InstanceState[Any]) -> None:
     if _KEY not in session.info:
         session.info[_KEY] = _Changes(session)
-    session.info[_KEY].join(current_scope())
+    changes, scope = session.info[_KEY], current_scope()
+    changes.join(scope)
+    if changes.xids.get(state, scope.xid) != scope.xid and not _is_unflushed(session, state):
+        del changes.xids[state]
+    if scope.xid:
+        changes.xids.setdefault(state, scope.xid)
+
+
+def _before_flush(session: Session, context: object, instances: object) -> None:
+    """Flushed anywhere else, a transaction's change would survive its rollback."""
+    changes = session.info.get(_KEY)
+    if not changes or not changes.xids:
+        return
+    for instance in (*session.new, *session.deleted, *session.dirty):
+        state = instance_state(instance)
+        xid = changes.xids.get(state)
+        is_foreign = xid not in (None, current_xid())
+        if is_foreign and _is_unflushed(session, state) and _any_is_hooked(session, [instance]):
+            raise UsageError(
+                f"this session cannot flush outside the global transaction {xid}, in which a "
+                f"{type(instance).__name__} was changed; flush or commit the session there, call "
+                "session.rollback() if that transaction failed, or use another session"
+            )
 
 
 def _after_commit(session: Session) -> None:

@@ -47,10 +47,10 @@ class Work:
         """Whether `problem` assumes the worst until the database has been asked."""
         return False
 
-    def ask(self) -> None:
+    def ask(self, scope: Scope) -> None:
         raise NotImplementedError
 
-    async def ask_async(self) -> None:
+    async def ask_async(self, scope: Scope) -> None:
         raise NotImplementedError
 
 
@@ -77,13 +77,13 @@ attempts: ContextVar[tuple[Attempt, ...]] = ContextVar("accede_attempts", defaul
 def ask(scope: Scope) -> None:
     for work in list(scope.work):
         if work.must_ask(scope):
-            work.ask()
+            work.ask(scope)
 
 
 async def ask_async(scope: Scope) -> None:
     for work in list(scope.work):
         if work.must_ask(scope):
-            await work.ask_async()
+            await work.ask_async(scope)
 
 
 def pending(scope: Scope) -> dict[Work, str]:

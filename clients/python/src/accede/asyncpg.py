@@ -137,4 +137,4 @@ class _Protocol:
         """The end of a plain `with accede.transaction` cannot await the answer, so get it now."""
         scope, local = current_scope(), self._link.local
         if scope.ends_synchronously and local and local.must_ask(scope):
-            await local.ask_async()
+            await local.ask_async(scope)

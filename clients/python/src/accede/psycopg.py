@@ -65,6 +65,8 @@ def _hooked(base: Any) -> type:
                     yield from self._pipeline._sync_gen()
                 query.rows = result.ntuples if result else Found.WRITES
             yield from super()._start_query()
+            if self._pipeline and self.autocommit:
+                self._accede.await_sync(self._pipeline)
 
         def _exec_command(self, command: Any, *args: Any, **kwargs: Any) -> Any:
             if command in (b"COMMIT", b"ROLLBACK"):
@@ -93,6 +95,17 @@ class _Link(Link):
     def __init__(self, connection: Any) -> None:
         super().__init__()
         self._connection: Callable[[], Any] = weakref.ref(connection)
+        self._awaits_sync = False
+
+    def await_sync(self, pipeline: Any) -> None:
+        """A pipeline's statements commit at its next Sync, but look idle once they have results."""
+
+        def enqueue_sync() -> None:
+            del pipeline._enqueue_sync
+            self._awaits_sync = False
+            pipeline._enqueue_sync()
+
+        pipeline._enqueue_sync, self._awaits_sync = enqueue_sync, True
 
     def state(self) -> State:
         connection = self._connection()
@@ -100,13 +113,17 @@ class _Link(Link):
             return State.IDLE
         if connection._pipeline and connection._pipeline.result_queue:
             return State.BUSY
-        return LIBPQ_STATES[connection.pgconn.transaction_status]
+        state = LIBPQ_STATES[connection.pgconn.transaction_status]
+        is_unsynced = connection._pipeline and self._awaits_sync
+        return State.BUSY if state is State.IDLE and is_unsynced else state
 
     def probe(self) -> int:
         connection = self._free_connection()
         if isinstance(connection, AsyncConnection):
             result = connection.pgconn.exec_(PROBE.encode())
-            return Found.WRITES if result.error_message else result.ntuples
+            if result.error_message:
+                raise RuntimeError("the database did not answer")
+            return result.ntuples
         with connection.lock:
             return int(connection.wait(connection._exec_command(PROBE)).ntuples)
 
