@@ -210,6 +210,24 @@ class HeldResponseTest {
     }
 
     @Test
+    void asyncTaskThatStillWaitsForAThreadHoldsTheResponse() throws Exception {
+        var busy = new Container(new Service(), 1);
+        try {
+            HttpRequest queueing = request((request, response) -> {
+                AsyncContext async = request.startAsync();
+                async.start(unchecked(() -> rows.insert("kept")));
+                async.complete();
+            });
+            var toBusy = HttpRequest.newBuilder(queueing, (name, value) -> true).uri(busy.url("/any/")).build();
+            assertEquals(200, CLIENT.send(toBusy, BodyHandlers.discarding()).statusCode());
+            Support.ACCEDE.commit(xid);
+            rows.expect("kept");
+        } finally {
+            busy.stop();
+        }
+    }
+
+    @Test
     void dispatchEndsTheResponseWhileItsTaskIsStillRunning() throws Exception {
         var hasArrived = new CountDownLatch(1);
         assertReplaced("asked", post((request, response) -> {

@@ -128,6 +128,23 @@ class TransactionTest {
     }
 
     @Test
+    void innerTransactionThatIsStillRunningRollsBack() {
+        var entered = new CompletableFuture<Void>();
+        var release = new CompletableFuture<Void>();
+        try {
+            Support.assertRollsBack("\"detached\" was still running", () -> {
+                new Thread(XidContext.carry((Runnable) () -> accede.transaction("detached", () -> {
+                    entered.complete(null);
+                    release.join();
+                }))).start();
+                entered.join();
+            });
+        } finally {
+            release.complete(null);
+        }
+    }
+
+    @Test
     void transactionCanBeEndedAndLookedUpByItsXid() throws Exception {
         xid = Support.begin();
         assertEquals("active", accede.outcome(xid).toString());

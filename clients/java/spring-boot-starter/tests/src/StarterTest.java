@@ -28,7 +28,10 @@ import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.boot.restclient.RestTemplateBuilder;
 import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.dao.DuplicateKeyException;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.samples.Reminder;
+import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -36,6 +39,7 @@ import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
 import shop.Customer;
 import shop.Orders;
+import shop.Shipping;
 import shop.Shop;
 import shop.Stock;
 import shop.Wallet;
@@ -55,7 +59,7 @@ class StarterTest {
     static void start() {
         var proxy = Customers.proxy();
         app = new SpringApplicationBuilder(Shop.class).properties(
-                "spring.main.web-application-type=none", "spring.main.banner-mode=off", "logging.level.root=error",
+                "server.address=127.0.0.1", "server.port=0", "spring.main.banner-mode=off", "logging.level.root=error",
                 "spring.datasource.url=" + proxy.getUrl(),
                 "spring.datasource.username=" + proxy.getUser(), "spring.datasource.password=" + proxy.getPassword(),
                 "spring.jpa.hibernate.ddl-auto=update", "spring.flyway.baseline-on-migrate=true",
@@ -63,6 +67,10 @@ class StarterTest {
                 "spring.flyway.placeholders.prefix=${prefix}", "spring.liquibase.parameters.prefix=${prefix}",
                 "spring.cloud.openfeign.circuitbreaker.enabled=true",
                 "resilience4j.timelimiter.configs.default.timeout-duration=30s",
+                "resilience4j.ratelimiter.instances.once.limit-for-period=1",
+                "resilience4j.ratelimiter.instances.once.limit-refresh-period=1h",
+                "resilience4j.ratelimiter.instances.once.timeout-duration=0",
+                "spring.http.serviceclient.default.base-url=${peer}",
                 "accede.allowed-statuses=404").run();
         orders = app.getBean(Orders.class);
     }
@@ -91,7 +99,7 @@ class StarterTest {
 
     @Test
     void migrationsAndRunnersMayWriteAtTheStartButNotLater() throws Exception {
-        SEEDS.expect("flyway", "liquibase", "runner");
+        SEEDS.expect("flyway", "liquibase", "runner", "ready");
         app.getBean(JdbcTemplate.class).execute("SELECT FROM from_flyway, from_liquibase, ticket");
         Support.assertSqlState("0A000", () -> insert("lost"));
     }
@@ -117,6 +125,69 @@ class StarterTest {
     void unfinishedFutureRollsBack() {
         orders.promise(CompletableFuture.completedFuture(1));
         Support.assertRolledBack("future", () -> orders.promise(new CompletableFuture<>()));
+    }
+
+    @Test
+    void workThatIsReturnedForLaterRollsBack() {
+        Support.assertRolledBack("after its transaction", () -> orders.postpone(() -> insert("postponed")));
+    }
+
+    @Test
+    void setRollbackOnlyRollsBackTheGlobalTransaction() throws Exception {
+        Support.assertRolledBack("setRollbackOnly", () -> orders.place(() -> {
+            insert("undone");
+            TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
+        }));
+        // An exception tells its caller, who may try again.
+        Support.ACCEDE.transaction("recovers", () -> {
+            assertThrows(DuplicateKeyException.class, () -> inLocalTransaction(() -> {
+                insert("twice");
+                insert("twice");
+            }));
+            insert("kept");
+        });
+        rows.expect("kept");
+    }
+
+    @Test
+    void commitThatTheDatabaseTurnsIntoARollbackRollsBack() throws Exception {
+        Support.assertRolledBack("failed statement", () -> orders.place(() -> {
+            insert("lost");
+            assertThrows(DuplicateKeyException.class, () -> insert("lost"));
+        }));
+        // A local transaction that has only tried to write loses nothing.
+        Support.ACCEDE.transaction("tries", () -> {
+            inLocalTransaction(() -> insert("kept"));
+            inLocalTransaction(() -> assertThrows(DuplicateKeyException.class, () -> insert("kept")));
+        });
+        rows.expect("kept");
+    }
+
+    @Test
+    void exceptionHandlerCannotTurnAFailureIntoASuccess() throws Exception {
+        String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/fail/{status}";
+        UnaryOperator<String> client =
+                status -> app.getBean(RestClient.class).post().uri(url, status).retrieve().body(String.class);
+        Support.assertRollsBack("status 424", swallowing(client, "200"));
+        Support.ACCEDE.transaction("allows", swallowing(client, "404"));
+        assertEquals("sorry", client.apply("200"));
+    }
+
+    @Test
+    void fallbackMethodRollsBack() {
+        Support.ACCEDE.transaction("passes", () -> assertEquals("called", orders.limited()));
+        Support.assertRollsBack("RequestNotPermitted", () -> assertEquals("skipped", orders.limited()));
+        assertEquals("skipped", orders.limited());
+        Support.ACCEDE.transaction("passes", () -> orders.guardedLater(CompletableFuture.completedFuture("")).join());
+        var failed = CompletableFuture.<String>failedFuture(Support.SOLD_OUT);
+        Support.assertRollsBack("fallback", () -> assertEquals("skipped", orders.guardedLater(failed).get()));
+    }
+
+    @Test
+    void synchronizationOfASampleApplicationWaits() {
+        Support.rollBack(() -> inLocalTransaction(
+                () -> TransactionSynchronizationManager.registerSynchronization(new Reminder(heard))));
+        assertEquals(List.of(), heard);
     }
 
     @Test
@@ -169,9 +240,21 @@ class StarterTest {
         assertEquals(List.of("local", "rollback"), heard);
     }
 
+    @Test
+    void listenerOfAnEnclosingTransactionalHearsOfTheGlobalRollback() {
+        inLocalTransaction(() -> {
+            app.publishEvent(new Orders.Placed(heard));
+            assertThrows(Exception.class, () -> orders.place(() -> {
+                app.publishEvent(new Orders.Placed(heard));
+                throw Support.SOLD_OUT;
+            }));
+        });
+        assertEquals(List.of("commit", "rollback"), heard);
+    }
+
     static Stream<UnaryOperator<String>> clients() {
         UnaryOperator<String> feign = app.getBean(Stock.class)::take;
-        return Stream.of(feign, calling(app.getBean(RestClient.class)),
+        return Stream.of(feign, app.getBean(Shipping.class)::ship, calling(app.getBean(RestClient.class)),
                 calling(app.getBean(RestClient.Builder.class).build()), calling(app.getBean(RestTemplate.class)),
                 calling(app.getBean(RestTemplateBuilder.class).build()));
     }

@@ -3,6 +3,7 @@ package shop;
 import accede.Action;
 import accede.spring.GlobalTransaction;
 import io.github.resilience4j.circuitbreaker.annotation.CircuitBreaker;
+import io.github.resilience4j.ratelimiter.annotation.RateLimiter;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
@@ -32,6 +33,12 @@ public class Orders {
         return future;
     }
 
+    /** Returns the task from a global transaction, as a controller may. */
+    @GlobalTransaction
+    public Callable<?> postpone(Callable<?> task) {
+        return task;
+    }
+
     /** Runs the task in another thread. */
     @Async
     public <T> CompletableFuture<T> later(Callable<T> task) throws Exception {
@@ -42,6 +49,22 @@ public class Orders {
     @CircuitBreaker(name = "annotated", fallbackMethod = "skip")
     public String guarded() {
         return "called";
+    }
+
+    /** Hides the future's failure. */
+    @CircuitBreaker(name = "later", fallbackMethod = "skipLater")
+    public CompletableFuture<String> guardedLater(CompletableFuture<String> future) {
+        return future;
+    }
+
+    /** Is called only once. */
+    @RateLimiter(name = "once", fallbackMethod = "skip")
+    public String limited() {
+        return "called";
+    }
+
+    CompletableFuture<String> skipLater(Throwable error) {
+        return CompletableFuture.completedFuture("skipped");
     }
 
     String skip(Throwable error) {

@@ -6,17 +6,21 @@ import java.util.concurrent.Executors;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.CommandLineRunner;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.context.event.ApplicationReadyEvent;
 import org.springframework.cloud.openfeign.EnableFeignClients;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.event.EventListener;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.scheduling.annotation.EnableAsync;
 import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
+import org.springframework.web.service.registry.ImportHttpServices;
 
 /** The application of the starter's tests. */
 @SpringBootApplication(proxyBeanMethods = false)
 @EnableAsync
 @EnableFeignClients
+@ImportHttpServices(Shipping.class)
 public class Shop {
     /** Not Spring's, so no task decorator could reach it. */
     @Bean
@@ -39,5 +43,12 @@ public class Shop {
     @Bean
     CommandLineRunner seed(HikariDataSource pool, @Value("${prefix}") String prefix) {
         return arguments -> new JdbcTemplate(pool).update("INSERT INTO customer (email) VALUES (?)", prefix + "runner");
+    }
+
+    @EventListener
+    void seedWhenReady(ApplicationReadyEvent event) {
+        var app = event.getApplicationContext();
+        app.getBean(JdbcTemplate.class).update(
+                "INSERT INTO customer (email) VALUES (?)", app.getEnvironment().getProperty("prefix") + "ready");
     }
 }

@@ -82,7 +82,11 @@ public final class Accede {
      */
     public <T, E extends Exception> T transaction(String name, Duration timeout, Work<T, E> work) throws E {
         Scope outer = XidContext.scope();
-        if (!outer.isJoinable()) {
+        // Otherwise the outer transaction could commit the first half of the work that another thread does here.
+        Thread thread = Thread.currentThread();
+        PendingWork running = () -> Thread.currentThread() == thread ? null
+                : "the inner transaction \"" + name + "\" was still running in another thread; wait for that thread";
+        if (!outer.track(running)) {
             long start = System.nanoTime();
             Xid xid = begin(name, timeout);
             return new Transaction(Scope.of(xid, timeout.minusNanos(System.nanoTime() - start), this)).run(work);
@@ -93,6 +97,8 @@ public final class Accede {
             XidContext.rollBackOnly(outer,
                     "the inner transaction \"" + name + "\" failed: " + Transaction.describe(failure));
             throw failure;
+        } finally {
+            outer.untrack(running);
         }
     }
 

@@ -51,9 +51,11 @@ final class AsyncRequest extends HttpServletRequestWrapper {
             @Override
             Object handle(Object wrapper, Method method, Object[] arguments) throws Throwable {
                 String name = method.getName();
-                if (name.equals("start")) {
-                    Runnable task = XidContext.carry((Runnable) arguments[0]);
-                    arguments[0] = exchange == null ? task : (Runnable) () -> exchange.runTask(task);
+                if (exchange != null && name.equals("start")) {
+                    exchange.startTask(context, XidContext.carry((Runnable) arguments[0]));
+                    return null;
+                } else if (name.equals("start")) {
+                    arguments[0] = XidContext.carry((Runnable) arguments[0]);
                 } else if (exchange != null && name.equals("complete")) {
                     exchange.complete();
                     return null;

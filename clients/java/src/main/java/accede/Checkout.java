@@ -32,6 +32,8 @@ final class Checkout implements PendingWork {
     private volatile Scope scope = Scope.NONE;
     /** Whether a response was produced while the current local transaction was open. */
     private volatile boolean isVouchedFor;
+    /** Whether a statement has failed after others of the same local transaction, which may have written. */
+    private boolean hasFailedMidway;
 
     Checkout(Connection connection, XidDataSource.Container container) throws SQLException {
         this.connection = connection;
@@ -44,10 +46,12 @@ final class Checkout implements PendingWork {
         Retry.noteUse(isInTransaction);
         Scope current = XidContext.scope();
         return locked(() -> {
+            boolean followsOthers = proxy.isInTransaction() && !proxy.hasFailed();
             try {
                 join(current);
                 return call.run();
             } catch (SQLException error) {
+                hasFailedMidway |= followsOthers;
                 if (current.isClosed() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
                     // A streaming response must not look complete, whatever handles this error.
                     current.rollBackOnly("a write was refused, because the response had already been released");
@@ -107,12 +111,17 @@ final class Checkout implements PendingWork {
                 boolean hadFailed = proxy.hasFailed();
                 Object value = call.run();
                 hasCommitted = !hadFailed;
+                if (hadFailed && hasFailedMidway && !connection.isReadOnly()) {
+                    scope.rollBackOnly("a local transaction was committed after a failed statement, which has undone"
+                            + " its earlier statements too; roll it back, or use a savepoint");
+                }
                 return value;
             } finally {
                 if (isVouchedFor && !hasCommitted) {
                     scope.rollBackOnly("a local transaction failed to commit after the response was produced");
                 }
                 isVouchedFor = false;
+                hasFailedMidway = false;
             }
         });
         if (container != null) {
@@ -144,6 +153,7 @@ final class Checkout implements PendingWork {
             scope.rollBackOnly("a local transaction rolled back its writes after the response was produced");
         }
         isVouchedFor = false;
+        hasFailedMidway = false;
         wasInTransaction = false;
     }
 

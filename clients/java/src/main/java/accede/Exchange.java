@@ -90,22 +90,35 @@ final class Exchange implements AsyncListener {
         context.addListener(this);
     }
 
-    /** Runs a task of {@link AsyncContext#start}, which may still commit after it has called {@code complete}. */
-    void runTask(Runnable task) {
+    /** Starts a task, which holds the response from now on: it may still commit after a call to {@code complete}. */
+    void startTask(AsyncContext context, Runnable task) {
         synchronized (this) {
             runningTasks++;
         }
+        try {
+            context.start(() -> runTask(task));
+        } catch (RuntimeException refused) {
+            endTask();
+            throw refused;
+        }
+    }
+
+    private void runTask(Runnable task) {
         try {
             task.run();
         } catch (Throwable failure) {
             scope.rollBackOnly(Admission.failedAfterResponse(failure));
             throw failure;
         } finally {
-            synchronized (this) {
-                runningTasks--;
-            }
-            endQuietly();
+            endTask();
         }
+    }
+
+    private void endTask() {
+        synchronized (this) {
+            runningTasks--;
+        }
+        endQuietly();
     }
 
     void complete() {

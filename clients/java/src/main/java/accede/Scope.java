@@ -61,10 +61,6 @@ final class Scope {
         return isFinished && closesWhenFinished;
     }
 
-    boolean isJoinable() {
-        return xid != null && !isClosed();
-    }
-
     /** Returns null unless the scope is rollback-only. */
     String rollBackReason() {
         return rollBackReason;
@@ -76,7 +72,7 @@ final class Scope {
         }
     }
 
-    /** Has the work checked when the scope finishes. Returns false if the scope is not joinable. */
+    /** Has the work checked when the scope finishes. Returns false if the scope has no XID or is closed. */
     boolean track(PendingWork item) {
         if (xid == null) {
             return false;

@@ -24,7 +24,6 @@ import org.springframework.context.annotation.Role;
 import org.springframework.core.Ordered;
 import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
-import org.springframework.util.ClassUtils;
 import org.springframework.util.function.SingletonSupplier;
 import org.springframework.web.servlet.config.annotation.AsyncSupportConfigurer;
 import org.springframework.web.servlet.config.annotation.WebMvcConfigurer;
@@ -67,8 +66,7 @@ public final class AccedeAutoConfiguration {
     static DataSources accedeDataSources(ConfigurableListableBeanFactory beans, Environment environment,
             Phases phases) {
         var settings = AccedeProperties.of(environment);
-        boolean defers = settings.deferAfterCommit() && ClassUtils.isPresent(
-                "org.springframework.transaction.TransactionManager", beans.getBeanClassLoader());
+        boolean defers = settings.defers();
         return new DataSources(beans, settings, new XidDataSource.Container() {
             @Override
             public boolean isStarting() {
@@ -99,11 +97,10 @@ public final class AccedeAutoConfiguration {
 
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.transaction.ConfigurableTransactionManager")
-    @ConditionalOnProperty(name = "accede.defer-after-commit", matchIfMissing = true)
     static class Transactions {
         @Bean
-        static TransactionManagers accedeTransactionManagers() {
-            return new TransactionManagers();
+        static TransactionManagers accedeTransactionManagers(Environment environment) {
+            return new TransactionManagers(AccedeProperties.of(environment).defers());
         }
     }
 
@@ -128,6 +125,11 @@ public final class AccedeAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.web.servlet.DispatcherServlet")
     static class Mvc implements WebMvcConfigurer {
+        @Bean
+        static HandledExceptions accedeHandledExceptions() {
+            return new HandledExceptions();
+        }
+
         @Override
         public void configureAsyncSupport(AsyncSupportConfigurer configurer) {
             configurer.registerCallableInterceptors(new AsyncHandlers());
@@ -168,6 +170,11 @@ public final class AccedeAutoConfiguration {
         @Bean
         static OpenCircuits accedeOpenCircuits() {
             return new OpenCircuits();
+        }
+
+        @Bean
+        static FallbackMethods accedeFallbackMethods() {
+            return new FallbackMethods();
         }
     }
 }

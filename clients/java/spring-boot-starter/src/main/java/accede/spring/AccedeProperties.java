@@ -5,6 +5,7 @@ import java.util.Set;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.core.env.Environment;
+import org.springframework.util.ClassUtils;
 
 /**
  * The settings under {@code accede}.
@@ -29,6 +30,12 @@ record AccedeProperties(
     /** Post-processors need the settings before Spring can offer them as a bean. */
     static AccedeProperties of(Environment environment) {
         return Binder.get(environment).bindOrCreate("accede", AccedeProperties.class);
+    }
+
+    /** Whether there are synchronizations to defer. A service may have none of Spring's transactions. */
+    boolean defers() {
+        return deferAfterCommit && ClassUtils.isPresent(
+                "org.springframework.transaction.TransactionManager", AccedeProperties.class.getClassLoader());
     }
 
     int[] allowed() {

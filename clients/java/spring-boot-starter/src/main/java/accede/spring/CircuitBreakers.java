@@ -27,29 +27,27 @@ final class CircuitBreakers implements BeanPostProcessor {
     }
 
     private record Strict(String name, CircuitBreaker breaker) implements CircuitBreaker {
+        /** A fallback that throws hides nothing. Spring Cloud gives one to each HTTP interface that has none. */
         @Override
         public <T> T run(Supplier<T> work, Function<Throwable, T> fallback) {
             var call = StrictCall.begin(name);
-            try {
-                T result = breaker.run(carried(work), error -> {
-                    call.failed(error.getClass().getName() + ", and its fallback ran");
-                    return fallback.apply(error);
-                });
-                call.succeeded();
-                return result;
-            } catch (RuntimeException | Error error) {
-                call.failed(error);
-                throw error;
-            }
+            return watch(call, work, carried -> breaker.run(carried, error -> {
+                T substitute = fallback.apply(error);
+                call.failed(error.getClass().getName() + ", and its fallback ran");
+                return substitute;
+            }));
+        }
+
+        @Override
+        public <T> T run(Supplier<T> work) {
+            return watch(StrictCall.begin(name), work, breaker::run);
         }
 
         /** If the work itself throws, its own client has judged that, and may allow the status. */
-        @Override
-        public <T> T run(Supplier<T> work) {
-            var call = StrictCall.begin(name);
+        private static <T> T watch(StrictCall call, Supplier<T> work, Function<Supplier<T>, T> guard) {
             var hasEnded = new AtomicBoolean();
             try {
-                T result = breaker.run(carried(() -> {
+                T result = guard.apply(carried(() -> {
                     try {
                         return work.get();
                     } finally {

@@ -4,9 +4,11 @@ import accede.Accede;
 import accede.XidContext;
 import java.lang.reflect.Method;
 import java.time.Duration;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.springframework.aop.support.AopUtils;
@@ -22,13 +24,18 @@ import org.springframework.util.ReflectionUtils;
 final class GlobalTransactionAdvisor implements MethodInterceptor {
     /** Outside {@code @Transactional}, also where an application has moved that to order 0. */
     private static final int ORDER = -1000;
+    /** Results that Spring runs after the method has returned. By name, because a service may lack their jars. */
+    private static final Set<String> FOR_LATER = Set.of("java.util.concurrent.Callable",
+            "org.reactivestreams.Publisher", "org.springframework.web.context.request.async.WebAsyncTask");
 
     private final Supplier<Accede> accede;
     private final Environment environment;
+    private final boolean defers;
 
     private GlobalTransactionAdvisor(Supplier<Accede> accede, Environment environment) {
         this.accede = accede;
         this.environment = environment;
+        defers = AccedeProperties.of(environment).defers();
     }
 
     static DefaultPointcutAdvisor create(Supplier<Accede> accede, Environment environment) {
@@ -52,13 +59,23 @@ final class GlobalTransactionAdvisor implements MethodInterceptor {
         }
         String name = found.name().isEmpty() ? type.getSimpleName() + "." + method.getName() : found.name();
         Duration timeout = DurationStyle.detectAndParse(environment.resolveRequiredPlaceholders(found.timeout()));
-        return accede.get().transaction(name, timeout, () -> {
-            Object result = Proxies.proceed(invocation);
-            if (result instanceof Future<?> future && (!future.isDone() || future.isCancelled())
-                    || result instanceof CompletableFuture<?> stage && stage.isCompletedExceptionally()) {
-                XidContext.rollBackOnly(name + " returned a future that had failed or was not done; wait for it");
-            }
-            return result;
-        });
+        Supplier<Object> transaction = () -> accede.get().transaction(name, timeout, () -> proceed(name, invocation));
+        return defers ? DeferredSynchronization.cancellingOnFailure(transaction) : transaction.get();
+    }
+
+    private static Object proceed(String name, MethodInvocation invocation) {
+        Object result = Proxies.proceed(invocation);
+        if (result instanceof Future<?> future && (!future.isDone() || future.isCancelled())
+                || result instanceof CompletableFuture<?> stage && stage.isCompletedExceptionally()) {
+            XidContext.rollBackOnly(name + " returned a future that had failed or was not done; wait for it");
+        } else if (result != null && isForLater(result.getClass())) {
+            XidContext.rollBackOnly(name + " returned work that would run after its transaction; do it in the method");
+        }
+        return result;
+    }
+
+    private static boolean isForLater(Class<?> type) {
+        return type != null && (FOR_LATER.contains(type.getName()) || isForLater(type.getSuperclass())
+                || Stream.of(type.getInterfaces()).anyMatch(GlobalTransactionAdvisor::isForLater));
     }
 }

@@ -2,12 +2,13 @@ package accede.spring;
 
 import accede.Accede;
 import java.time.Duration;
-import org.springframework.boot.context.event.ApplicationReadyEvent;
+import org.springframework.boot.availability.AvailabilityChangeEvent;
+import org.springframework.boot.availability.ReadinessState;
 import org.springframework.context.ApplicationListener;
 import org.springframework.context.SmartLifecycle;
 
 /** Knows whether the application is starting, and lets waiting hooks run before it closes its pools. */
-final class Phases implements SmartLifecycle, ApplicationListener<ApplicationReadyEvent> {
+final class Phases implements SmartLifecycle, ApplicationListener<AvailabilityChangeEvent<ReadinessState>> {
     private static final Duration STOP_WAIT = Duration.ofSeconds(2);
 
     /** It goes on to call the runners after the server has begun to take requests. Null once they are done. */
@@ -20,9 +21,12 @@ final class Phases implements SmartLifecycle, ApplicationListener<ApplicationRea
         return !hasCreatedBeans || Thread.currentThread() == startingThread;
     }
 
+    /** Spring Boot announces this after the listeners of {@code ApplicationReadyEvent}, which often seed data. */
     @Override
-    public void onApplicationEvent(ApplicationReadyEvent event) {
-        startingThread = null;
+    public void onApplicationEvent(AvailabilityChangeEvent<ReadinessState> event) {
+        if (event.getState() == ReadinessState.ACCEPTING_TRAFFIC && Thread.currentThread() == startingThread) {
+            startingThread = null;
+        }
     }
 
     /** The first to start, and the last to stop. */

@@ -1,25 +1,47 @@
 package accede.spring;
 
+import accede.XidContext;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.transaction.ConfigurableTransactionManager;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.support.AbstractTransactionStatus;
 
-/**
- * Defers synchronizations when a local transaction is about to commit, even if it has used no connection. Those that
- * the commit's own flush registers come later, and the data source defers them.
- */
+/** Listens to the local transactions of each transaction manager. */
 final class TransactionManagers implements BeanPostProcessor {
+    private final boolean defers;
+
+    TransactionManagers(boolean defers) {
+        this.defers = defers;
+    }
+
     @Override
     public Object postProcessBeforeInitialization(Object bean, String name) {
         if (bean instanceof ConfigurableTransactionManager manager) {
-            manager.addListener(new TransactionExecutionListener() {
-                @Override
-                public void beforeCommit(TransactionExecution transaction) {
-                    DeferredSynchronization.replaceAll();
-                }
-            });
+            manager.addListener(new Listener());
         }
         return bean;
+    }
+
+    private final class Listener implements TransactionExecutionListener {
+        /**
+         * Defers synchronizations, even if the transaction has used no connection. Those that the commit's own flush
+         * registers come later, and the data source defers them.
+         */
+        @Override
+        public void beforeCommit(TransactionExecution transaction) {
+            if (defers) {
+                DeferredSynchronization.replaceAll();
+            }
+        }
+
+        /** After {@code setRollbackOnly}, the method returns as if it had committed, so its caller cannot tell. */
+        @Override
+        public void beforeRollback(TransactionExecution transaction) {
+            if (XidContext.current().isPresent() && transaction.isNewTransaction() && !transaction.isReadOnly()
+                    && transaction instanceof AbstractTransactionStatus status && status.isLocalRollbackOnly()) {
+                XidContext.rollBackOnly("a local transaction was rolled back by setRollbackOnly");
+            }
+        }
     }
 }
