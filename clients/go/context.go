@@ -35,7 +35,7 @@ func WithXID(ctx context.Context, xid XID) context.Context {
 	if xid == 0 {
 		return Suspend(ctx)
 	}
-	if CurrentXID(ctx) == xid && scope.From(ctx).IsLive() {
+	if CurrentXID(ctx) == xid && scope.From(ctx).MustBeJoined() {
 		return ctx
 	}
 	if s, ok := owned.Load(uint64(xid)); ok {

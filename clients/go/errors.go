@@ -8,6 +8,9 @@ import (
 // ErrNoTransaction means that a function which needs a global transaction was called outside one.
 var ErrNoTransaction = errors.New("the context belongs to no global transaction")
 
+var errShadowed = errors.New("the context is that of a request which is running a transaction; " +
+	"pass the context that Transaction gave to its function, or one from Local")
+
 // BeginError means that no transaction was begun, and the function was not called.
 type BeginError struct {
 	Name string // the name of the transaction
@@ -85,8 +88,8 @@ type HeaderError struct {
 
 func (e *HeaderError) Error() string { return e.Reason }
 
-// IncompleteError means that a handler reported success, but its work is not all in the caller's
-// transaction. Respond with 424.
+// IncompleteError means that the caller's transaction must roll back, because it is rollback-only or lacks
+// some of a handler's work. Respond with the [RollBackOnlyHeader], and with 424 unless the handler failed.
 type IncompleteError struct {
 	XID    XID
 	Reason string

@@ -17,6 +17,9 @@ const (
 	Header = "x-accede-xid"
 	// DeadlineHeader carries the milliseconds that are left until the transaction times out.
 	DeadlineHeader = "x-accede-deadline-ms"
+	// RollBackOnlyHeader has the value 1 in an error response whose transaction must roll back, even if
+	// the caller expects that status.
+	RollBackOnlyHeader = "x-accede-rollback-only"
 	// Seata's clients send this header instead. It is accepted, but never sent.
 	seataHeader = "tx_xid"
 )
@@ -30,7 +33,7 @@ func SetHeaders(ctx context.Context, headers http.Header) {
 		return
 	}
 	for given := range headers {
-		if name := strings.ToLower(given); name == Header || name == DeadlineHeader || name == seataHeader {
+		if name := strings.ToLower(given); name == Header || name == DeadlineHeader || name == seataHeader || name == scope.LostHeader {
 			delete(headers, given)
 		}
 	}

@@ -3,6 +3,7 @@ package accede
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"time"
 
 	"accede/internal/hooks"
@@ -16,7 +17,8 @@ import (
 // cancellation. Their errors and panics are logged. [Transaction] runs its hooks before it returns.
 // In a called service they run in the background, which asks the coordinator for the outcome.
 //
-// It fails if 10,000 hooks are already waiting, and then makes the transaction rollback-only.
+// It fails if 10,000 hooks are already waiting, and then makes the transaction rollback-only. Under
+// [Middleware.LocalByDefault], it also fails with the request's own context while that runs a transaction.
 func AfterCommit(ctx context.Context, hook func(context.Context) error) error {
 	return addHook(ctx, hooks.Commit, hook)
 }
@@ -39,12 +41,18 @@ func WaitForHooks(ctx context.Context) error {
 
 func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) error) error {
 	s, hook := scope.From(ctx), hooks.Hook{On: on, Context: Local(context.WithoutCancel(ctx)), Run: run}
+	if s.IsShadowed() {
+		slog.ErrorContext(ctx, "accede: refused a hook", "error", errShadowed)
+		return errShadowed
+	}
 	if !s.HasXID() {
 		if on == hooks.Commit {
 			hook.Call("")
 		}
 		return nil
 	}
+	attempt := scope.AttemptOf(ctx)
+	hook.IsVoid = func() bool { return on == hooks.Commit && attempt.HasFailedIn(s) }
 	err := s.Hooks.Add(hook)
 	if err != nil {
 		s.RollBackOnly(err.Error())

@@ -9,11 +9,7 @@ import (
 	"accede/internal/session"
 )
 
-var (
-	errNotSent  = errors.New("accede skipped this statement, which it does not need")
-	errFinished = errors.New("the context's global transaction has ended, or its request has been answered; " +
-		"use AfterCommit or Local for work that outlives it")
-)
+var errNotSent = errors.New("accede skipped this statement, which it does not need")
 
 // checkTx returns an error unless a row written to tx shares the fate of all the work of ctx.
 func checkTx(ctx context.Context, tx Tx, dialect Dialect) error {
@@ -26,7 +22,7 @@ func checkTx(ctx context.Context, tx Tx, dialect Dialect) error {
 		return nil
 	}
 	if !s.IsLive() {
-		return errFinished
+		return scope.ErrFinished
 	}
 	isHooked := false
 	if dialect == PostgreSQL {
@@ -51,7 +47,7 @@ func checkTx(ctx context.Context, tx Tx, dialect Dialect) error {
 func unlessFinished(ctx context.Context) context.Context {
 	return session.WithCheck(ctx, func(_ *session.Session, setting string) error {
 		if setting == scope.SettingClosed {
-			return &MessageError{errFinished}
+			return &MessageError{scope.ErrFinished}
 		}
 		return nil
 	})
@@ -64,6 +60,9 @@ func allowPlainWrites(ctx context.Context, tx Tx) error {
 	_, err := tx.ExecContext(session.WithCheck(ctx, func(_ *session.Session, setting string) error {
 		if isNeeded = setting == ""; !isNeeded {
 			return errNotSent
+		}
+		if scope.From(ctx).IsShadowed() {
+			return &MessageError{errShadowed}
 		}
 		return nil
 	}), "SET LOCAL accede.xid = ''")

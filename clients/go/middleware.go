@@ -2,6 +2,7 @@ package accede
 
 import (
 	"context"
+	"errors"
 	"net/http"
 
 	"accede/internal/scope"
@@ -13,7 +14,8 @@ type Middleware struct {
 	// Strict refuses a request without an XID, unless its method is GET, HEAD, OPTIONS or TRACE.
 	Strict bool
 	// LocalByDefault runs a request without an XID under [Local]. While the request runs a
-	// [Transaction], its own context counts as one that has lost the XID.
+	// [Transaction], and after its end, its own context counts as one that has lost the XID. So does
+	// that of a request from a strict client which was in no transaction, nor under Local or Suspend.
 	LocalByDefault bool
 	// Client asks for the outcomes that hooks wait for. If it is nil, the [DefaultClient] does.
 	Client *Client
@@ -30,7 +32,9 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 //
 // Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
-// or next panics. A body over 1 MiB, an event stream and a hijacked connection are released early.
+// or next panics. An error response is kept, and gets the [RollBackOnlyHeader].
+//
+// A body over 1 MiB, an event stream and a hijacked connection are released early.
 // Later writes to the database are then refused, and a failure aborts the connection.
 func (m Middleware) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -40,7 +44,11 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 			return
 		}
 		ctx := scope.With(r.Context(), s)
-		if !isNew {
+		if isNew {
+			s.IsServing.Store(true)
+			defer s.IsServing.Store(false)
+		}
+		if !isNew || !s.HasXID() {
 			next.ServeHTTP(w, r.WithContext(ctx))
 			return
 		}
@@ -55,24 +63,33 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 }
 
 // Serve runs one request or message of a server that does not use net/http. Respond after it has
-// returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError].
+// returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError]. If handle
+// fails and the transaction must roll back whatever the caller makes of that, both errors are joined.
 func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) error {
 	s, isNew, err := m.scopeFor(ctx, headers, false)
 	if err != nil {
 		return err
 	}
-	if !isNew {
+	if isNew {
+		s.IsServing.Store(true)
+		defer s.IsServing.Store(false)
+	}
+	if !isNew || !s.HasXID() {
 		return handle(scope.With(ctx, s))
 	}
 	defer s.Hooks.Watch()
 	defer s.Finish()
-	if err := handle(scope.With(ctx, s)); err != nil {
-		return err
+	if err = handle(scope.With(ctx, s)); err == nil {
+		return conclude(s, false)
 	}
-	return conclude(s, false)
+	s.Retract()
+	if incomplete := conclude(s, false); incomplete != nil {
+		return errors.Join(err, incomplete)
+	}
+	return err
 }
 
-// scopeFor returns the scope of a request, and whether it is a new one that the caller must finish.
+// scopeFor returns the scope of a request, and whether it is a new one that the caller must end.
 func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bool) (*scope.Scope, bool, error) {
 	xid, err := readXID(headers)
 	// Middleware for one route may run inside that for all routes.
@@ -83,11 +100,11 @@ func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bo
 	case xid == 0 && m.Strict && !isSafe:
 		return nil, false, &HeaderError{"this service requires a transaction, and the request has no header " + Header +
 			"; nothing was done. Make the call inside a transaction, with a client that sends the header"}
-	case xid == 0 && (m.LocalByDefault || outer.IsLocal()):
-		return &scope.Scope{Kind: scope.LocalByDefault}, false, nil
+	case xid == 0 && (m.LocalByDefault || outer.IsLocal()) && len(headerValues(headers, scope.LostHeader)) == 0:
+		return &scope.Scope{Kind: scope.LocalByDefault}, true, nil
 	case xid == 0:
 		return nil, false, nil
-	case outer.IsLive() && outer.Kind == scope.Request && XID(outer.XID) == xid:
+	case outer.MustBeJoined() && outer.Kind == scope.Request && XID(outer.XID) == xid:
 		return outer, false, nil
 	}
 	deadline, err := readDeadline(headers)

@@ -33,6 +33,7 @@ type heldResponse struct {
 	released bool
 	unsent   int64    // after the release: what is left of a declared Content-Length, or zero
 	refusal  error    // why the response was replaced
+	isMarked bool     // whether an error response has the RollBackOnlyHeader
 	hijacked net.Conn // nil unless the handler has taken the connection
 }
 
@@ -51,7 +52,7 @@ func (h *heldResponse) WriteHeader(status int) {
 	case h.refusal != nil:
 	case h.status != 0:
 		// net/http would ignore this, but it is how a handler or a recovery reports a late error.
-		if status >= http.StatusBadRequest {
+		if status >= http.StatusBadRequest && h.status < http.StatusBadRequest {
 			h.scope.Lose(nil, fmt.Sprintf("the handler failed with status %d after it had written its response", status))
 		}
 	case status < http.StatusOK && status != http.StatusSwitchingProtocols:
@@ -61,7 +62,9 @@ func (h *heldResponse) WriteHeader(status int) {
 		h.outer.WriteHeader(status)
 	default:
 		h.status, h.header = status, h.Header().Clone()
-		h.scope.Promise(scope.Forever)
+		if status < http.StatusBadRequest {
+			h.scope.Promise(scope.Forever)
+		}
 		if strings.HasPrefix(strings.ToLower(h.header.Get("Content-Type")), "text/event-stream") {
 			h.release(true)
 		}
@@ -134,12 +137,13 @@ func (h *heldResponse) CloseNotify() <-chan bool {
 // release finishes the scope, and passes on what is held, or a refusal.
 func (h *heldResponse) release(streaming bool) {
 	h.released = true
-	h.scope.Finish()
-	if h.status < http.StatusBadRequest {
-		if err := conclude(h.scope, streaming); err != nil {
+	if err := conclude(h.scope, streaming); err != nil {
+		if h.status < http.StatusBadRequest {
 			h.refuse(err)
 			return
 		}
+		h.isMarked = true
+		h.header.Set(RollBackOnlyHeader, "1")
 	}
 	// Echo writes a handler's error only after its middleware has returned.
 	if h.status == 0 {
@@ -166,6 +170,7 @@ func (h *heldResponse) refuse(cause error) {
 	text := cause.Error() + "\n"
 	h.setHeaders(h.before)
 	h.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	h.Header().Set(RollBackOnlyHeader, "1")
 	h.Header().Set("X-Content-Type-Options", "nosniff")
 	// Complete and flushed, because the handler may go on, or a panic may close the connection.
 	h.Header().Set("Content-Length", strconv.Itoa(len(text)))
@@ -187,6 +192,7 @@ func (h *heldResponse) end(returned bool) {
 			// There is no success to take back, so the server or a recovery responds as usual.
 			h.released = true
 			h.scope.Finish()
+			h.Header().Set(RollBackOnlyHeader, "1")
 			return
 		}
 		h.scope.Lose(nil, "the handler panicked after it had written its response")
@@ -199,7 +205,7 @@ func (h *heldResponse) end(returned bool) {
 	if h.refusal != nil {
 		return
 	}
-	if err := conclude(h.scope, false); err != nil && h.status < http.StatusBadRequest {
+	if err := conclude(h.scope, false); err != nil && !h.isMarked {
 		h.abort(err, returned)
 	} else if len(h.body) > 0 {
 		_, _ = h.outer.Write(h.body)

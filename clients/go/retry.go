@@ -23,7 +23,8 @@ const (
 // whole local transaction, or one statement outside any.
 //
 // It returns the last error at the transaction's deadline, or after ten seconds if there is none. It
-// also stops when ctx ends or the transaction is rollback-only.
+// also stops when ctx ends or the transaction is rollback-only. Inside a transaction, it drops the
+// [AfterCommit] hooks of each attempt that fails.
 func Retry(ctx context.Context, work func(context.Context) error) error {
 	s, end := scope.From(ctx), time.Now().Add(defaultRetryTime)
 	isLive := s.IsLive()
@@ -34,6 +35,7 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 	for limit := firstRetryPause; ; limit = min(2*limit, longestRetryPause) {
 		attemptCtx, attempt := scope.NewAttempt(ctx)
 		err := work(attemptCtx)
+		attempt.HasFailed.Store(err != nil)
 		switch {
 		case previous != nil && session.SQLState(err) == inFailedTransaction:
 			// The statement had no context, or the connection has no hook, so this shows only now.

@@ -79,9 +79,10 @@ func Transaction(ctx context.Context, name string, work func(context.Context) er
 // that has written or failed, a statement, or a call of a strict client.
 //
 // If ctx already belongs to a running transaction, work joins it, and whoever began that transaction
-// ends it. A failure of work then makes it rollback-only.
+// ends it. A failure of work then makes it rollback-only. So it is in a handler whose streaming response
+// has been released, where the writes of work are refused.
 func (c *Client) Transaction(ctx context.Context, name string, work func(context.Context) error, opts ...Option) error {
-	if outer := scope.From(ctx); outer.IsLive() {
+	if outer := scope.From(ctx); outer.MustBeJoined() {
 		return join(ctx, outer, name, work)
 	}
 	chosen := options{timeout: defaultTimeout, undoWait: defaultUndoWait}.with(opts)

@@ -1,6 +1,7 @@
 package accede
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,7 +13,8 @@ import (
 )
 
 // Transport returns a RoundTripper that sends the XID and deadline of each request's context. If base
-// is nil, it uses [http.DefaultTransport]. Prefer [StrictTransport].
+// is nil, it uses [http.DefaultTransport]. Only a response with the [RollBackOnlyHeader] makes the
+// transaction roll back, so prefer [StrictTransport].
 func Transport(base http.RoundTripper) http.RoundTripper {
 	if base == nil {
 		base = http.DefaultTransport
@@ -22,7 +24,11 @@ func Transport(base http.RoundTripper) http.RoundTripper {
 
 // StrictTransport is like [Transport], but a failed call makes the transaction roll back, even if the
 // application ignores it. A call has failed if its status is 400 or more and not among the allowed
-// ones, if there is no response, or if the body breaks off. Responses and errors are not changed.
+// ones, if its response has the [RollBackOnlyHeader], if there is no response, or if the body breaks off.
+// Responses and errors are not changed.
+//
+// Once the transaction has ended or the request has been answered, it refuses every method except GET,
+// HEAD, OPTIONS and TRACE.
 //
 // Put a RoundTripper that retries into base, so that only its last attempt counts.
 func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
@@ -32,15 +38,41 @@ func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
 type transport struct{ base http.RoundTripper }
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	response, err := t.send(r)
+	if s := scope.From(r.Context()); err == nil && s.HasXID() {
+		answer(s.LenientCall(callName(r)), response, true)
+	}
+	return response, err
+}
+
+func (t transport) send(r *http.Request) (*http.Response, error) {
 	if decidesHeaders(scope.From(r.Context())) {
-		// The caller may reuse its request in another transaction.
-		r = r.Clone(r.Context())
-		if r.Header == nil {
-			r.Header = http.Header{}
-		}
+		r = clone(r)
 		SetHeaders(r.Context(), r.Header)
 	}
 	return t.base.RoundTrip(r)
+}
+
+// clone precedes a change of headers, because the caller may reuse its request in another transaction.
+func clone(r *http.Request) *http.Request {
+	r = r.Clone(r.Context())
+	if r.Header == nil {
+		r.Header = http.Header{}
+	}
+	return r
+}
+
+func methodOf(r *http.Request) string { return cmp.Or(r.Method, http.MethodGet) }
+
+// callName reaches logs and callers, so it leaves out credentials and the query. A reason also
+// leaves out the text of an error, in which another RoundTripper may quote them.
+func callName(r *http.Request) string {
+	target := url.URL{Scheme: r.URL.Scheme, Host: r.URL.Host, Path: r.URL.Path}
+	return methodOf(r) + " " + target.String()
+}
+
+func answer(call *scope.Call, response *http.Response, isAcceptable bool) {
+	call.Answered(fmt.Sprint("responded with ", response.StatusCode), isAcceptable, response.Header.Get(RollBackOnlyHeader) != "")
 }
 
 // CloseIdleConnections keeps [http.Client.CloseIdleConnections] working.
@@ -55,24 +87,35 @@ type strictTransport struct {
 
 func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	s := scope.From(r.Context())
-	if !s.HasXID() {
-		return t.transport.RoundTrip(r)
+	if s.UnlessLost() == nil {
+		r = clone(r)
+		r.Header.Set(scope.LostHeader, scope.LostValue)
 	}
-	// The reason reaches logs and callers, so it leaves out credentials, the query and the text of
-	// an error, in which another RoundTripper may quote them.
-	target := url.URL{Scheme: r.URL.Scheme, Host: r.URL.Host, Path: r.URL.Path}
-	call := s.StartCall(r.Method + " " + target.String())
+	if !s.HasXID() {
+		return t.send(r)
+	}
+	call, err := s.StartCall(callName(r), !isSafe(methodOf(r)))
+	if err != nil {
+		// A RoundTripper closes the body even if it fails.
+		if r.Body != nil {
+			r.Body.Close()
+		}
+		return nil, err
+	}
 	defer call.End()
-	response, err := t.transport.RoundTrip(r)
+	response, err := t.send(r)
 	switch {
 	case err != nil && r.Context().Err() != nil:
 		call.Fail("timed out or was canceled")
 	case err != nil:
 		call.Fail("got no response")
-	case response.StatusCode >= http.StatusBadRequest && !slices.Contains(t.allow, response.StatusCode):
-		call.Fail(fmt.Sprint("responded with ", response.StatusCode))
-	case response.StatusCode != http.StatusSwitchingProtocols && response.Body != nil && response.Body != http.NoBody:
-		response.Body = &strictBody{ReadCloser: response.Body, call: call}
+	default:
+		status := response.StatusCode
+		isAcceptable := status < http.StatusBadRequest || slices.Contains(t.allow, status)
+		answer(call, response, isAcceptable)
+		if isAcceptable && status != http.StatusSwitchingProtocols && response.Body != nil && response.Body != http.NoBody {
+			response.Body = &strictBody{ReadCloser: response.Body, call: call}
+		}
 	}
 	return response, err
 }

@@ -19,24 +19,33 @@ import (
 
 // Client has the interceptors that send the XID and deadline of each call's context. They are strict:
 // a call that does not end with OK makes the transaction roll back, even if the application ignores
-// its error. So does a stream that has not been read to its end.
+// its error. So does a stream that has not been read to its end. Once the transaction has ended or the
+// request has been answered, they refuse every call with FAILED_PRECONDITION.
 //
 // Put an interceptor that retries after these, so that only its last attempt counts.
 type Client struct {
-	// Allow lists the codes that do not make the transaction roll back.
+	// Allow lists the codes that do not make the transaction roll back, unless the server requests that.
+	// It has no effect on CANCELED, DEADLINE_EXCEEDED and UNAVAILABLE.
 	Allow []codes.Code
-	// Lenient only sends the metadata, and leaves failures to the application.
+	// Lenient leaves failures to the application, unless the server requests a rollback.
 	Lenient bool
 }
+
+// The client reports these itself when it has no answer, so the server may have done half of its work.
+var unanswered = []codes.Code{codes.Canceled, codes.DeadlineExceeded, codes.Unavailable}
 
 // Unary is a [grpc.UnaryClientInterceptor].
 func (c Client) Unary(
 	ctx context.Context, method string, request, response any, conn *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	end := c.start(ctx, method)
-	err := invoke(withMetadata(ctx), method, request, response, conn, opts...)
-	end(err)
+	end, err := c.start(ctx, method)
+	if err != nil {
+		return err
+	}
+	var trailer metadata.MD
+	err = invoke(c.withMetadata(ctx), method, request, response, conn, append(slices.Clip(opts), grpc.Trailer(&trailer))...)
+	end(err, trailer)
 	return err
 }
 
@@ -44,44 +53,59 @@ func (c Client) Unary(
 func (c Client) Stream(
 	ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	end := c.start(ctx, method)
-	stream, err := open(withMetadata(ctx), desc, conn, method, opts...)
+	end, err := c.start(ctx, method)
 	if err != nil {
-		end(err)
 		return nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { end(status.FromContextError(ctx.Err()).Err()) })
-	return clientStream{stream, desc.ServerStreams, func(err error) {
+	stream, err := open(c.withMetadata(ctx), desc, conn, method, opts...)
+	if err != nil {
+		end(err, nil)
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { end(status.FromContextError(ctx.Err()).Err(), nil) })
+	return clientStream{stream, desc.ServerStreams, func(err error, trailer metadata.MD) {
 		stop()
-		end(err)
+		end(err, trailer)
 	}}, nil
 }
 
-// start returns the function that takes the call's result. Only the first result counts.
-func (c Client) start(ctx context.Context, method string) func(error) {
+// ender takes the result of a call. Only the first result counts.
+type ender func(err error, trailer metadata.MD)
+
+func (c Client) start(ctx context.Context, method string) (ender, error) {
 	s := scope.From(ctx)
-	if c.Lenient || !s.HasXID() {
-		return func(error) {}
+	if !s.HasXID() {
+		return func(error, metadata.MD) {}, nil
 	}
-	call := s.StartCall("the gRPC call " + method)
+	name := "the gRPC call " + method
+	call := s.LenientCall(name)
+	if !c.Lenient {
+		var err error
+		if call, err = s.StartCall(name, true); err != nil {
+			return nil, status.Error(codes.FailedPrecondition, err.Error())
+		}
+	}
 	var once sync.Once
-	return func(err error) {
+	return func(err error, trailer metadata.MD) {
 		once.Do(func() {
-			if code := status.Code(err); code != codes.OK && !slices.Contains(c.Allow, code) {
-				call.Fail("ended with " + code.String())
-			}
+			code := status.Code(err)
+			isAcceptable := c.Lenient || code == codes.OK || (slices.Contains(c.Allow, code) && !slices.Contains(unanswered, code))
+			call.Answered("ended with "+code.String(), isAcceptable, len(trailer.Get(accede.RollBackOnlyHeader)) > 0)
 			call.End()
 		})
-	}
+	}, nil
 }
 
-func withMetadata(ctx context.Context) context.Context {
+func (c Client) withMetadata(ctx context.Context) context.Context {
 	// This is a copy.
 	outgoing, ok := metadata.FromOutgoingContext(ctx)
 	if !ok {
 		outgoing = metadata.MD{}
 	}
 	accede.SetHeaders(ctx, http.Header(outgoing))
+	if !c.Lenient && scope.From(ctx).UnlessLost() == nil {
+		outgoing.Set(scope.LostHeader, scope.LostValue)
+	}
 	lowercase := make(metadata.MD, len(outgoing))
 	for name, values := range outgoing {
 		lowercase[strings.ToLower(name)] = values
@@ -92,14 +116,14 @@ func withMetadata(ctx context.Context) context.Context {
 type clientStream struct {
 	grpc.ClientStream
 	hasManyResponses bool
-	end              func(error)
+	end              ender
 }
 
 func (s clientStream) SendMsg(message any) error {
 	err := s.ClientStream.SendMsg(message)
 	// After io.EOF, RecvMsg has the status.
 	if err != nil && err != io.EOF {
-		s.end(err)
+		s.end(err, nil)
 	}
 	return err
 }
@@ -107,9 +131,9 @@ func (s clientStream) SendMsg(message any) error {
 func (s clientStream) RecvMsg(message any) error {
 	err := s.ClientStream.RecvMsg(message)
 	if err == io.EOF {
-		s.end(nil)
+		s.end(nil, s.Trailer())
 	} else if err != nil || !s.hasManyResponses {
-		s.end(err)
+		s.end(err, s.Trailer())
 	}
 	return err
 }

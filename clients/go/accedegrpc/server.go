@@ -19,7 +19,8 @@ import (
 
 // Server has the interceptors that run each call in the transaction that its metadata names.
 // Malformed metadata gives INVALID_ARGUMENT. A success becomes ABORTED where [accede.Middleware] would
-// respond with 424. The messages of a stream are not held, because its status comes last.
+// respond with 424, and the trailer has the [accede.RollBackOnlyHeader] where a response would. The
+// messages of a stream are not held, because its status comes last.
 type Server struct {
 	// Strict refuses a call without an XID, except for gRPC's health checks and reflection.
 	Strict bool
@@ -54,11 +55,20 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 		s.Strict = false
 	}
 	incoming, _ := metadata.FromIncomingContext(ctx)
+	// This stays true if the handler panics, which an outer interceptor may turn into any status.
+	isRollBackOnly := len(incoming.Get(accede.Header)) > 0
+	defer func() {
+		if isRollBackOnly {
+			// This only fails if the call is over.
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(accede.RollBackOnlyHeader, "1"))
+		}
+	}()
 	var failure error
 	err := accede.Middleware(s).Serve(ctx, http.Header(incoming), func(ctx context.Context) error {
 		failure = handle(ctx)
 		return failure
 	})
+	isRollBackOnly = errors.As(err, new(*accede.IncompleteError))
 	switch {
 	case failure != nil || err == nil:
 		return failure

@@ -27,7 +27,10 @@ func ConfigureConn(config *pgx.ConnConfig) {
 // configured connection, a statement's own context takes precedence, so Join is only needed before
 // you use the underlying [pgconn.PgConn].
 func Join(ctx context.Context, conn *pgx.Conn) error {
-	return sessionOf(conn).Bind(ctx)
+	// If another driver hides the connection from accedesql, that has a second session for it.
+	s := sessionOf(conn)
+	s.Distrust()
+	return s.Bind(ctx)
 }
 
 func sessionOf(conn *pgx.Conn) *session.Session {

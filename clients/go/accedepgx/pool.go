@@ -40,7 +40,7 @@ func Configure(config *pgxpool.Config) {
 	//lint:ignore SA1019 pgx ignores the user's BeforeAcquire once PrepareConn is set, so it is called here.
 	prepare, beforeAcquire := config.PrepareConn, config.BeforeAcquire
 	config.PrepareConn = func(ctx context.Context, conn *pgx.Conn) (bool, error) {
-		err := Join(ctx, conn)
+		err := sessionOf(conn).Bind(ctx)
 		switch {
 		case err != nil && isLost(ctx, conn):
 			return false, nil // the pool tries another connection
@@ -56,7 +56,7 @@ func Configure(config *pgxpool.Config) {
 		config.AfterRelease = func(conn *pgx.Conn) bool {
 			ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 			defer cancel()
-			return Join(ctx, conn) == nil && afterRelease(conn)
+			return sessionOf(conn).Bind(ctx) == nil && afterRelease(conn)
 		}
 	}
 }

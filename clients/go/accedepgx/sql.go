@@ -5,12 +5,22 @@ import (
 	"database/sql"
 	"database/sql/driver"
 
+	"accede/internal/session"
 	"accede/internal/sqlconn"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 )
+
+// Join must find the session of a connection that accedesql has opened, which cannot import pgx.
+func init() {
+	sqlconn.ShareSession = func(inner driver.Conn, s *session.Session) {
+		if standard, ok := inner.(*stdlib.Conn); ok {
+			standard.Conn().PgConn().CustomData()[sessionKey] = s
+		}
+	}
+}
 
 // OpenDB returns a database on the pool in which each statement joins the transaction of its
 // context. Inside a [sql.Tx], a statement whose context has no XID stays in that of the Tx.
@@ -33,16 +43,13 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 		return nil, err
 	}
 	native := inner.(*stdlib.Conn).Conn()
-	return conn{sqlconn.New(&sqlconn.Raw{Inner: inner}, sessionOf(native)), native}, nil
+	return conn{sqlconn.New(ctx, &sqlconn.Raw{Inner: inner}, sessionOf(native))}, nil
 }
 
 // Embedded under another name, so that the field does not hide the method Conn.
 type wrapped = sqlconn.Conn
 
-type conn struct {
-	*wrapped
-	native *pgx.Conn
-}
+type conn struct{ *wrapped }
 
 // Conn is for [sql.Conn.Raw].
-func (c conn) Conn() *pgx.Conn { return c.native }
+func (c conn) Conn() *pgx.Conn { return c.Unwrap().(*stdlib.Conn).Conn() }

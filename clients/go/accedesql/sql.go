@@ -95,7 +95,7 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, errors.Join(err, inner.Close())
 	}
-	return sqlconn.New(raw, chosen), nil
+	return sqlconn.New(ctx, raw, chosen), nil
 }
 
 // Close is called by [sql.DB.Close].

@@ -235,3 +235,73 @@ func TestAnotherDatabaseIsRefused(t *testing.T) {
 	defer db.Close()
 	contains(t, as[error](t, db.Ping()).Error(), "only PostgreSQL")
 }
+
+func TestRequestContextCannotWriteInAnEnclosingTransaction(t *testing.T) {
+	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
+		check(t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+			enclose := func(before, query string, args ...any) error {
+				tx := begin(request)
+				defer tx.rollBack()
+				check(t, tx.exec(request, before))
+				err := accede.Transaction(request, "mistaken", func(context.Context) error { return tx.exec(request, query, args...) })
+				return cmp.Or(err, tx.exec(t.Context(), insert, rows.email(before[:6])), tx.commit())
+			}
+			const read, write = "SELECT 1", "INSERT INTO note DEFAULT VALUES"
+			refused(t, enclose(read, insert, rows.email("lost")))
+			equal(t, sqlState(t, enclose(write, insert, rows.email("lost"))), "25006")
+			return cmp.Or(enclose(read, read), enclose(write, read))
+		}))
+		rows.expect("SELECT", "INSERT")
+	})
+}
+
+func TestTransactionThatHasWrittenBeforeKeepsItsSavepoints(t *testing.T) {
+	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
+		local := accede.Local(t.Context())
+		tx := begin(local)
+		defer tx.rollBack()
+		check(t, cmp.Or(tx.exec(local, insert, rows.email("before")), tx.exec(local, `SAVEPOINT "older"`)))
+		check(t, accede.Transaction(local, "nests", func(ctx context.Context) error {
+			check(t, cmp.Or(tx.exec(ctx, "savepoint sp_1"), tx.exec(ctx, "SELECT 1"), tx.exec(ctx, "release savepoint sp_1")))
+			for _, write := range []string{"INSERT INTO note DEFAULT VALUES", "SAVEPOINT a;INSERT INTO note DEFAULT VALUES"} {
+				check(t, tx.exec(ctx, "SAVEPOINT sp2"))
+				equal(t, tx.exec(ctx, write) != nil, true)
+				check(t, tx.exec(ctx, "ROLLBACK TO SAVEPOINT sp2"))
+			}
+			return tx.exec(ctx, `RELEASE "older";`)
+		}))
+		check(t, cmp.Or(tx.exec(local, insert, rows.email("after")), tx.commit()))
+		rows.expect("before", "after")
+	})
+}
+
+func TestLocalByDefaultEndsWithItsRequest(t *testing.T) {
+	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
+	var leaked []context.Context
+	service := accede.Middleware{LocalByDefault: true}
+	check(t, service.Serve(t.Context(), nil, func(ctx context.Context) error {
+		leaked = append(leaked, ctx)
+		return nil
+	}))
+	serve(service.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { leaked = append(leaked, r.Context()) })), "POST")
+	for _, ctx := range leaked {
+		refused(t, errorOf(pool.Exec(ctx, insert, rows.email("late"))))
+	}
+	must(pool.Exec(accede.Local(leaked[0]), insert, rows.email("deliberate")))
+	rows.expect("deliberate")
+}
+
+func TestOpenWriteStaysPendingAfterAStatementInAnotherScope(t *testing.T) {
+	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
+		run := func(inside, outside string) error {
+			tx := begin(t.Context())
+			defer tx.rollBack()
+			return accede.Transaction(t.Context(), "switches", func(ctx context.Context) error {
+				return cmp.Or(tx.exec(ctx, inside), tx.exec(accede.Local(ctx), outside))
+			})
+		}
+		const write = "INSERT INTO note DEFAULT VALUES"
+		rolledBack(t, run(write, "SAVEPOINT a"), "still open")
+		check(t, run("SELECT 1", write))
+	})
+}

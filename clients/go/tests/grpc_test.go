@@ -55,16 +55,21 @@ var grpcCalls = map[string]func(context.Context, pb.TestServiceClient) error{
 		return errorOf(client.EmptyCall(ctx, &pb.Empty{}))
 	},
 	"client stream": func(ctx context.Context, client pb.TestServiceClient) error {
-		return errorOf(must(client.StreamingInputCall(ctx)).CloseAndRecv())
+		stream, err := client.StreamingInputCall(ctx)
+		if err != nil {
+			return err
+		}
+		return errorOf(stream.CloseAndRecv())
 	},
 	"both streams": func(ctx context.Context, client pb.TestServiceClient) error {
-		for stream := must(client.FullDuplexCall(ctx)); ; {
-			if _, err := stream.Recv(); err == io.EOF {
-				return nil
-			} else if err != nil {
-				return err
-			}
+		stream, err := client.FullDuplexCall(ctx)
+		for err == nil {
+			_, err = stream.Recv()
 		}
+		if err == io.EOF {
+			return nil
+		}
+		return err
 	},
 }
 
@@ -118,7 +123,10 @@ func TestGRPCCallWithoutAnXID(t *testing.T) {
 	ordinary := pb.NewTestServiceClient(dial(t, accedegrpc.Server{LocalByDefault: true}, accedegrpc.Client{}, write))
 	malformed := metadata.AppendToOutgoingContext(t.Context(), accede.Header, "7")
 	equal(t, status.Code(grpcCalls["unary"](malformed, ordinary)), codes.InvalidArgument)
-	check(t, grpcCalls["unary"](t.Context(), ordinary))
+	for _, call := range grpcCalls {
+		contains(t, as[error](t, call(t.Context(), ordinary)).Error(), "0A000")
+	}
+	check(t, grpcCalls["unary"](accede.Local(t.Context()), ordinary))
 	rows.expect("local")
 }
 
@@ -130,4 +138,57 @@ func TestGRPCStreamThatIsNotReadToItsEndRollsBack(t *testing.T) {
 	rolledBack(t, accede.Transaction(t.Context(), "hurries", func(ctx context.Context) error {
 		return errorOf(must(client.FullDuplexCall(ctx)).Recv())
 	}), "FullDuplexCall was still in flight")
+}
+
+func TestGRPCAllowedCodeHidesNeitherRollbackOnlyNorAnUnknownResult(t *testing.T) {
+	outbound := accedegrpc.Client{Allow: []codes.Code{codes.NotFound, codes.Aborted, codes.Canceled}}
+	for name, call := range grpcCalls {
+		t.Run(name, func(t *testing.T) {
+			run := func(want codes.Code, handle func(ctx context.Context, cancelCall func()) error) error {
+				return accede.Transaction(t.Context(), "allows", func(ctx context.Context) error {
+					ctx, cancel := context.WithCancel(ctx)
+					defer cancel()
+					conn := dial(t, accedegrpc.Server{}, outbound, func(ctx context.Context, _ func()) error { return handle(ctx, cancel) })
+					equal(t, status.Code(call(ctx, pb.NewTestServiceClient(conn))), want)
+					return nil
+				})
+			}
+			rolledBack(t, run(codes.NotFound, func(ctx context.Context, _ func()) error {
+				accede.RollBackOnly(ctx, "asked")
+				return status.Error(codes.NotFound, "")
+			}), "NotFound and requested a rollback")
+			rolledBack(t, run(codes.Aborted, func(ctx context.Context, _ func()) error {
+				return accede.RollBackOnly(ctx, "asked")
+			}), "Aborted and requested a rollback")
+			rolledBack(t, run(codes.Canceled, func(ctx context.Context, cancelCall func()) error {
+				cancelCall()
+				<-ctx.Done()
+				return nil
+			}), "Canceled")
+		})
+	}
+}
+
+func TestGRPCCallFromAFinishedScopeIsNotSent(t *testing.T) {
+	client := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(context.Context, func()) error {
+		t.Error("the call was sent")
+		return nil
+	}))
+	for _, call := range grpcCalls {
+		err := call(finished(t), client)
+		equal(t, status.Code(err), codes.FailedPrecondition)
+		contains(t, err.Error(), "AfterCommit or Local")
+	}
+}
+
+func TestGRPCLenientClientHonorsRollbackOnly(t *testing.T) {
+	client := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{Lenient: true}, func(ctx context.Context, _ func()) error {
+		return accede.RollBackOnly(ctx, "asked")
+	}))
+	for _, call := range grpcCalls {
+		rolledBack(t, accede.Transaction(t.Context(), "lenient", func(ctx context.Context) error {
+			call(ctx, client)
+			return nil
+		}), "requested a rollback")
+	}
 }

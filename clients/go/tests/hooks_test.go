@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"accede"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // journal collects the names of the hooks that have run.
@@ -99,4 +101,29 @@ func TestWaitingHooksAreBounded(t *testing.T) {
 		return nil
 	}), "10000 hooks")
 	awaitHooks(t)
+}
+
+func TestHookWithTheRequestContextIsRefusedInsideATransaction(t *testing.T) {
+	hooks := make(journal, 9)
+	check(t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+		err := accede.Transaction(request, "mistaken", func(context.Context) error { return hooks.register(request) })
+		contains(t, as[error](t, err).Error(), "pass the context")
+		equal(t, hooks.read(), "")
+		return hooks.register(request)
+	}))
+	equal(t, hooks.read(), "first second")
+}
+
+func TestRetryDropsTheCommitHooksOfFailedAttempts(t *testing.T) {
+	hooks, attempts := make(journal, 9), 0
+	check(t, accede.Transaction(t.Context(), "retries", func(ctx context.Context) error {
+		return accede.Retry(ctx, func(ctx context.Context) error {
+			check(t, accede.Retry(ctx, hooks.register))
+			if attempts++; attempts < 3 {
+				return &pgconn.PgError{Code: "40001"}
+			}
+			return nil
+		})
+	}))
+	equal(t, hooks.read(), "first second")
 }

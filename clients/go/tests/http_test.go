@@ -148,3 +148,56 @@ func TestStrictCallInFlightIsPending(t *testing.T) {
 		return nil
 	}), "still in flight")
 }
+
+// finished returns the context of a transaction that has ended.
+func finished(t *testing.T) (leaked context.Context) {
+	check(t, accede.Transaction(t.Context(), "ends", func(ctx context.Context) error {
+		leaked = ctx
+		return nil
+	}))
+	return leaked
+}
+
+func TestStrictTransportOnlyReadsFromAFinishedScope(t *testing.T) {
+	methods := make(chan string, 9)
+	url := startServer(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { methods <- r.Method }))
+	leaked := finished(t)
+	contains(t, as[error](t, errorOf(post(leaked, strictClient, url))).Error(), "AfterCommit or Local")
+	must(strictClient.Do(must(http.NewRequestWithContext(leaked, "GET", url, nil)))).Body.Close()
+	equal(t, <-methods, "GET")
+	must(post(accede.Local(leaked), strictClient, url))
+
+	_, err := call(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, overTheLimit)
+		post(r.Context(), strictClient, url)
+	})))
+	rolledBack(t, err, "broke off")
+	equal(t, len(methods), 1)
+}
+
+func TestLenientTransportHonorsRollbackOnly(t *testing.T) {
+	url := startServer(t, accede.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		accede.RollBackOnly(r.Context(), "asked")
+	})))
+	rolledBack(t, accede.Transaction(t.Context(), "lenient", func(ctx context.Context) error {
+		return errorOf(post(ctx, &http.Client{Transport: accede.Transport(nil)}, url))
+	}), "requested a rollback")
+}
+
+func TestStrictCallThatHasLostItsContextIsNotLocal(t *testing.T) {
+	pool, service := openPool(t, poolConfig(1)), accede.Middleware{LocalByDefault: true}
+	url := startServer(t, service.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, errorOf(pool.Exec(r.Context(), "INSERT INTO note DEFAULT VALUES")))
+	})))
+	send := func(ctx context.Context) string { return must(post(ctx, strictClient, url)).text }
+	contains(t, send(t.Context()), "0A000")
+	check(t, service.Serve(t.Context(), nil, func(request context.Context) error {
+		for _, ctx := range []context.Context{request, accede.Local(request), accede.Suspend(request)} {
+			equal(t, send(ctx), "<nil>")
+		}
+		return accede.Transaction(request, "mistaken", func(context.Context) error {
+			contains(t, send(request), "0A000")
+			return nil
+		})
+	}))
+}

@@ -383,3 +383,16 @@ func TestMessagesFollowTheGlobalTransaction(t *testing.T) {
 		rows.expect("plain")
 	})
 }
+
+func TestReceiveWithTheRequestContextIsRefusedInsideATransaction(t *testing.T) {
+	verifier := must(accede.NewVerifier(secrets...))
+	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
+		as[*accede.MessageError](t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+			return accede.Transaction(request, "mistaken", func(context.Context) error {
+				tx := begin(request)
+				defer tx.rollBack()
+				return errorOf(tx.receive(signed(sampleID, secrets[0], 0).WithContext(request), verifier, rows.email("inbox")))
+			})
+		}))
+	})
+}

@@ -236,3 +236,87 @@ func TestEchoWritesItsErrorAfterTheMiddleware(t *testing.T) {
 	_, err := call(t, routes)
 	rolledBack(t, err, "409")
 }
+
+func recovering(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			if cause := recover(); cause == errSoldOut {
+				w.WriteHeader(http.StatusInternalServerError)
+			} else if cause != nil {
+				panic(cause)
+			}
+		}()
+		next.ServeHTTP(w, r)
+	})
+}
+
+func TestAllowedStatusDoesNotHideRollbackOnly(t *testing.T) {
+	begin, rows := pgxBeginner(t), newCustomers(t)
+	client := &http.Client{Transport: accede.StrictTransport(nil, 404, 424, 500)}
+	run := func(status int, handle http.HandlerFunc) error {
+		url := startServer(t, recovering(accede.Handler(handle)))
+		return accede.Transaction(t.Context(), "allows", func(ctx context.Context) error {
+			got, _ := post(ctx, client, url)
+			equal(t, got.StatusCode, status)
+			return nil
+		})
+	}
+	write := func(r *http.Request) openTx {
+		tx := begin(r.Context())
+		t.Cleanup(func() { tx.rollBack() })
+		tx.exec(r.Context(), insert, r.Host+rows.email("half"))
+		return tx
+	}
+	check(t, run(404, func(w http.ResponseWriter, r *http.Request) {
+		defer write(r).rollBack()
+		http.NotFound(w, r)
+	}))
+	rolledBack(t, run(404, func(w http.ResponseWriter, r *http.Request) {
+		accede.Transaction(r.Context(), "inner", func(context.Context) error { return errSoldOut })
+		http.NotFound(w, r)
+	}), "404 and requested a rollback")
+	rolledBack(t, run(404, func(w http.ResponseWriter, r *http.Request) {
+		write(r)
+		http.NotFound(w, r)
+	}), "404 and requested a rollback")
+	rolledBack(t, run(424, func(_ http.ResponseWriter, r *http.Request) { write(r) }), "424 and requested a rollback")
+	rolledBack(t, run(500, func(http.ResponseWriter, *http.Request) { panic(errSoldOut) }), "500 and requested a rollback")
+	rolledBack(t, run(404, func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, overTheLimit, http.StatusNotFound)
+		accede.RollBackOnly(r.Context(), "asked")
+	}), "broke off")
+}
+
+func TestTransactionJoinsAStreamUntilItsHandlerReturns(t *testing.T) {
+	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
+	write := func(ctx context.Context, name string) error {
+		return accede.Transaction(ctx, "inner", func(ctx context.Context) error { return errorOf(pool.Exec(ctx, insert, rows.email(name))) })
+	}
+	leaked, result := make(chan context.Context, 1), make(chan error, 1)
+	inner := accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, overTheLimit)
+		result <- write(r.Context(), "streaming")
+		leaked <- context.WithoutCancel(r.Context())
+	}))
+	returned := make(chan struct{})
+	_, err := call(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer close(returned)
+		inner.ServeHTTP(w, r)
+	}))
+	refused(t, <-result)
+	rolledBack(t, err, "broke off")
+	<-returned
+	check(t, write(<-leaked, "afterwards"))
+	rows.expect("afterwards")
+}
+
+// lib/pq reports this as driver.ErrBadConn although the statement was sent, and a sql.Conn does not repeat it.
+func TestConnectionLostAfterTheResponseFailsIt(t *testing.T) {
+	db := openWrapped(t, "postgres")
+	replaced(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		conn := must(db.Conn(r.Context()))
+		defer conn.Close()
+		io.WriteString(w, "done")
+		conn.ExecContext(r.Context(), "SELECT pg_terminate_backend(pg_backend_pid())")
+	})), "failed after")
+}

@@ -35,6 +35,7 @@ type Hook struct {
 	On      Decision
 	Context context.Context
 	Run     func(context.Context) error
+	IsVoid  func() bool // asked after the decision
 }
 
 // List holds the hooks of one scope. It collects them until Decide or Watch is called.
@@ -89,7 +90,7 @@ func AreWaiting() bool { return waiting.Load() > 0 }
 func settle(xid string, all []Hook, decision Decision) {
 	defer waiting.Add(int32(-len(all)))
 	for _, hook := range all {
-		if hook.On == decision {
+		if hook.On == decision && !hook.IsVoid() {
 			hook.Call(xid)
 		}
 	}

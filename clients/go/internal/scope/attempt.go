@@ -10,14 +10,18 @@ type Attempt struct {
 	Began Tick
 	// Enclosed is set when a statement fails in a local transaction that is older than the attempt,
 	// and that another attempt would therefore not restart.
-	Enclosed atomic.Bool
+	Enclosed  atomic.Bool
+	HasFailed atomic.Bool
+
+	scope *Scope
+	outer *Attempt
 }
 
 type attemptKey struct{}
 
 // NewAttempt returns an attempt, and the context to run it with.
 func NewAttempt(ctx context.Context) (context.Context, *Attempt) {
-	attempt := &Attempt{Began: Now()}
+	attempt := &Attempt{Began: Now(), scope: From(ctx), outer: AttemptOf(ctx)}
 	return context.WithValue(ctx, attemptKey{}, attempt), attempt
 }
 
@@ -25,4 +29,10 @@ func NewAttempt(ctx context.Context) (context.Context, *Attempt) {
 func AttemptOf(ctx context.Context) *Attempt {
 	attempt, _ := ctx.Value(attemptKey{}).(*Attempt)
 	return attempt
+}
+
+// HasFailedIn reports whether the attempt, or one around it, ran within the scope and has failed. An
+// attempt around a whole transaction does not count, because that transaction may have committed.
+func (a *Attempt) HasFailedIn(s *Scope) bool {
+	return a != nil && ((a.scope == s && a.HasFailed.Load()) || a.outer.HasFailedIn(s))
 }

@@ -1,5 +1,21 @@
 package scope
 
+import (
+	"errors"
+	"fmt"
+)
+
+// A strict client sends this header if its context is in no scope, so that the callee does not take
+// the call for an ordinary request.
+const (
+	LostHeader = "x-accede-context"
+	LostValue  = "none"
+)
+
+// ErrFinished is the reason for refusing work in a finished scope.
+var ErrFinished = errors.New("the context's global transaction has ended, or its request has been answered; " +
+	"use AfterCommit or Local for work that outlives it")
+
 // Call is a request of a strict client. It is pending work until it ends.
 type Call struct {
 	scope *Scope
@@ -7,10 +23,27 @@ type Call struct {
 }
 
 // StartCall adds a call to a scope that has an XID. The name must not contain secrets.
-func (s *Scope) StartCall(name string) *Call {
+// A finished scope refuses a call that may write, because the writes would race with the commit.
+func (s *Scope) StartCall(name string, mayWrite bool) (*Call, error) {
 	call := &Call{scope: s, name: name}
-	s.Enter(call)
-	return call
+	if !s.Enter(call) && mayWrite {
+		call.Fail("was not sent")
+		return nil, fmt.Errorf("%s was not sent: %w", name, ErrFinished)
+	}
+	return call, nil
+}
+
+// LenientCall returns a call that is not pending work, and is never refused.
+func (s *Scope) LenientCall(name string) *Call { return &Call{scope: s, name: name} }
+
+// Answered takes the callee's answer. A callee that is rollback-only fails the call even with a
+// status that is acceptable.
+func (c *Call) Answered(how string, isAcceptable, isRollBackOnly bool) {
+	if !isAcceptable {
+		c.Fail(how)
+	} else if isRollBackOnly {
+		c.Fail(how + " and requested a rollback")
+	}
 }
 
 // Fail makes the scope rollback-only. Call it before End, so that no check falls between the two.

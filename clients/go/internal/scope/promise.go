@@ -24,6 +24,13 @@ func (s *Scope) Promise(until Tick) {
 	s.promised = max(s.promised, until)
 }
 
+// Retract records that the response is an error, which vouches for nothing.
+func (s *Scope) Retract() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.promised, s.lost = 0, nil
+}
+
 // HasPromised reports whether a response has vouched for work that began at the given tick.
 func (s *Scope) HasPromised(began Tick) bool {
 	if !s.HasXID() {

@@ -47,6 +47,8 @@ type Scope struct {
 
 	// The transactions that a request of the kind LocalByDefault is running.
 	Shadows atomic.Int32
+	// Whether the handler of a request is running. It outlasts the scope if its response streams.
+	IsServing atomic.Bool
 
 	mu       sync.Mutex
 	finished bool
@@ -84,10 +86,14 @@ func (s *Scope) HasXID() bool { return s != nil && s.XID != 0 }
 // IsLocal reports whether the scope is for writes outside any global transaction.
 func (s *Scope) IsLocal() bool { return s == Local || (s != nil && s.Kind == LocalByDefault) }
 
-// UnlessShadowed returns nil for a request that is running a transaction. A statement with the request's
+// IsShadowed reports whether the scope is a request that is running a transaction. Work with the request's
 // own context has then most likely lost the transaction's, and must not become permanent in silence.
-func (s *Scope) UnlessShadowed() *Scope {
-	if s != nil && s.Shadows.Load() > 0 {
+func (s *Scope) IsShadowed() bool { return s != nil && s.Shadows.Load() > 0 }
+
+// UnlessLost returns nil for a request without an XID that is shadowed or over. A worker that such a
+// request has started may serve other requests later.
+func (s *Scope) UnlessLost() *Scope {
+	if s.IsShadowed() || (s != nil && s.Kind == LocalByDefault && !s.IsServing.Load()) {
 		return nil
 	}
 	return s
@@ -102,6 +108,10 @@ func (s *Scope) IsLive() bool {
 	defer s.mu.Unlock()
 	return !s.finished
 }
+
+// MustBeJoined reports whether a caller still waits for the scope's work. A new transaction would
+// survive that caller's rollback.
+func (s *Scope) MustBeJoined() bool { return s.IsLive() || (s.HasXID() && s.IsServing.Load()) }
 
 // Hex returns the XID as 16 hex digits.
 func (s *Scope) Hex() string { return fmt.Sprintf("%016x", s.XID) }

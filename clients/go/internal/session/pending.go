@@ -60,8 +60,7 @@ func (s *Session) MayHoldLocks() bool {
 	}
 	defer s.unlockAfterChore()
 	if s.tx == nil && s.status == Unknown && len(s.running) == 0 {
-		written, err := s.hasWritten()
-		return written || err != nil
+		return s.mayHaveWritten()
 	}
 	return s.tx != nil
 }
@@ -98,6 +97,17 @@ func (s *Session) discard(of *scope.Scope, began scope.Tick, attempt *scope.Atte
 		}
 	}
 	of.Lose(attempt, rolledBack)
+}
+
+func (s *Session) mayHaveWritten() bool {
+	switch {
+	case s.tx == nil && s.status != Unknown:
+		return false
+	case len(s.running) > 0:
+		return true
+	}
+	written, err := s.hasWritten()
+	return written || err != nil
 }
 
 func (s *Session) hasWritten() (bool, error) {

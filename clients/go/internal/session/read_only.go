@@ -10,9 +10,11 @@ import (
 const readOnlyTransaction = "25006"
 
 // cannotJoin reports whether the local transaction has written outside any global one, so that the
-// proxy would refuse the target's XID. It may still read there.
+// proxy would refuse the target: an XID, or none in place of a shadowed request. It may still read there.
 func (s *Session) cannotJoin(target *scope.Scope) bool {
-	if s.tx == nil || !target.HasXID() || (s.told != "" && s.told != scope.SettingLocal) {
+	leavesLocal := s.told == scope.SettingLocal && (target == nil || target.HasXID())
+	leavesNone := s.told == "" && target.HasXID()
+	if s.tx == nil || !(leavesLocal || leavesNone) {
 		return false
 	}
 	if !s.tx.wroteOutside && s.tx.hasWork && len(s.running) == 0 {
@@ -35,8 +37,7 @@ func (s *Session) forbidWrites(ctx context.Context) error {
 
 func (st *Statement) allowWrites(result error) {
 	if SQLState(result) == readOnlyTransaction {
-		slog.Error("accede: refused a write, because its local transaction had written before the global one began"+remedy,
-			"xid", st.scope.Hex())
+		slog.Error("accede: refused a write, because its local transaction had written before the global one began" + remedy)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

@@ -42,11 +42,12 @@ type Session struct {
 
 	mu      sync.Mutex
 	told    string       // the value of accede.xid, or unsure
+	isStale bool         // whether raw access may have changed that value
 	bound   *scope.Scope // for statements whose context has none
 	status  Status
 	tx      *transaction
 	running []*Statement
-	entered []*scope.Scope // all have the XID that was told
+	entered []*scope.Scope // have the XID that was told, or writes in the open local transaction
 }
 
 // Differs from every setting, because the proxy may have either value after a failed SET.
@@ -76,15 +77,44 @@ func (s *Session) Bind(ctx context.Context) error {
 	defer s.mu.Unlock()
 	own := ownScope(ctx)
 	s.bound = own
-	if s.tx == nil {
+	if s.tx == nil && s.status != Unknown {
 		return s.tell(ctx, own.Setting())
 	}
-	if err := s.enter(ctx, own); err != nil {
+	if err := s.enter(ctx, own); err != nil || s.tx == nil {
 		return err
 	}
 	s.tx.base, s.tx.joined = own, nil
 	s.tx.serve(own)
 	return nil
+}
+
+// Distrust makes the session tell the proxy again, even if the scope is the same.
+func (s *Session) Distrust() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isStale = true
+}
+
+// Expose prepares the connection for statements that no hook sees. They follow its local transaction,
+// or else Bind, or else the scope that acquired it.
+func (s *Session) Expose(acquirer *scope.Scope) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	target := s.route(nil)
+	// Not under Local: a transaction may have begun since, and its writes would become permanent.
+	if s.tx == nil && s.bound == nil && acquirer != scope.Local {
+		target = acquirer.UnlessLost()
+	}
+	if s.tx == nil {
+		s.status = s.conn.Status()
+	} else {
+		s.tx.hasWork = true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	err := s.enter(ctx, target)
+	s.isStale = true
+	return err
 }
 
 // Release records that the connection returns to its pool or closes, which ends its local transaction.
@@ -105,7 +135,7 @@ func (s *Session) Chore(work func() error) error {
 	return work()
 }
 
-func ownScope(ctx context.Context) *scope.Scope { return scope.From(ctx).UnlessShadowed() }
+func ownScope(ctx context.Context) *scope.Scope { return scope.From(ctx).UnlessLost() }
 
 // route returns the scope in which a statement runs, given that of its context.
 func (s *Session) route(own *scope.Scope) *scope.Scope {
@@ -114,7 +144,7 @@ func (s *Session) route(own *scope.Scope) *scope.Scope {
 		return own
 	case s.tx == nil:
 		if own == nil || (own.IsLocal() && s.bound.IsLive()) {
-			return s.bound.UnlessShadowed()
+			return s.bound.UnlessLost()
 		}
 		return own
 	// Tx.Exec of database/sql passes the background context, so the local transaction decides.
@@ -123,13 +153,13 @@ func (s *Session) route(own *scope.Scope) *scope.Scope {
 	case own.IsLocal() && !s.tx.base.HasXID():
 		return own
 	}
-	return s.tx.base
+	return s.tx.base.UnlessLost()
 }
 
 func (t *transaction) serve(s *scope.Scope) {
 	if s.HasXID() {
 		t.joined = s
-	} else if !t.base.HasXID() {
+	} else if s != nil && !t.base.HasXID() {
 		t.base = s
 	}
 }
@@ -159,17 +189,19 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 }
 
 func (s *Session) tell(ctx context.Context, setting string) error {
-	if s.told == setting {
+	if s.told == setting && !s.isStale {
 		return nil
 	}
-	s.told = unsure
+	isLeft := func(earlier *scope.Scope) bool { return earlier.Hex() != setting }
+	// The proxy takes the new value even after a write, and only refuses a later statement.
+	mayLeave := slices.ContainsFunc(s.entered, isLeft) && !s.mayHaveWritten()
+	s.told, s.isStale = unsure, false
 	if err := s.conn.Exec(ctx, "SET accede.xid = '"+setting+"'"); err != nil {
 		return &TellError{err}
 	}
 	s.told = setting
-	// The proxy only allows a change if the local transaction has not written.
 	s.entered = slices.DeleteFunc(s.entered, func(earlier *scope.Scope) bool {
-		if earlier.Hex() == setting {
+		if !mayLeave || !isLeft(earlier) {
 			return false
 		}
 		earlier.Leave(s)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql/driver"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,10 +21,13 @@ const (
 	Begin
 	Commit
 	RollBack
+	Savepoint // sets or releases one, or rolls back to it
 )
 
-// KindOf recognizes the words with which drivers begin and end a local transaction. Another spelling is
-// [Other], which can only make a guard refuse more.
+var savepoint = regexp.MustCompile(`(?i)^(savepoint|(release|rollback to)( savepoint)?) (\w+|"[\w-]+")$`)
+
+// KindOf recognizes the words with which drivers begin and end a local transaction or a savepoint. Another
+// spelling is [Other], which can only make a guard refuse more.
 func KindOf(query string) Kind {
 	switch query = strings.TrimRight(query, "; "); {
 	case strings.EqualFold(query, "begin"):
@@ -32,6 +36,8 @@ func KindOf(query string) Kind {
 		return Commit
 	case strings.EqualFold(query, "rollback"):
 		return RollBack
+	case savepoint.MatchString(query):
+		return Savepoint
 	}
 	return Other
 }
@@ -80,7 +86,12 @@ func (s *Session) Start(ctx context.Context, kind Kind) (context.Context, *State
 func (st *Statement) join(ctx context.Context) error {
 	s := st.session
 	st.scope = s.route(ownScope(ctx))
-	if st.isReadOnly = s.cannotJoin(st.scope); st.isReadOnly {
+	if s.cannotJoin(st.scope) {
+		// Savepoints nest, so releasing the guard's own would also release a newer one.
+		if st.kind == Savepoint {
+			return nil
+		}
+		st.isReadOnly = true
 		return s.forbidWrites(ctx)
 	}
 	err := s.enter(ctx, st.scope)
@@ -115,8 +126,8 @@ func (st *Statement) End(err error) {
 	if st.isReadOnly {
 		st.allowWrites(err)
 	}
-	// database/sql sends these again, as a prepared statement or on another connection.
-	if errors.Is(err, driver.ErrSkip) || (errors.Is(err, driver.ErrBadConn) && s.tx == nil) {
+	// database/sql sends this again as a prepared statement. It does not always do so after ErrBadConn.
+	if errors.Is(err, driver.ErrSkip) {
 		st.kind, err = Prepare, nil
 	}
 	if err != nil && st.attempt != nil && st.began < st.attempt.Began {

@@ -7,25 +7,38 @@ import (
 	"errors"
 	"fmt"
 
+	"accede/internal/scope"
 	"accede/internal/session"
 )
 
 // Conn is a wrapped connection.
 type Conn struct {
-	raw     *Raw
-	session *session.Session
-	broken  bool
+	raw      *Raw
+	session  *session.Session
+	acquirer *scope.Scope // of the context that took it from the pool, if database/sql has said so
+	broken   bool
 }
 
-// New wraps a connection. The session must be the only one for it.
-func New(raw *Raw, s *session.Session) *Conn {
+// ShareSession lets the hooks for one driver find the session of a wrapped connection. Only an init
+// function may set it.
+var ShareSession = func(driver.Conn, *session.Session) {}
+
+// New wraps a connection that was opened with ctx. The session must be the only one for it.
+func New(ctx context.Context, raw *Raw, s *session.Session) *Conn {
 	// database/sql passes a connection between callers, so it is not bound to the one that opened it.
 	s.Release()
-	return &Conn{raw: raw, session: s}
+	ShareSession(raw.Inner, s)
+	return &Conn{raw: raw, session: s, acquirer: scope.From(ctx)}
 }
 
 // Unwrap returns the driver's own connection, for [database/sql.Conn.Raw].
-func (c *Conn) Unwrap() driver.Conn { return c.raw.Inner }
+func (c *Conn) Unwrap() driver.Conn {
+	// After a failure, the connection is lost or its local transaction has failed, so it cannot write.
+	if c.session.Expose(c.acquirer) != nil {
+		c.broken = true
+	}
+	return c.raw.Inner
+}
 
 func (c *Conn) start(ctx context.Context, kind session.Kind) (context.Context, *session.Statement, error) {
 	ctx, statement, err := c.session.Start(ctx, kind)
@@ -77,12 +90,17 @@ func (c *Conn) Prepare(query string) (driver.Stmt, error) {
 }
 
 func (c *Conn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
-	return run(ctx, c, session.Prepare, func(ctx context.Context) (driver.Stmt, error) {
+	kind, preparing := session.KindOf(query), session.Prepare
+	// A rollback to a savepoint must get through even if the local transaction has failed.
+	if kind == session.Savepoint {
+		preparing = kind
+	}
+	return run(ctx, c, preparing, func(ctx context.Context) (driver.Stmt, error) {
 		inner, err := c.raw.prepare(ctx, query)
 		if err != nil {
 			return nil, err
 		}
-		return stmt{inner, c, session.KindOf(query)}, nil
+		return stmt{inner, c, kind}, nil
 	})
 }
 
@@ -115,7 +133,9 @@ func (c *Conn) CheckNamedValue(value *driver.NamedValue) error {
 	return driver.ErrSkip
 }
 
+// ResetSession is called with the context of the next user.
 func (c *Conn) ResetSession(ctx context.Context) error {
+	c.acquirer = scope.From(ctx)
 	if inner, ok := c.raw.Inner.(driver.SessionResetter); ok {
 		return inner.ResetSession(ctx)
 	}
@@ -125,6 +145,7 @@ func (c *Conn) ResetSession(ctx context.Context) error {
 // IsValid is called whenever the connection returns to the pool of database/sql.
 func (c *Conn) IsValid() bool {
 	c.session.Release()
+	c.acquirer = nil
 	inner, ok := c.raw.Inner.(driver.Validator)
 	return !c.broken && (!ok || inner.IsValid())
 }

@@ -26,7 +26,7 @@ const insert = "INSERT INTO entry (id) VALUES ($1)"
 var (
 	db       *sql.DB
 	verifier *accede.Verifier
-	client   = &http.Client{Transport: accede.StrictTransport(nil)}
+	client   = &http.Client{Transport: accede.StrictTransport(nil, http.StatusNotFound)}
 )
 
 func inTx(ctx context.Context, work func(*sql.Tx) error) error {
@@ -60,7 +60,7 @@ func post(ctx context.Context, url string, body []byte) error {
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
-	if response.StatusCode >= http.StatusBadRequest {
+	if response.StatusCode >= http.StatusBadRequest && response.StatusCode != http.StatusNotFound {
 		return fmt.Errorf("status %d: %s", response.StatusCode, text)
 	}
 	return err

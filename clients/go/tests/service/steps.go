@@ -21,11 +21,12 @@ type run struct {
 
 	request *http.Request
 	body    []byte
+	status  int
 	pending []*sql.Tx
 }
 
 func runSteps(w http.ResponseWriter, r *http.Request) (err error) {
-	current := run{Notes: []string{}, request: r}
+	current := run{Notes: []string{}, request: r, status: http.StatusOK}
 	if current.body, err = io.ReadAll(r.Body); err != nil {
 		return err
 	}
@@ -40,9 +41,9 @@ func runSteps(w http.ResponseWriter, r *http.Request) (err error) {
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
 		log.Print(err)
-		current.Error = nameOf(err)
-		w.WriteHeader(http.StatusInternalServerError)
+		current.Error, current.status = nameOf(err), http.StatusInternalServerError
 	}
+	w.WriteHeader(current.status)
 	return json.NewEncoder(w).Encode(current)
 }
 
@@ -99,6 +100,9 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 		return accede.AfterRollback(ctx, hook)
 	case "roll_back_only":
 		return accede.RollBackOnly(ctx, "asked")
+	case "respond":
+		r.status = int(args[0].(float64))
+		return nil
 	case "fail":
 		return errors.New("the step failed")
 	case "call":
