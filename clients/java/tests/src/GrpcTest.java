@@ -118,7 +118,8 @@ class GrpcTest {
             rows.insert(name);
             respond(response, "ok");
         });
-        call(STRICT, "local");
+        XidContext.local(() -> call(STRICT, "local"));
+        failure(STRICT, "lost");
         rows.expect("local");
     }
 
@@ -152,6 +153,15 @@ class GrpcTest {
             assertEquals(Status.Code.NOT_FOUND, failure(STRICT, "NOT_FOUND").getCode());
             assertEquals(Status.Code.INTERNAL, failure(new XidClientInterceptor(), "INTERNAL").getCode());
         });
+    }
+
+    @Test
+    void allowedCodeDoesNotHideRollbackOnly() throws Exception {
+        serve(new XidServerInterceptor(), (name, response) -> {
+            XidContext.rollBackOnly("asked");
+            response.onError(Status.NOT_FOUND.asException());
+        });
+        Support.assertRollsBack("NOT_FOUND", () -> failure(STRICT, "marked"));
     }
 
     @Test

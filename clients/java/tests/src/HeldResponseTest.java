@@ -195,6 +195,19 @@ class HeldResponseTest {
         }
     }
 
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void errorOfARollbackOnlyRequestIsMarked(boolean isErrorPage) throws Exception {
+        assertTrue(post((request, response) -> {
+            XidContext.rollBackOnly("asked");
+            if (isErrorPage) {
+                response.sendError(404);
+            } else {
+                response.setStatus(404);
+            }
+        }).headers().firstValue("x-accede-rollback-only").isPresent());
+    }
+
     @Test
     void asyncTaskMayCommitAfterItHasCompleted() throws Exception {
         assertEquals("ok", post((request, response) -> {

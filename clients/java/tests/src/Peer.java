@@ -10,6 +10,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 /**
  * Stands for another service. It answers {@code /STATUS} with the XID that it has received. {@code /hang-up} and
  * {@code /silent} get no response, {@code /cut} gets half of one, and {@code /busy} gets 503 every other time.
+ * {@code /marked} gets a 404 that is rollback-only, and {@code /context} gets the request's header of that name.
  */
 final class Peer implements AutoCloseable {
     private final HttpServer server;
@@ -32,7 +33,8 @@ final class Peer implements AutoCloseable {
     private void answer(HttpExchange exchange) throws IOException {
         exchange.getRequestBody().readAllBytes();
         String answer = exchange.getRequestURI().getPath().substring(1);
-        byte[] xid = String.valueOf(exchange.getRequestHeaders().getFirst(Xid.HEADER)).getBytes(StandardCharsets.UTF_8);
+        String header = answer.equals("context") ? "x-accede-context" : Xid.HEADER;
+        byte[] xid = String.valueOf(exchange.getRequestHeaders().getFirst(header)).getBytes(StandardCharsets.UTF_8);
         if (answer.equals("silent")) {
             return;
         }
@@ -43,6 +45,10 @@ final class Peer implements AutoCloseable {
         if (answer.equals("busy") && !wasBusy.getAndSet(!wasBusy.get())) {
             exchange.getResponseHeaders().set("Retry-After", "0");
             status = 503;
+        }
+        if (answer.equals("marked")) {
+            exchange.getResponseHeaders().set("x-accede-rollback-only", "1");
+            status = 404;
         }
         exchange.getResponseHeaders().set("Connection", "close");
         exchange.sendResponseHeaders(status, 0);

@@ -70,4 +70,17 @@ class RetryTest {
         });
         assertEquals(1, attempts);
     }
+
+    @Test
+    void commitHooksOfAFailedAttemptAreDropped() throws Exception {
+        int[] attempts = {0};
+        int[] hooks = {0};
+        Support.ACCEDE.transaction("repeats", () -> XidContext.retry(() -> {
+            XidContext.afterCommit(() -> hooks[0]++);
+            if (attempts[0]++ == 0) {
+                throw new SQLException("a conflict", "40001");
+            }
+        }));
+        assertEquals(1, hooks[0]);
+    }
 }

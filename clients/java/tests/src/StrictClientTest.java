@@ -1,6 +1,7 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import accede.XidContext;
 import accede.XidHttpClient;
 import java.io.IOException;
 import java.net.URI;
@@ -41,6 +42,23 @@ class StrictClientTest {
         String reason = "the call POST " + PEER.url("409") + " failed with status 409";
         Support.assertRollsBack(reason, () -> STRICT.send(post("409"), BodyHandlers.discarding()));
         Support.assertRollsBack(reason, () -> STRICT.sendAsync(post("409"), BodyHandlers.discarding()).join());
+    }
+
+    @Test
+    void rollbackOnlyErrorCannotBeAllowed() {
+        Support.assertRollsBack("status 404", () -> STRICT.send(post("marked"), BodyHandlers.discarding()));
+    }
+
+    @Test
+    void callWithoutAContextSaysSo() throws Exception {
+        assertEquals("none", STRICT.send(post("context"), BodyHandlers.ofString()).body());
+    }
+
+    @Test
+    void callAfterTheEndIsRefused() {
+        var late = Support.ACCEDE.transaction("leaks",
+                () -> XidContext.carry(() -> STRICT.send(post("200"), BodyHandlers.discarding())));
+        Support.assertContains("too late", assertThrows(IllegalStateException.class, late::call).getMessage());
     }
 
     @Test

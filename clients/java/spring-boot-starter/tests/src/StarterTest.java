@@ -275,6 +275,9 @@ class StarterTest {
     @MethodSource("clients")
     void clientsSendTheXidAndAreStrict(UnaryOperator<String> client) throws Exception {
         assertEquals("null", client.apply("200"));
+        assertEquals("none", client.apply("context"));
+        assertEquals("null", XidContext.local(() -> client.apply("context")));
+        Support.assertRollsBack("status 404", swallowing(client, "marked"));
         Support.ACCEDE.transaction("calls", () -> {
             assertEquals(Support.xid().toString(), client.apply("200"));
             swallowing(client, "404").run();

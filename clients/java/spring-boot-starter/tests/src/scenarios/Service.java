@@ -5,7 +5,7 @@ import java.util.Map;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 
-/** The service of clients/testing/scenarios. It has the starter on its class path, and no setting for it. */
+/** The service of clients/testing/scenarios. It has the starter on its class path, and only allows 404. */
 @SpringBootApplication(proxyBeanMethods = false)
 public final class Service {
     private Service() {
@@ -23,6 +23,7 @@ public final class Service {
                         + database.getPath() + "?options=-c%20accede.xid%3Drequired",
                 "spring.datasource.username", login[0],
                 "spring.datasource.password", login[1],
+                "accede.allowed-statuses", 404,
                 "spring.flyway.enabled", false,
                 "spring.liquibase.enabled", false));
         application.run(arguments);

@@ -57,7 +57,7 @@ class Steps {
         var run = new Run(SignedRequest.of(request::getHeader, body));
         try {
             run.all(JsonParserFactory.getJsonParser().parseList(new String(body, StandardCharsets.UTF_8)));
-            return ResponseEntity.ok(Map.of("notes", run.notes));
+            return ResponseEntity.status(run.status).body(Map.of("notes", run.notes));
         } catch (Exception error) {
             return ResponseEntity.internalServerError().body(Map.of("notes", run.notes, "error", name(error)));
         } finally {
@@ -83,6 +83,7 @@ class Steps {
         private final List<String> notes = new ArrayList<>();
         private final List<Connection> pending = new ArrayList<>();
         private final SignedRequest request;
+        private int status = 200;
 
         Run(SignedRequest request) {
             this.request = request;
@@ -105,7 +106,8 @@ class Steps {
                 case "publish" -> inTransaction(db -> Messages.publish(db, Message.text("entry.saved", id)));
                 case "receive" -> notes.add(inTransaction(db -> receive(db, id)));
                 case "call" -> client.post().uri(id).contentType(MediaType.APPLICATION_JSON).body(step.get(2))
-                        .retrieve().toBodilessEntity();
+                        .retrieve().onStatus(code -> code.value() == 404, (sent, response) -> { }).toBodilessEntity();
+                case "respond" -> status = ((Number) first).intValue();
                 case "after_commit" -> XidContext.afterCommit(() -> entries.save(new Entry(id)));
                 case "after_rollback" -> XidContext.afterRollback(() -> entries.save(new Entry(id)));
                 case "outcome" -> notes.add(accede.outcome(Xid.parse(id)).name());
@@ -121,7 +123,7 @@ class Steps {
         }
 
         private <T> T inTransaction(ConnectionCallback<T> work) {
-            return local.execute(status -> jdbc.execute(work));
+            return local.execute(transaction -> jdbc.execute(work));
         }
 
         private String receive(Connection connection, String id) throws SQLException {

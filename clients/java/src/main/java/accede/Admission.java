@@ -27,7 +27,7 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
                     + Xid.HEADER + "; nothing was done. Make the call inside a transaction, with a client that sends"
                     + " the header");
         }
-        return isLocalByDefault ? Scope.LOCAL : Scope.NONE;
+        return isLocalByDefault && !Headers.hasNoContext(headers) ? Scope.LOCAL : Scope.NONE;
     }
 
     /** Returns the text that replaces a successful response. */

@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
 import java.util.function.Function;
 
 /** The headers that carry a scope to another service. */
@@ -11,6 +12,10 @@ final class Headers {
     /** A request in a transaction has only its own values of these. */
     static final List<String> NAMES = List.of(Xid.HEADER, Xid.SEATA_HEADER, Xid.DEADLINE_HEADER);
 
+    /** With the value {@link #NO_CONTEXT}, it says that a strict client's thread may have lost its XID. */
+    static final String CONTEXT = "x-accede-context";
+    static final String NO_CONTEXT = "none";
+    static final Set<String> SAFE_METHODS = Set.of("GET", "HEAD", "OPTIONS", "TRACE");
     private static final long MAX_DEADLINE_MS = 0xffff_ffffL;
 
     private Headers() {
@@ -24,6 +29,20 @@ final class Headers {
                 .map(left -> Map.of(Xid.HEADER, scope.xid.toString(),
                         Xid.DEADLINE_HEADER, Long.toString(Math.max(0, left.toMillis()))))
                 .orElseGet(() -> Map.of(Xid.HEADER, scope.xid.toString()));
+    }
+
+    static Map<String, String> writeStrict(Scope scope, boolean isSafeMethod) {
+        if (scope.isClosed() && !isSafeMethod) {
+            // A streaming response must not look complete, whatever handles this error.
+            scope.rollBackOnly("a call was refused, because the response had already been released");
+            throw new IllegalStateException("it is too late for a call in the global transaction " + scope.xid
+                    + ", because its code has returned or its request has responded; use afterCommit or local");
+        }
+        return scope == Scope.NONE ? Map.of(CONTEXT, NO_CONTEXT) : write(scope);
+    }
+
+    static boolean hasNoContext(Function<String, List<String>> headers) {
+        return Objects.requireNonNullElse(headers.apply(CONTEXT), List.<String>of()).contains(NO_CONTEXT);
     }
 
     /** Returns the shortest time that the request names, or null. */

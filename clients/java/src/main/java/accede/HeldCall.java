@@ -101,10 +101,18 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         }
         String objection = scope.finishRequest().orElse(null);
         if (objection != null && status.isOk()) {
-            super.close(Status.ABORTED.withDescription(Admission.objection(scope, objection)), new Metadata());
+            super.close(Status.ABORTED.withDescription(Admission.objection(scope, objection)), marked(new Metadata()));
         } else {
             messages.forEach(super::sendMessage);
-            super.close(status, trailers);
+            super.close(status, objection == null ? trailers : marked(trailers));
         }
+    }
+
+    /** Returns a copy that says rollback-only, because a handler may reuse its trailers. */
+    private static Metadata marked(Metadata trailers) {
+        var copy = new Metadata();
+        copy.merge(trailers);
+        copy.put(XidClientInterceptor.key(StrictCall.ROLLBACK_ONLY_HEADER), "1");
+        return copy;
     }
 }

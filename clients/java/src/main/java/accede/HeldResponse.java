@@ -123,9 +123,11 @@ final class HeldResponse extends HttpServletResponseWrapper {
                 container.setHeader(name, values.get(0));
                 values.stream().skip(1).forEach(value -> container.addHeader(name, value));
             });
+            markIfRollbackOnly();
             sendText(container, FAILED_DEPENDENCY, Admission.objection(scope, objection));
             return;
         }
+        markIfRollbackOnly();
         // An error's body is complete whatever becomes of the scope.
         state = container.getStatus() < SC_BAD_REQUEST ? next : State.ENDED;
         if (state == State.STREAMING) {
@@ -135,6 +137,13 @@ final class HeldResponse extends HttpServletResponseWrapper {
         body.send();
         if (ending != null) {
             ending.run();
+        }
+    }
+
+    /** Keeps the caller from allowing an error's status. */
+    private void markIfRollbackOnly() {
+        if (scope.rollBackReason() != null) {
+            container.setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");
         }
     }
 
@@ -288,6 +297,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
             ending = status < SC_BAD_REQUEST ? call : () -> { };
             // The container sends its error page only after the dispatch, and may have to complete the request for it.
             if (status >= SC_BAD_REQUEST) {
+                markIfRollbackOnly();
                 call.run();
             }
         } finally {

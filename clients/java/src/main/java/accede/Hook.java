@@ -24,6 +24,8 @@ record Hook(Outcome awaited, Action<?> action) {
             throw new IllegalStateException(reason);
         } else if (!scope.keep(hook)) {
             OutcomePoller.watch(scope, List.of(hook));
+        } else if (awaited == Outcome.COMMITTED) {
+            Retry.noteCommitHook(hook);
         }
     }
 

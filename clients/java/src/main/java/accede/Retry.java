@@ -3,8 +3,10 @@ package accede;
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.IdentityHashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
@@ -22,6 +24,7 @@ final class Retry {
     private final Retry outer = CURRENT.get();
     /** For each connection, whether its local transaction began before this attempt. */
     private final Map<BooleanSupplier, Boolean> used = new IdentityHashMap<>();
+    private final List<Hook> commitHooks = new ArrayList<>();
 
     private Retry() {
     }
@@ -30,6 +33,12 @@ final class Retry {
     static void noteUse(BooleanSupplier isInTransaction) {
         for (Retry attempt = CURRENT.get(); attempt != null; attempt = attempt.outer) {
             attempt.used.computeIfAbsent(isInTransaction, BooleanSupplier::getAsBoolean);
+        }
+    }
+
+    static void noteCommitHook(Hook hook) {
+        for (Retry attempt = CURRENT.get(); attempt != null; attempt = attempt.outer) {
+            attempt.commitHooks.add(hook);
         }
     }
 
@@ -47,6 +56,8 @@ final class Retry {
                 if (!isWorthIt || !attempt.canRestart() || !sleep(pause)) {
                     throw error;
                 }
+                // The next attempt registers its own.
+                Hook.drop(attempt.commitHooks.stream().filter(scope::withdraw).toList());
             } finally {
                 CURRENT.set(attempt.outer);
             }

@@ -128,6 +128,11 @@ final class Scope {
         return !isFinished && hooks.add(hook);
     }
 
+    /** Takes a hook back, unless it has been passed on. */
+    synchronized boolean withdraw(Hook hook) {
+        return hooks.removeIf(kept -> kept == hook);
+    }
+
     synchronized List<Hook> takeHooks() {
         var taken = List.copyOf(hooks);
         hooks.clear();

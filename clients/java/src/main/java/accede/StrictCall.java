@@ -1,6 +1,7 @@
 package accede;
 
 import java.net.URI;
+import java.util.Map;
 import java.util.Set;
 
 /**
@@ -9,6 +10,9 @@ import java.util.Set;
  * does nothing.
  */
 public final class StrictCall {
+    /** The response header of a service that must roll back. No status is allowed with it. */
+    public static final String ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
+
     private final Scope scope;
     private final String name;
     private final PendingWork inFlight = this::describeInFlight;
@@ -17,6 +21,15 @@ public final class StrictCall {
         this.scope = scope;
         this.name = name;
         scope.track(inFlight);
+    }
+
+    /**
+     * Returns the headers to send. Without a context, they keep the called service from making ordinary writes.
+     *
+     * @throws IllegalStateException if it is too late for the transaction, unless the HTTP method is safe
+     */
+    public static Map<String, String> headers(String method) {
+        return Headers.writeStrict(XidContext.scope(), Headers.SAFE_METHODS.contains(method));
     }
 
     /** Begins a call, which the name identifies in the reason for a rollback. */
@@ -38,9 +51,13 @@ public final class StrictCall {
         return "the call " + name + " was still in flight; wait for its response";
     }
 
-    /** Ends the call with an HTTP status. From 400 on, that is a failure unless it is allowed. */
-    public void responded(int status, Set<Integer> allowed) {
-        if (status >= 400 && !allowed.contains(status)) {
+    /**
+     * Ends the call with an HTTP status. From 400 on, that is a failure unless it is allowed.
+     *
+     * @param isRollbackOnly whether the response has {@link #ROLLBACK_ONLY_HEADER}
+     */
+    public void responded(int status, Set<Integer> allowed, boolean isRollbackOnly) {
+        if (isRollbackOnly || status >= 400 && !allowed.contains(status)) {
             failed("status " + status);
         } else {
             succeeded();

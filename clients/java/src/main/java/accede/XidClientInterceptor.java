@@ -11,6 +11,7 @@ import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.Status.Code;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 
 /** Adds the XID of the calling thread to each gRPC call. */
@@ -40,11 +41,14 @@ public final class XidClientInterceptor implements ClientInterceptor {
     public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
         Scope scope = XidContext.scope();
         ClientCall<Q, R> call = next.newCall(method, options);
-        return scope.xid == null ? call : new SimpleForwardingClientCall<>(call) {
+        Map<String, String> own = allowed == null ? Headers.write(scope) : Headers.writeStrict(scope, method.isSafe());
+        return own.isEmpty() ? call : new SimpleForwardingClientCall<>(call) {
             @Override
             public void start(Listener<R> listener, Metadata headers) {
-                Headers.NAMES.forEach(name -> headers.discardAll(key(name)));
-                Headers.write(scope).forEach((name, value) -> headers.put(key(name), value));
+                if (scope.xid != null) {
+                    Headers.NAMES.forEach(name -> headers.discardAll(key(name)));
+                }
+                own.forEach((name, value) -> headers.put(key(name), value));
                 if (allowed == null) {
                     super.start(listener, headers);
                     return;
@@ -64,7 +68,8 @@ public final class XidClientInterceptor implements ClientInterceptor {
         return new SimpleForwardingClientCallListener<>(listener) {
             @Override
             public void onClose(Status status, Metadata trailers) {
-                if (status.isOk() || allowed.contains(status.getCode())) {
+                boolean isRollbackOnly = trailers.containsKey(key(StrictCall.ROLLBACK_ONLY_HEADER));
+                if (!isRollbackOnly && (status.isOk() || allowed.contains(status.getCode()))) {
                     call.succeeded();
                 } else {
                     call.failed("status " + status.getCode());

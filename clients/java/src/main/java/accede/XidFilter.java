@@ -12,7 +12,6 @@ import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.util.Collections;
 import java.util.Objects;
-import java.util.Set;
 
 /**
  * Runs each request in the transaction that its headers name, or in none. It responds with 400 if a header is malformed
@@ -26,7 +25,6 @@ import java.util.Set;
  * passed to {@link AsyncContext#start} run in the transaction of the thread that passes them.
  */
 public final class XidFilter implements Filter {
-    private static final Set<String> SAFE_METHODS = Set.of("GET", "HEAD", "OPTIONS", "TRACE");
     private static final String EXCHANGE = Exchange.class.getName();
 
     private final Admission admission;
@@ -76,7 +74,7 @@ public final class XidFilter implements Filter {
         Scope scope;
         try {
             scope = admission.admit(
-                    name -> Collections.list(http.getHeaders(name)), SAFE_METHODS.contains(http.getMethod()));
+                    name -> Collections.list(http.getHeaders(name)), Headers.SAFE_METHODS.contains(http.getMethod()));
         } catch (IllegalArgumentException refused) {
             HeldResponse.sendText((HttpServletResponse) response, HttpServletResponse.SC_BAD_REQUEST,
                     refused.getMessage());

@@ -47,19 +47,25 @@ public final class XidHttpClient extends HttpClient {
         return new XidHttpClient(client, Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet()));
     }
 
-    private static HttpRequest withXid(HttpRequest request) {
-        Map<String, String> own = XidContext.outgoingHeaders();
+    private HttpRequest withXid(HttpRequest request) {
+        Map<String, String> own = allowed == null ? XidContext.outgoingHeaders() : StrictCall.headers(request.method());
         if (own.isEmpty()) {
             return request;
         }
+        boolean hasXid = own.containsKey(Xid.HEADER);
         var copy = HttpRequest.newBuilder(
-                request, (name, value) -> Headers.NAMES.stream().noneMatch(name::equalsIgnoreCase));
+                request, (name, value) -> !hasXid || Headers.NAMES.stream().noneMatch(name::equalsIgnoreCase));
         own.forEach(copy::header);
         return copy.build();
     }
 
     private boolean isWatched() {
         return allowed != null && XidContext.current().isPresent();
+    }
+
+    private void end(StrictCall call, HttpResponse<?> response) {
+        call.responded(response.statusCode(), allowed,
+                response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER).isPresent());
     }
 
     @Override
@@ -70,7 +76,7 @@ public final class XidHttpClient extends HttpClient {
         var call = StrictCall.begin(request.method(), request.uri());
         try {
             HttpResponse<T> response = client.send(withXid(request), WatchedBody.of(body, call));
-            call.responded(response.statusCode(), allowed);
+            end(call, response);
             return response;
         } catch (Throwable error) {
             call.failed(error);
@@ -92,7 +98,7 @@ public final class XidHttpClient extends HttpClient {
         var call = StrictCall.begin(request.method(), request.uri());
         try {
             var result = client.sendAsync(withXid(request), WatchedBody.of(body, call), pushes).thenApply(response -> {
-                call.responded(response.statusCode(), allowed);
+                end(call, response);
                 return response;
             });
             // On the caller's own future, which it may also cancel or let time out. A caller that wakes before this

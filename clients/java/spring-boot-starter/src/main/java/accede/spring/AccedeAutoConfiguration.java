@@ -26,6 +26,7 @@ import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.util.function.SingletonSupplier;
 import org.springframework.web.servlet.config.annotation.AsyncSupportConfigurer;
+import org.springframework.web.servlet.config.annotation.InterceptorRegistry;
 import org.springframework.web.servlet.config.annotation.WebMvcConfigurer;
 
 /** Hooks each part of Spring that is on the class path. {@code accede.enabled=false} turns all of it off. */
@@ -128,6 +129,11 @@ public final class AccedeAutoConfiguration {
         @Bean
         static HandledExceptions accedeHandledExceptions() {
             return new HandledExceptions();
+        }
+
+        @Override
+        public void addInterceptors(InterceptorRegistry registry) {
+            registry.addInterceptor(new HandledExceptions()).order(Ordered.HIGHEST_PRECEDENCE);
         }
 
         @Override

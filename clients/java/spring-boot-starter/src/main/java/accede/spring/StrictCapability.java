@@ -38,12 +38,13 @@ public final class StrictCapability implements Capability {
         return (request, options) -> {
             Attempt attempt = LAST.get();
             if (attempt == null) {
-                return client.execute(request, options);
+                return client.execute(withXid(request), options);
             }
             attempt.request = request;
             attempt.status = 0;
             Response response = client.execute(withXid(request), options);
             attempt.status = response.status();
+            attempt.isRollbackOnly = response.headers().containsKey(StrictCall.ROLLBACK_ONLY_HEADER);
             return response;
         };
     }
@@ -51,7 +52,7 @@ public final class StrictCapability implements Capability {
     private static Request withXid(Request request) {
         var headers = new TreeMap<String, Collection<String>>(String.CASE_INSENSITIVE_ORDER);
         headers.putAll(request.headers());
-        XidContext.outgoingHeaders().forEach((name, value) -> headers.put(name, List.of(value)));
+        StrictCall.headers(request.httpMethod().name()).forEach((name, value) -> headers.put(name, List.of(value)));
         return Request.create(request.httpMethod(), request.url(), headers, request.body(), request.charset(),
                 request.requestTemplate());
     }
@@ -91,7 +92,7 @@ public final class StrictCapability implements Capability {
     }
 
     private void end(StrictCall call, Attempt attempt, Throwable failure) {
-        boolean isAllowed = allowed.contains(attempt.status);
+        boolean isAllowed = allowed.contains(attempt.status) && !attempt.isRollbackOnly;
         if (attempt.status >= 400 && !isAllowed) {
             call.failed("status " + attempt.status + attempt.where());
         } else if (failure != null && !isAllowed) {
@@ -105,6 +106,7 @@ public final class StrictCapability implements Capability {
     private static final class Attempt {
         private Request request;
         private int status;
+        private boolean isRollbackOnly;
 
         String where() {
             return request == null ? "" : " for " + StrictCall.name(request.httpMethod().name(), request.url());

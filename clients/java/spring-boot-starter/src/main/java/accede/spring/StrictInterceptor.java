@@ -40,10 +40,10 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
     @Override
     public ClientHttpResponse intercept(HttpRequest request, byte[] body, ClientHttpRequestExecution execution)
             throws IOException {
+        StrictCall.headers(request.getMethod().name()).forEach(request.getHeaders()::set);
         if (XidContext.current().isEmpty()) {
             return execution.execute(request, body);
         }
-        XidContext.outgoingHeaders().forEach(request.getHeaders()::set);
         // With two of these on a client, the later one is the application's own, so its statuses count.
         boolean isFirst = request.getAttributes().put(ALLOWED, allowed) == null;
         if (!isFirst) {
@@ -52,7 +52,8 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
         var call = StrictCall.begin(request.getMethod().name(), request.getURI());
         try {
             ClientHttpResponse response = execution.execute(request, body);
-            call.responded(response.getStatusCode().value(), allowedFor(request));
+            call.responded(response.getStatusCode().value(), allowedFor(request),
+                    response.getHeaders().getFirst(StrictCall.ROLLBACK_ONLY_HEADER) != null);
             return new Response(response, call);
         } catch (Throwable error) {
             call.failed(error);
