@@ -1,8 +1,14 @@
 import { currentScope } from "./context.js";
+import { CONTEXT_HEADER, isSafeMethod, ROLLBACK_ONLY_HEADER } from "./headers.js";
 import { once, wrap } from "./hook.js";
-import { setHeaders } from "./outgoing.js";
+import {
+  type ClientOptions,
+  nameOfRequest,
+  OutgoingCall,
+  refuseLateCall,
+} from "./outgoing-call.js";
+import { hasNoContext, setHeaders } from "./outgoing.js";
 import type { Scope } from "./scope.js";
-import { type ClientOptions, nameOfRequest, StrictCall } from "./strict-call.js";
 
 // The parts of axios that are used here, so that it is not a dependency.
 interface Axios {
@@ -17,6 +23,7 @@ interface Config {
 
 interface Response {
   readonly status: number;
+  readonly headers?: Partial<Record<string, unknown>>;
   readonly data: unknown;
   readonly config?: Config;
 }
@@ -26,21 +33,27 @@ interface Interceptor {
   rejected?(error: unknown): unknown;
 }
 
+const WITHOUT_CONTEXT: Interceptor = {
+  fulfilled: (config: Config) => {
+    config.headers.set(CONTEXT_HEADER, "none");
+    return config;
+  },
+};
+
 /**
  * Makes the requests of an axios instance part of the running transaction, and returns the
  * instance. It is strict unless the options say otherwise.
  */
 export function instrumentAxios<T extends Axios>(axios: T, options: ClientOptions = {}): T {
   once(axios.interceptors, () => {
-    prepend(axios.interceptors.request, (scope) => ({
-      fulfilled: (config: Config) => {
-        setHeaders(scope, config.headers, (name) => config.headers.delete(name));
-        return config;
-      },
-    }));
-    if (options.strict === false) return;
-    prepend(axios.interceptors.response, (scope) =>
-      judge(axios, new StrictCall(scope, "a request of axios", options)),
+    const isStrict = options.strict !== false;
+    prepend(axios.interceptors.request, (scope) => {
+      if (scope) return joinRequest(axios, scope, isStrict);
+      return isStrict && hasNoContext() ? WITHOUT_CONTEXT : undefined;
+    });
+    prepend(
+      axios.interceptors.response,
+      (scope) => scope && judge(axios, new OutgoingCall(scope, "a request of axios", options)),
     );
   });
   return axios;
@@ -50,15 +63,30 @@ export function instrumentAxios<T extends Axios>(axios: T, options: ClientOption
  * Axios lists its interceptors for each request, in the caller's context. The first in the list is
  * the nearest to the network, where no other one has yet replaced a response or hidden an error.
  */
-function prepend(interceptors: object, create: (scope: Scope) => Interceptor): void {
+function prepend(
+  interceptors: object,
+  create: (scope: Scope | undefined) => Interceptor | undefined,
+): void {
   wrap(interceptors as { forEach: unknown }, "forEach", (_, [visit], forEach) => {
-    const scope = currentScope();
-    if (scope) (visit as (interceptor: Interceptor) => void)(create(scope));
+    const interceptor = create(currentScope());
+    if (interceptor) (visit as (interceptor: Interceptor) => void)(interceptor);
     return forEach(visit);
   });
 }
 
-function judge(axios: Axios, call: StrictCall): Interceptor {
+function joinRequest(axios: Axios, scope: Scope, isStrict: boolean): Interceptor {
+  return {
+    fulfilled: (config: Config) => {
+      if (isStrict && scope.isFinished && !isSafeMethod(config.method)) {
+        throw refuseLateCall(scope, nameOfRequest(config.method, axios.getUri(config as never)));
+      }
+      setHeaders(scope, config.headers, (name) => config.headers.delete(name));
+      return config;
+    },
+  };
+}
+
+function judge(axios: Axios, call: OutgoingCall): Interceptor {
   const nameAfter = (config: Config | undefined): void => {
     try {
       if (config) call.name = nameOfRequest(config.method, axios.getUri(config as never));
@@ -66,18 +94,21 @@ function judge(axios: Axios, call: StrictCall): Interceptor {
       // The URL is invalid, and the request's own error says so.
     }
   };
+  const respond = ({ status, headers }: Response): void => {
+    call.respond(status, headers?.[ROLLBACK_ONLY_HEADER] !== undefined);
+  };
   return {
     fulfilled: (response: Response) => {
       nameAfter(response.config);
       call.watchBody(response.data, () => true);
-      call.respond(response.status);
+      respond(response);
       return response;
     },
     rejected: (error) => {
       const { config, response } = Object(error) as { config?: Config; response?: Response };
       nameAfter(config);
       // The error for a body that broke off has the response's successful status.
-      if (response && response.status >= 300) call.respond(response.status);
+      if (response && response.status >= 300) respond(response);
       else call.fail(error);
       throw error;
     },

@@ -1,9 +1,25 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import type { PendingWork } from "./pending-work.js";
 import type { Scope } from "./scope.js";
 
-/** Where a task runs: in a global transaction, inside `local`, or in neither. */
-export type Context = Scope | "local" | undefined;
+/** A request that `localByDefault` runs inside `local`, until its work is closed. */
+export interface OrdinaryRequest {
+  readonly ordinaryWork: PendingWork;
+}
+
+/** One run of the work of `retry` in a global transaction. */
+export interface Attempt {
+  readonly scope: Scope;
+  readonly outer: Attempt | undefined;
+  hasFailed: boolean;
+}
+
+/** Where a task runs: in a global transaction, inside `local` or `withoutXid`, or nowhere. */
+export type Place = Scope | "local" | "suspended" | undefined;
+
+/** What a task passes on to the tasks and callbacks that it starts. */
+export type Context = Place | OrdinaryRequest | Attempt;
 
 // A bundler can load this module twice. With a storage each, the copy that hooks the pool would not
 // see the XID that the other one has set.
@@ -15,9 +31,34 @@ export function currentContext(): Context {
   return storage.getStore();
 }
 
-export function currentScope(): Scope | undefined {
+export function currentPlace(): Place {
   const context = currentContext();
-  return context === "local" ? undefined : context;
+  if (isOrdinary(context)) return context.ordinaryWork.isClosed ? undefined : "local";
+  return isAttempt(context) ? context.scope : context;
+}
+
+export function currentScope(): Scope | undefined {
+  const place = currentPlace();
+  return typeof place === "object" ? place : undefined;
+}
+
+/** Where the running task's statements are pending. */
+export function currentWork(): PendingWork | undefined {
+  const context = currentContext();
+  return isOrdinary(context) ? context.ordinaryWork : currentScope()?.work;
+}
+
+export function currentAttempt(): Attempt | undefined {
+  const context = currentContext();
+  return isAttempt(context) ? context : undefined;
+}
+
+export function isOrdinary(context: Context): context is OrdinaryRequest {
+  return typeof context === "object" && "ordinaryWork" in context;
+}
+
+function isAttempt(context: Context): context is Attempt {
+  return typeof context === "object" && "hasFailed" in context;
 }
 
 export function runIn<T>(context: Context, work: () => T): T {
@@ -54,5 +95,5 @@ export function local<T>(work: () => T): Promise<Awaited<T>> {
 
 /** Runs `work` as if it had lost its XID, so `accede.xid=required` refuses its writes. */
 export function withoutXid<T>(work: () => T): Promise<Awaited<T>> {
-  return awaitIn(undefined, work);
+  return awaitIn("suspended", work);
 }

@@ -1,18 +1,22 @@
 // Interceptors for @grpc/grpc-js.
 
-import { bound, type Context, currentContext, currentScope, runIn } from "./context.js";
+import { bound, currentContext, currentScope, isOrdinary, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
-import { TRANSACTION_HEADERS } from "./headers.js";
+import { CONTEXT_HEADER, ROLLBACK_ONLY_HEADER, TRANSACTION_HEADERS } from "./headers.js";
 import { wrap } from "./hook.js";
 import {
   contextOf,
+  endOrdinary,
   type MiddlewareOptions,
   objectionTo,
   refusalOf,
+  type RequestContext,
+  scopeOf,
   XidMissing,
 } from "./incoming.js";
-import { setHeaders } from "./outgoing.js";
-import { type ClientOptions, StrictCall } from "./strict-call.js";
+import { type ClientOptions, OutgoingCall, refuseLateCall } from "./outgoing-call.js";
+import { hasNoContext, setHeaders } from "./outgoing.js";
+import type { Scope } from "./scope.js";
 
 const OK = 0;
 const INVALID_ARGUMENT = 3;
@@ -35,11 +39,16 @@ interface Method {
 interface Status {
   readonly code: number;
   readonly details: string;
+  readonly metadata?: Metadata | null;
 }
 
 type Listener<Event extends string> = Record<Event, (value?: unknown) => void>;
 type ClientEvent = "onReceiveMetadata" | "onReceiveMessage" | "onReceiveStatus";
 type ServerEvent = "onReceiveMetadata" | "onReceiveMessage" | "onReceiveHalfClose" | "onCancel";
+
+interface ClientCall {
+  cancelWithStatus(code: number, details: string): void;
+}
 
 interface ServerCall {
   start(listener: Listener<ServerEvent>): void;
@@ -61,22 +70,33 @@ export type GrpcServerInterceptor = (method: Method, call: object) => never;
 export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientInterceptor {
   return (callOptions, nextCall) => {
     const [context, scope] = [currentContext(), currentScope()];
+    const isStrict = options.strict !== false;
+    const isLost = isStrict && hasNoContext();
     const call = nextCall(callOptions);
     wrap(call, "start", (_, args, start) => {
       const metadata = (args[0] as Metadata).clone();
       const listener = args[1] as Partial<Listener<ClientEvent>> | undefined;
       if (scope) setHeaders(scope, metadata, metadata.remove.bind(metadata));
+      if (isLost) metadata.set(CONTEXT_HEADER, "none");
       const name = `the gRPC call ${callOptions.method_definition.path}`;
-      const strict =
-        scope && options.strict !== false ? new StrictCall(scope, name, options) : null;
       // The events come from a connection that all calls share.
       const forward = (event: ClientEvent): ((value: unknown) => void) =>
         bound(context, (value) => listener?.[event]?.(value));
+      if (isStrict && scope?.isFinished) {
+        const [code, details] = [FAILED_PRECONDITION, refuseLateCall(scope, name).message];
+        // The channel counts a call from its creation, even if it never starts.
+        (call as unknown as ClientCall).cancelWithStatus(code, details);
+        const status: Status = { code, details, metadata: emptyLike(metadata) };
+        process.nextTick(forward("onReceiveStatus"), status);
+        return undefined;
+      }
+      const outgoing = scope && new OutgoingCall(scope, name, options);
       return start(metadata, {
         onReceiveMetadata: forward("onReceiveMetadata"),
         onReceiveMessage: forward("onReceiveMessage"),
         onReceiveStatus: (status: Status) => {
-          strict?.respond(status.code, status.code !== OK);
+          const isMarked = Boolean(status.metadata?.get(ROLLBACK_ONLY_HEADER).length);
+          outgoing?.respond(status.code, isMarked, status.code !== OK);
           forward("onReceiveStatus")(status);
         },
       });
@@ -105,7 +125,8 @@ export function grpcServerInterceptor(options: MiddlewareOptions = {}): GrpcServ
 
 function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions): ServerCall {
   const isSafe = /^\/grpc\.(health|reflection)\./.test(method.path);
-  let context: Context;
+  let context: RequestContext;
+  let received: Metadata;
   return {
     start(listener) {
       const forward = (event: ServerEvent) => (value: unknown) => {
@@ -115,8 +136,9 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
       };
       call.start({
         onReceiveMetadata(metadata) {
+          received = metadata as Metadata;
           try {
-            context = contextOf(headersOf(metadata as Metadata), isSafe, options);
+            context = contextOf(headersOf(received), isSafe, options);
           } catch (error) {
             const code = error instanceof XidMissing ? FAILED_PRECONDITION : INVALID_ARGUMENT;
             call.sendStatus({ code, details: messageOf(error) });
@@ -126,32 +148,49 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
         },
         onReceiveMessage: forward("onReceiveMessage"),
         onReceiveHalfClose: forward("onReceiveHalfClose"),
-        onCancel: forward("onCancel"),
+        onCancel(value) {
+          if (isOrdinary(context)) endOrdinary(context, false);
+          forward("onCancel")(value);
+        },
       });
     },
     sendMessage(message, callback) {
-      if (typeof context === "object" && !method.responseStream) context.work.seal();
+      if (!method.responseStream) scopeOf(context)?.work.seal();
       call.sendMessage(message, bound(context, callback));
     },
     sendStatus(status) {
-      const scope = context;
-      if (typeof scope !== "object") {
+      if (isOrdinary(context)) endOrdinary(context, true);
+      const scope = scopeOf(context);
+      if (!scope) {
         call.sendStatus(status);
         return;
       }
       void objectionTo(scope).then((objection) => {
-        const isFalse = objection !== undefined && status.code === OK;
-        // Metadata is limited in size, and an error may quote a whole statement.
-        const details = refusalOf(scope, objection ?? "").slice(0, 1000);
-        call.sendStatus(isFalse ? { code: ABORTED, details: wellFormed(details) } : status);
+        const isSound = objection === undefined;
+        call.sendStatus(isSound ? status : marked(status, scope, objection, received));
       });
     },
   };
 }
 
+/** Turns a success into ABORTED, and marks any status as rollback-only. */
+function marked(status: Status, scope: Scope, objection: string, sample: Metadata): Status {
+  const isError = status.code !== OK;
+  const metadata = (isError ? status.metadata?.clone() : undefined) ?? emptyLike(sample);
+  metadata.set(ROLLBACK_ONLY_HEADER, "1");
+  if (isError) return { ...status, metadata };
+  // Metadata is limited in size, and an error may quote a whole statement.
+  const details = wellFormed(refusalOf(scope, objection).slice(0, 1000));
+  return { code: ABORTED, details, metadata };
+}
+
+function emptyLike(sample: Metadata): Metadata {
+  return new (sample.constructor as new () => Metadata)();
+}
+
 function headersOf(metadata: Metadata): Record<string, string[]> {
   return Object.fromEntries(
-    TRANSACTION_HEADERS.map((name) => [name, metadata.get(name).map(String)]),
+    [...TRANSACTION_HEADERS, CONTEXT_HEADER].map((name) => [name, metadata.get(name).map(String)]),
   );
 }
 

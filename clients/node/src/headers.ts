@@ -5,12 +5,22 @@ import { Scope } from "./scope.js";
 import { parseXid, quoted } from "./xid.js";
 
 export const XID_HEADER = "x-accede-xid";
+/** Marks an error response that no caller may allow, because the transaction must roll back. */
+export const ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
+/** Has the value `none` if the caller may have lost its XID, so `localByDefault` does not apply. */
+export const CONTEXT_HEADER = "x-accede-context";
 const SEATA_HEADER = "tx_xid";
 /** The time left before the transaction times out. */
 const DEADLINE_HEADER = "x-accede-deadline-ms";
 const MAX_DEADLINE_MS = 2 ** 32 - 1;
+const SAFE_METHODS = new Set(["GET", "HEAD", "OPTIONS", "TRACE"]);
 
 export const TRANSACTION_HEADERS: readonly string[] = [XID_HEADER, SEATA_HEADER, DEADLINE_HEADER];
+
+/** Whether a request with this method promises not to write. */
+export function isSafeMethod(method = "GET"): boolean {
+  return SAFE_METHODS.has(method.toUpperCase());
+}
 
 export function writeHeaders({ xid, deadline }: Scope): Record<string, string> {
   if (deadline === undefined) return { [XID_HEADER]: xid };

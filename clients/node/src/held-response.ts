@@ -1,6 +1,7 @@
 import type { OutgoingHttpHeader, OutgoingHttpHeaders, ServerResponse } from "node:http";
 
 import { messageOf, warn } from "./errors.js";
+import { ROLLBACK_ONLY_HEADER } from "./headers.js";
 import { wrap } from "./hook.js";
 import { objectionTo, refusalOf } from "./incoming.js";
 import type { Scope } from "./scope.js";
@@ -38,6 +39,8 @@ export class HeldResponse {
   #hasEnded = false;
   #isChecking = false;
   #isReleased = false;
+  /** Whether the head tells the caller to roll back. Later failures then add nothing. */
+  #isMarked = false;
 
   constructor(response: ServerResponse, scope: Scope) {
     this.#response = response;
@@ -54,8 +57,9 @@ export class HeldResponse {
       this.fail(args[0] ?? "it destroyed the response");
       return destroy(...args);
     });
+    scope.isResponding = true;
     scope.onRollbackOnly = () => {
-      if (this.#phase === "streaming" && this.#isSuccess) response.destroy();
+      if (this.#phase === "streaming" && !this.#isMarked) response.destroy();
     };
   }
 
@@ -78,6 +82,7 @@ export class HeldResponse {
       if (this.#phase === "streaming" && name === "end") this.#phase = "holding";
       if (this.#phase === "holding") return this.#hold(name, args);
       if (this.#phase !== "refused") return next(...args);
+      if (name === "end") this.#scope.isResponding = false;
       drop(args);
       return name === "write" || response;
     });
@@ -137,8 +142,10 @@ export class HeldResponse {
   }
 
   #conclude(objection: string | undefined): void {
+    if (this.#hasEnded) this.#scope.isResponding = false;
+    this.#isMarked ||= objection !== undefined && !this.#isSuccess && !this.#isReleased;
     try {
-      if (objection === undefined || !this.#isSuccess) this.#release();
+      if (objection === undefined || this.#isMarked) this.#release();
       else this.#refuse(objection);
     } catch (error) {
       // Node would have thrown this to the application, as for an invalid status.
@@ -151,12 +158,21 @@ export class HeldResponse {
   #release(): void {
     this.#phase = "passing";
     const owesDrain = !this.#isReleased && this.#bytes > MAX_HELD_BYTES;
+    if (!this.#isReleased) this.#adjustHeaders();
     this.#isReleased = true;
     Object.assign(this.#response, this.#head);
     const results = this.#held.splice(0).map(([name, args]) => this.#next[name](...args));
     if (this.#hasEnded) return;
     this.#phase = "streaming";
     if (owesDrain && !results.includes(false)) this.#response.emit("drain");
+  }
+
+  #adjustHeaders(): void {
+    if (this.#isMarked) this.#response.setHeader(ROLLBACK_ONLY_HEADER, "1");
+    // With a length, the caller would take the body for complete before its end has been checked.
+    if (!this.#hasEnded && this.#response.hasHeader("content-length")) {
+      this.#response.removeHeader("content-length");
+    }
   }
 
   #refuse(objection: string): void {
@@ -176,6 +192,7 @@ export class HeldResponse {
     response.statusMessage = "";
     this.#next.writeHead(FAILED_DEPENDENCY, {
       ...this.#earlierHeaders,
+      [ROLLBACK_ONLY_HEADER]: "1",
       "content-type": "text/plain; charset=utf-8",
       "content-length": Buffer.byteLength(text),
       // After an error, Express destroys the socket without waiting for a compressor.

@@ -2,8 +2,9 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 
-import type { Context } from "./context.js";
-import { readHeaders, XID_HEADER } from "./headers.js";
+import { isOrdinary, type OrdinaryRequest } from "./context.js";
+import { CONTEXT_HEADER, readHeaders, XID_HEADER } from "./headers.js";
+import { PendingWork } from "./pending-work.js";
 import type { Scope } from "./scope.js";
 
 const LONGEST_HOLD_MS = 30_000;
@@ -18,6 +19,8 @@ export interface MiddlewareOptions {
   localByDefault?: boolean;
 }
 
+export type RequestContext = Scope | OrdinaryRequest | undefined;
+
 /** A strict server has received a request without an XID. */
 export class XidMissing extends Error {}
 
@@ -26,10 +29,13 @@ export function contextOf(
   headers: IncomingHttpHeaders,
   isSafe: boolean,
   { strict, localByDefault }: MiddlewareOptions,
-): Context {
+): RequestContext {
   const scope = readHeaders(headers);
   if (scope) return scope;
-  if (!strict || isSafe) return localByDefault ? "local" : undefined;
+  if (!strict || isSafe) {
+    const isLocal = localByDefault && !headers[CONTEXT_HEADER]?.includes("none");
+    return isLocal ? { ordinaryWork: new PendingWork(() => undefined) } : undefined;
+  }
   throw new XidMissing(
     `this service requires a transaction, and the request has no header ${XID_HEADER}; nothing ` +
       "was done. Make the call inside a transaction, with a client that sends the header",
@@ -37,12 +43,28 @@ export function contextOf(
 }
 
 /**
+ * Ends the `local` of a request once its work is done. Otherwise a worker that the request has
+ * started would make the writes of other requests permanent.
+ */
+export function endOrdinary({ ordinaryWork: work }: OrdinaryRequest, hasResponded: boolean): void {
+  if (work.isSealed) return;
+  const close = (): void => void work.closeWhenDone(performance.now() + LONGEST_HOLD_MS, false);
+  // A handler goes on when its caller leaves.
+  if (hasResponded) close();
+  else setTimeout(close, LONGEST_HOLD_MS).unref();
+}
+
+export function scopeOf(context: RequestContext): Scope | undefined {
+  return isOrdinary(context) ? undefined : context;
+}
+
+/**
  * Waits for the request's work and finishes its scope. Resolves to the reason why the request must
- * not succeed, if any. The cursors that feed a stream cannot end before it does.
+ * not succeed, if any. What feeds a stream cannot end before it does.
  */
 export async function objectionTo(scope: Scope, isStream = false): Promise<string | undefined> {
   const until = Math.min(scope.deadline ?? Infinity, performance.now() + LONGEST_HOLD_MS);
-  const pending = await scope.work.closeWhenDone(until, !isStream);
+  const pending = await scope.work.closeWhenDone(until, isStream);
   return scope.rollbackReason ?? pending;
 }
 

@@ -1,16 +1,16 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { bound, type Context, runIn } from "./context.js";
+import { bound, isOrdinary, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
 import { watchExpressErrors } from "./express.js";
+import { isSafeMethod } from "./headers.js";
 import { HeldResponse } from "./held-response.js";
-import { contextOf, type MiddlewareOptions } from "./incoming.js";
+import { contextOf, endOrdinary, type MiddlewareOptions, type RequestContext } from "./incoming.js";
 
-const SAFE_METHODS = new Set(["GET", "HEAD", "OPTIONS", "TRACE"]);
 // In the global registry, so that a second copy of this package finds it too.
 const HELD: unique symbol = Symbol.for("accede.held");
 
-type Response = ServerResponse & { [HELD]?: { context: Context; held: HeldResponse } };
+type Response = ServerResponse & { [HELD]?: { context: RequestContext; held: HeldResponse } };
 
 export type Middleware = (
   request: IncomingMessage,
@@ -27,16 +27,21 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
   // Express would otherwise leave every request unanswered.
   if ("headers" in options) throw new TypeError("write app.use(middleware()), with parentheses");
   return (request, response: Response, next) => {
-    let context: Context;
+    let context: RequestContext;
     try {
-      const isSafe = SAFE_METHODS.has(request.method ?? "");
+      const isSafe = isSafeMethod(request.method ?? "");
       context = response[HELD]?.context ?? contextOf(request.headers, isSafe, options);
     } catch (error) {
       response.writeHead(400, { "content-type": "text/plain; charset=utf-8" });
       response.end(messageOf(error));
       return;
     }
-    if (typeof context === "object") {
+    if (isOrdinary(context)) {
+      const ordinary = context;
+      response.once("close", () => {
+        endOrdinary(ordinary, response.writableEnded);
+      });
+    } else if (context) {
       response[HELD] ??= { context, held: new HeldResponse(response, context) };
       watchExpressErrors(request, reportError);
     }

@@ -1,5 +1,5 @@
 import { type Calls, defaultCalls, Outcome, type State, UNDO_WAIT_MS } from "./calls.js";
-import { currentScope, local } from "./context.js";
+import { type Attempt, currentAttempt, currentScope, local } from "./context.js";
 import { AccedeError, messageOf, warn } from "./errors.js";
 import { Poller } from "./poller.js";
 import type { Scope } from "./scope.js";
@@ -9,6 +9,8 @@ const MAX_WAITING = 10_000;
 export interface Hook {
   readonly on: Outcome;
   readonly run: () => unknown;
+  /** The attempt of `retry` whose failure discards the hook. */
+  readonly attempt?: Attempt | undefined;
 }
 
 const poller = new Poller();
@@ -23,7 +25,8 @@ const waiting = new Set<Hook>();
  * A hook is lost if the process ends first. Use `publish` for what must not be lost.
  */
 export function afterCommit(hook: () => unknown): Promise<void> {
-  return register({ on: Outcome.COMMITTED, run: hook }) ? Promise.resolve() : runHook(hook);
+  const isRegistered = register({ on: Outcome.COMMITTED, run: hook, attempt: currentAttempt() });
+  return isRegistered ? Promise.resolve() : runHook(hook);
 }
 
 /** Like {@link afterCommit}, for a rollback. Outside a transaction, `hook` never runs. */
@@ -42,14 +45,20 @@ function register(hook: Hook): boolean {
     throw new AccedeError(`${reason}; check that ACCEDE_COORDINATOR names the coordinator`);
   }
   if (scope.hooks) scope.hooks.push(hook);
-  else runHooksLater([hook], scope, defaultCalls());
+  else runHooksLater([hook], scope, scope.calls ?? defaultCalls());
   waiting.add(hook);
   return true;
 }
 
 export async function runHooks(hooks: Hook[], { xid, outcome }: State): Promise<void> {
   for (const hook of hooks) waiting.delete(hook);
-  for (const { on, run } of hooks) if (on === outcome) await runHook(run, xid);
+  for (const { on, run, attempt } of hooks) {
+    if (on === outcome && !hasFailed(attempt)) await runHook(run, xid);
+  }
+}
+
+function hasFailed(attempt: Attempt | undefined): boolean {
+  return attempt !== undefined && (attempt.hasFailed || hasFailed(attempt.outer));
 }
 
 /** Runs the hooks in the background, when the coordinator reports a decision. */

@@ -1,7 +1,18 @@
-import { currentScope } from "./context.js";
-import { TRANSACTION_HEADERS, writeHeaders } from "./headers.js";
+import { currentPlace, currentScope } from "./context.js";
+import {
+  CONTEXT_HEADER,
+  isSafeMethod,
+  ROLLBACK_ONLY_HEADER,
+  TRANSACTION_HEADERS,
+  writeHeaders,
+} from "./headers.js";
+import {
+  type ClientOptions,
+  nameOfRequest,
+  OutgoingCall,
+  refuseLateCall,
+} from "./outgoing-call.js";
 import type { Scope } from "./scope.js";
-import { type ClientOptions, nameOfRequest, StrictCall } from "./strict-call.js";
 
 /** What the headers of fetch and axios, and the metadata of gRPC, have in common. */
 interface HeaderMap {
@@ -20,6 +31,11 @@ export function setHeaders(scope: Scope, headers: HeaderMap, remove: (name: stri
   for (const [name, value] of Object.entries(writeHeaders(scope))) headers.set(name, value);
 }
 
+/** Whether the running task may have lost an XID. A strict client tells its callee so. */
+export function hasNoContext(): boolean {
+  return currentPlace() === undefined;
+}
+
 /**
  * Returns a `fetch` whose requests are part of the running transaction. With `strict`, a status of
  * 400 or more, or a request that fails, makes the transaction roll back.
@@ -32,23 +48,29 @@ export function instrumentFetch(
 ): typeof fetch {
   const send = typeof first === "function" ? first : fetch;
   const options = (typeof first === "object" ? first : second) ?? {};
+  const strict = Boolean(options.strict);
   return async (input, init) => {
     const scope = currentScope();
-    if (!scope) return send(input, init);
+    if (!scope && !(strict && hasNoContext())) return send(input, init);
     const request = input as Partial<Request & URL>;
     // As in fetch itself, the headers of `init` replace those of a Request.
     const headers = new Headers(init?.headers ?? request.headers);
+    if (!scope) {
+      headers.set(CONTEXT_HEADER, "none");
+      return send(input, { ...init, headers });
+    }
     setHeaders(scope, headers, headers.delete.bind(headers));
-    if (!options.strict) return send(input, { ...init, headers });
 
     const address = request.url ?? request.href ?? (input as string);
-    const name = nameOfRequest(init?.method ?? request.method, address);
-    const call = new StrictCall(scope, name, options);
+    const method = init?.method ?? request.method;
+    const name = nameOfRequest(method, address);
+    if (strict && scope.isFinished && !isSafeMethod(method)) throw refuseLateCall(scope, name);
+    const call = new OutgoingCall(scope, name, { ...options, strict });
     try {
       const response = await send(input, { ...init, headers });
       // A timeout also aborts a body that nobody wanted to read.
       call.watchBody(response.body, () => response.bodyUsed);
-      call.respond(response.status);
+      call.respond(response.status, response.headers.has(ROLLBACK_ONLY_HEADER));
       return response;
     } catch (error) {
       call.fail(error);

@@ -1,9 +1,12 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
 
-import { currentScope } from "./context.js";
+import { currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
 
-/** How long a response waits for an open local transaction that has not written yet. */
+/**
+ * How long a response waits for what may in turn be waiting for the response: an open local
+ * transaction that has not written yet, and an inner `transaction` that began before its end.
+ */
 const GRACE_MS = 500;
 const SETUP_MS = 5000;
 const STILL_OPEN =
@@ -12,10 +15,11 @@ const STILL_OPEN =
 
 /**
  * - `cursor` goes on only as fast as its rows are consumed.
+ * - `inner` is a `transaction` that has joined. The response may be produced inside it.
  * - `setup` runs on a connection that this scope has opened. The pools of Knex and Sequelize set up
  *   a new connection in the context of a task that may get another one and move on.
  */
-export type TaskKind = "plain" | "cursor" | "setup";
+export type TaskKind = "plain" | "cursor" | "inner" | "setup";
 
 interface Task {
   readonly what: string;
@@ -106,20 +110,22 @@ export class PendingWork {
       await nextTurn();
     }
     this.close();
-    return this.#running(true) ?? (await this.#openWrite());
+    return this.#running(false) ?? (await this.#openWrite());
   }
 
   /** Waits for the work to end, closes, and describes what was still pending at `until`. */
-  async closeWhenDone(until: number, awaitsCursors: boolean): Promise<string | undefined> {
+  async closeWhenDone(until: number, isStream: boolean): Promise<string | undefined> {
     this.seal();
     const graceEnd = Math.min(performance.now() + GRACE_MS, until);
+    const enclosing = isStream ? [] : [...this.#tasks].filter(({ kind }) => kind === "inner");
     for (;;) {
       await nextTurn();
       if (performance.now() >= until) break;
       const changes = this.#changes;
       const isGrace = performance.now() < graceEnd;
+      if (!isGrace) for (const task of enclosing) this.#tasks.delete(task);
       const isPending =
-        this.#running(awaitsCursors) !== undefined ||
+        this.#running(isStream) !== undefined ||
         (this.#transactions.size > 0 && (isGrace || (await this.#openWrite()) !== undefined));
       if (changes !== this.#changes) continue;
       if (!isPending) {
@@ -129,11 +135,12 @@ export class PendingWork {
       await this.#nextChange(isGrace ? graceEnd : until);
     }
     this.close();
-    return this.#running(awaitsCursors) ?? (await this.#openWrite());
+    return this.#running(isStream) ?? (await this.#openWrite());
   }
 
-  #running(withCursors: boolean): string | undefined {
-    const task = [...this.#tasks].find(({ kind }) => withCursors || kind !== "cursor");
+  #running(isStream: boolean): string | undefined {
+    const feedsStream = ({ kind }: Task): boolean => kind === "cursor" || kind === "inner";
+    const task = [...this.#tasks].find((task) => !isStream || !feedsStream(task));
     return task && `${task.what} was still running; await it`;
   }
 
@@ -166,7 +173,7 @@ export const CONNECTION_WAIT = "a wait for a database connection";
 
 /** Runs `work` as pending work of the current scope, if there is one. */
 export function tracked<T>(what: string, work: () => T): T | Promise<Awaited<T>> {
-  const end = currentScope()?.work.start(what);
+  const end = currentWork()?.start(what);
   if (!end) return work();
   return (async (): Promise<Awaited<T>> => {
     try {

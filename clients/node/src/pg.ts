@@ -1,4 +1,4 @@
-import { bound, currentContext, currentScope, runIn } from "./context.js";
+import { bound, currentContext, currentScope, currentWork, runIn } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { CONNECTION_WAIT, tracked } from "./pending-work.js";
 import { boundToCaller, deferQuery, observeQuery, type Query } from "./pg-query.js";
@@ -16,6 +16,8 @@ interface Wired extends Client {
   connection?: {
     prependListener(event: string, listener: (message: { status: string }) => void): unknown;
   };
+  /** Whether `end` was called. */
+  readonly _ending?: boolean;
   /** Older versions of pg lack this. */
   getTransactionStatus?: () => string | null;
 }
@@ -57,7 +59,7 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
     wrap(pool, "connect", (_, args, connect) => {
       const [callback] = boundToCaller(args) as [((...result: unknown[]) => void)?];
       if (!callback) return tracked(CONNECTION_WAIT, connect);
-      const end = currentScope()?.work.start(CONNECTION_WAIT);
+      const end = currentWork()?.start(CONNECTION_WAIT);
       return connect((...result: unknown[]) => {
         end?.(result[0]);
         callback(...result);
@@ -121,8 +123,7 @@ function newSession(client: Wired, query: (sql: string) => unknown): Session {
     session.expectStatus();
   });
   client.connection?.prependListener("end", () => {
-    session.reportLoss("a connection was closed in a local transaction");
-    session.setStatus(false);
+    session.reportClose(Boolean(client._ending));
   });
   return session;
 }

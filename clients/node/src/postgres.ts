@@ -1,6 +1,6 @@
 import { readFile } from "node:fs/promises";
 
-import { currentScope, runIn } from "./context.js";
+import { currentWork, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
 import { once, wrap } from "./hook.js";
 import { CONNECTION_WAIT, tracked } from "./pending-work.js";
@@ -16,6 +16,11 @@ import { divert, type Handler, onEnd, type Query, type Sql, undiverted } from ".
 import { currentSetting, Session, settingStatement } from "./session.js";
 
 type Callback = (sql: Sql) => unknown;
+
+/** Version 3 would still send their queries, under the XID of the connection's next user. */
+const released = new WeakSet<Session>();
+const RELEASED =
+  "the transaction or reservation of this connection has ended; await the query inside it";
 
 /**
  * Makes every query of a postgres.js instance run under the XID of the task that awaits it, and
@@ -63,19 +68,26 @@ function sessionOn(sql: Sql): Session {
   return new Session(async (text) => (await undiverted(sql.unsafe(text))).length);
 }
 
+function endSession(session: Session): void {
+  released.add(session);
+  session.setStatus(false);
+}
+
 function send(session: Session, query: Query, handler: Handler): void {
   const statement = session.start(query.strings[0], Boolean(query.cursorFn ?? query.streaming));
   const isSettled = onEnd(query, statement.end);
   const deliver = (): void => {
-    if (!isSettled()) handler(query);
+    if (isSettled()) return;
+    if (released.has(session)) query.reject(new Error(RELEASED));
+    else handler(query);
   };
-  if (session.isReadyFor(statement)) deliver();
+  if (released.has(session) || session.isReadyFor(statement)) deliver();
   else session.enqueue(statement, { send: deliver, fail: query.reject });
 }
 
 /** Runs a query of the pool on a connection of its own. */
 function runAlone(pool: Pool, leaser: Leaser, query: Query): void {
-  const endWait = currentScope()?.work.start(CONNECTION_WAIT);
+  const endWait = currentWork()?.start(CONNECTION_WAIT);
   const isSettled = onEnd(query, (error) => endWait?.(error));
   const setting = currentSetting();
   const run = (lease: Lease): void => {
@@ -105,7 +117,7 @@ function hookReserved(reserved: Reserved): Reserved {
   session.setStatusUnknown();
   hookConnection(reserved, session);
   wrap(reserved, "release", (_, args, release) => {
-    session.setStatus(false);
+    endSession(session);
     return release(...args);
   });
   // Version 4 has captured the original `release` for `using`.
@@ -149,7 +161,7 @@ function hookConnection(sql: Sql, session: Session): void {
 }
 
 function runTransaction(args: unknown[], begin: (...args: unknown[]) => unknown): unknown {
-  const endWait = currentScope()?.work.start(CONNECTION_WAIT);
+  const endWait = currentWork()?.start(CONNECTION_WAIT);
   let session: Session | undefined;
   const callback = async (sql: Sql): Promise<unknown> => {
     session = sessionOn(sql);
@@ -168,7 +180,9 @@ function runTransaction(args: unknown[], begin: (...args: unknown[]) => unknown)
       session?.reportLoss(`a local transaction failed: ${messageOf(error)}`);
       throw error;
     })
-    .finally(() => session?.setStatus(false));
+    .finally(() => {
+      if (session) endSession(session);
+    });
   // Version 4 adds `cancel` and `signal` to its promise.
   const { cancel, signal } = begun as { cancel?: unknown; signal?: (signal: unknown) => unknown };
   const withSignal = (given: unknown): unknown => {

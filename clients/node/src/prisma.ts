@@ -2,7 +2,6 @@ import { currentContext } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { tracked } from "./pending-work.js";
 import { instrumentPg } from "./pg.js";
-import type { Scope } from "./scope.js";
 
 /** Prisma's batching of requests. */
 interface Loader {
@@ -64,11 +63,11 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
  */
 function separateBatches(shared: Loader): void {
   const Loader = shared.constructor as new (options: unknown) => Loader;
-  const loaders = new WeakMap<Scope, Loader>();
+  const loaders = new WeakMap<object, Loader>();
   const localLoader = new Loader(shared.options);
   wrap(shared, "request", (_, args, request) => {
     const context = currentContext();
-    if (!context) return request(...args);
+    if (!context || context === "suspended") return request(...args);
     if (context === "local") return localLoader.request(...args);
     const loader = loaders.get(context) ?? new Loader(shared.options);
     loaders.set(context, loader);

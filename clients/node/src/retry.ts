@@ -1,6 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { currentScope } from "./context.js";
+import { awaitIn, currentAttempt, currentScope } from "./context.js";
+import { tracked } from "./pending-work.js";
 
 const FIRST_PAUSE_MS = 5;
 const LONGEST_PAUSE_MS = 250;
@@ -23,19 +24,22 @@ export function noteFailure(error: unknown, transactionBeganAt: number | undefin
 
 /**
  * Runs `work`, and again after SQLSTATE 40001 or 40P01, until the global transaction's deadline or
- * for 10 s without one. `work` must contain its whole local transaction.
+ * for 10 s without one. `work` must contain its whole local transaction. The commit hooks of a
+ * failed attempt are discarded.
  */
 export async function retry<T>(work: () => T): Promise<Awaited<T>> {
   const scope = currentScope();
   const deadline = scope?.deadline ?? performance.now() + WITHOUT_DEADLINE_MS;
   for (let longest = FIRST_PAUSE_MS; ; longest = Math.min(2 * longest, LONGEST_PAUSE_MS)) {
     const startedAt = performance.now();
+    const attempt = scope && { scope, outer: currentAttempt(), hasFailed: false };
     try {
-      return await work();
+      return await (attempt ? awaitIn(attempt, work) : work());
     } catch (error) {
+      if (attempt) attempt.hasFailed = true;
       const pause = Math.random() * longest;
       if (!isRepeatable(error, startedAt) || performance.now() + pause >= deadline) throw error;
-      await sleep(pause);
+      await tracked("a retry", () => sleep(pause));
       if (scope && (scope.isFinished || scope.rollbackReason !== undefined)) throw error;
     }
   }

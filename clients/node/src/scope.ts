@@ -1,3 +1,4 @@
+import type { Calls } from "./calls.js";
 import { currentScope } from "./context.js";
 import { warn } from "./errors.js";
 import type { Hook } from "./outcome-hooks.js";
@@ -10,6 +11,10 @@ export class Scope {
   });
   /** The hooks that `transaction` will run. Unset where the decision is made elsewhere. */
   hooks: Hook[] | undefined;
+  /** The coordinator that began the transaction. Unset where it was begun elsewhere. */
+  calls: Calls | undefined;
+  /** Whether a handler has yet to end its response. A stream's scope finishes before that. */
+  isResponding = false;
   onRollbackOnly: (() => void) | undefined;
   #rollbackReason: string | undefined;
 
@@ -22,6 +27,11 @@ export class Scope {
   /** Whether its `transaction` has ended or its request has responded. It then takes no writes. */
   get isFinished(): boolean {
     return this.work.isClosed;
+  }
+
+  /** Whether only leaked tasks can still be in it, so that `transaction` must not join it. */
+  get isOver(): boolean {
+    return this.isFinished && !this.isResponding;
   }
 
   /** Why the transaction must not commit. */

@@ -1,8 +1,8 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { currentContext, currentScope } from "./context.js";
+import { currentPlace, currentScope, currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
-import type { OpenTransaction } from "./pending-work.js";
+import type { OpenTransaction, PendingWork } from "./pending-work.js";
 import { noteFailure } from "./retry.js";
 import type { Scope } from "./scope.js";
 
@@ -46,7 +46,10 @@ export class Session implements OpenTransaction {
   readonly #run: (sql: string) => Promise<number>;
   /** When the open local transaction began. */
   #beganAt: number | undefined;
-  readonly #users = new Set<Scope>();
+  readonly #users = new Set<PendingWork>();
+  /** Whether the last statement failed. */
+  #hasFailed = false;
+  #isClosed = false;
   #cursor: Statement | undefined;
   #nextStatus: { arrived: Promise<void>; resolve: () => void } | undefined;
 
@@ -62,7 +65,7 @@ export class Session implements OpenTransaction {
     this.#nextStatus?.resolve();
     this.#nextStatus = undefined;
     if (isOpen) return;
-    for (const scope of this.#users) scope.work.removeTransaction(this);
+    for (const work of this.#users) work.removeTransaction(this);
     this.#users.clear();
   }
 
@@ -81,7 +84,14 @@ export class Session implements OpenTransaction {
 
   /** Reports that the open local transaction, if any, has lost work. */
   reportLoss(why: string): void {
-    for (const scope of this.#users) scope.work.reportFailure(why);
+    for (const work of this.#users) work.reportFailure(why);
+  }
+
+  /** A lost transaction stays pending until a failed statement has told the application. */
+  reportClose(isDeliberate: boolean): void {
+    this.#isClosed = true;
+    this.reportLoss("a connection was closed in a local transaction");
+    this.setStatus(this.#beganAt !== undefined && !isDeliberate && !this.#hasFailed);
   }
 
   async hasWritten(): Promise<boolean> {
@@ -94,13 +104,14 @@ export class Session implements OpenTransaction {
   /** Registers a statement of the running task. */
   start(text: unknown, isCursor: boolean): Statement {
     const scope = currentScope();
-    this.#use(scope);
-    const involved = scope ? [scope, ...this.#users] : [...this.#users];
+    const work = currentWork();
+    this.#use(work);
+    const involved = work ? [work, ...this.#users] : [...this.#users];
     const isSetup = scope !== undefined && this.#opener?.deref() === scope;
     const kind = isCursor ? "cursor" : isSetup ? "setup" : "plain";
-    const endTask = scope?.work.start("a statement", kind);
+    const endTask = work?.start("a statement", kind);
     const isLateRollback =
-      involved.some(({ work }) => work.isSealed) && typeof text === "string" && ROLLBACK.test(text);
+      involved.some((user) => user.isSealed) && typeof text === "string" && ROLLBACK.test(text);
     const statement: Statement = {
       setting: currentSetting(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
@@ -108,8 +119,10 @@ export class Session implements OpenTransaction {
         if (this.#cursor === statement) this.#cursor = undefined;
         if (error) noteFailure(error, this.#beganAt);
         const loss = lossOf(statement, error, command);
-        if (loss) for (const { work } of involved) work.reportFailure(loss);
-        this.#use(scope);
+        if (loss) for (const user of involved) user.reportFailure(loss);
+        this.#hasFailed = Boolean(error);
+        if (this.#isClosed) this.setStatus(false);
+        this.#use(work);
         endTask?.();
       },
     };
@@ -136,10 +149,10 @@ export class Session implements OpenTransaction {
     });
   }
 
-  #use(scope: Scope | undefined): void {
-    if (!scope || this.#beganAt === undefined) return;
-    this.#users.add(scope);
-    scope.work.addTransaction(this);
+  #use(work: PendingWork | undefined): void {
+    if (!work || this.#beganAt === undefined) return;
+    this.#users.add(work);
+    work.addTransaction(this);
   }
 
   #ask(): Promise<boolean> {
@@ -172,9 +185,9 @@ export class Session implements OpenTransaction {
 
 /** The value of `accede.xid` for a statement of the running task. */
 export function currentSetting(): string {
-  const context = currentContext();
-  if (typeof context !== "object") return context ?? "";
-  return context.isFinished ? "closed" : context.xid;
+  const place = currentPlace();
+  if (typeof place !== "object") return place === "local" ? place : "";
+  return place.isFinished ? "closed" : place.xid;
 }
 
 export function settingStatement(setting: string): string {

@@ -7,7 +7,7 @@ import {
   type State,
   UNDO_WAIT_MS,
 } from "./calls.js";
-import { awaitIn, currentScope } from "./context.js";
+import { awaitIn, type Context, currentContext, currentScope } from "./context.js";
 import { messageOf, RolledBackError } from "./errors.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
 import { Scope } from "./scope.js";
@@ -38,20 +38,16 @@ export async function runTransaction<T>(
   checkDuration("timeoutMs", timeoutMs);
   checkDuration("undoWaitMs", undoWaitMs, 0);
   signal?.throwIfAborted();
-  const run = (scope: Scope): Promise<Awaited<T>> =>
-    unlessAborted(signal, () => awaitIn(scope, () => work(scope.xid)));
+  const run = (scope: Scope, context: Context = scope): Promise<Awaited<T>> =>
+    unlessAborted(signal, () => awaitIn(context, () => work(scope.xid)));
 
-  const outer = currentScope();
-  if (outer && !outer.isFinished) {
-    return await run(outer).catch((error: unknown) => {
-      outer.requestRollback(`the inner transaction "${name}" failed: ${messageOf(error)}`);
-      throw error;
-    });
-  }
+  const [outer, context] = [currentScope(), currentContext()];
+  if (outer && !outer.isOver) return await runJoined(outer, name, () => run(outer, context));
 
   const deadline = performance.now() + timeoutMs;
   const scope = new Scope(await calls.begin(name, timeoutMs), deadline);
   scope.hooks = [];
+  scope.calls = calls;
   let state: State | undefined;
   try {
     const result = await runToEnd(scope, run).catch(async (error: unknown) => {
@@ -75,6 +71,20 @@ export async function runTransaction<T>(
   }
 }
 
+/** The work is pending also between its statements, or its first half could commit alone. */
+async function runJoined<T>(outer: Scope, name: string, run: () => Promise<T>): Promise<T> {
+  const what = `the inner transaction "${name}"`;
+  const end = outer.work.start(what, "inner");
+  try {
+    return await run();
+  } catch (error) {
+    outer.requestRollback(`${what} failed: ${messageOf(error)}`);
+    throw error;
+  } finally {
+    end();
+  }
+}
+
 /** Runs the work, finishes the scope, and throws unless the transaction may commit. */
 async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>): Promise<T> {
   const result = await run(scope);
@@ -93,7 +103,7 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>): Pro
 export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>> {
   const checked = parseXid(xid);
   const outer = currentScope();
-  if (outer?.xid === checked && !outer.isFinished) return await awaitIn(outer, work);
+  if (outer?.xid === checked && !outer.isOver) return await work();
   const scope = new Scope(checked);
   const result = await awaitIn(scope, work).finally(async () => {
     const rollBack = (): unknown => defaultCalls().tryRollBack(checked, scope.rollbackReason);

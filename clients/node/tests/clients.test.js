@@ -1,25 +1,25 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { instrumentAxios, instrumentFetch, transaction } from "accede";
+import { instrumentAxios, instrumentFetch, local, transaction, withoutXid } from "accede";
 import axios from "axios";
 
-import { serve, STILL_RUNNING } from "./support.js";
+import { detached, serve, STILL_RUNNING } from "./support.js";
 
 /** Each returns a function that gets a URL's text, and may or may not throw for an error status. */
 const CLIENTS = {
   fetch: (options) => {
     const fetch = instrumentFetch({ strict: true, ...options });
-    return async (url, signal) => (await fetch(url, { signal })).text();
+    return async (url, signal, method) => (await fetch(url, { signal, method })).text();
   },
   axios: (options) => {
     const api = axios.create({ proxy: false, responseType: "text" });
     api.interceptors.response.use(
       ({ data }) => data,
-      () => "a fallback",
+      ({ message }) => message,
     );
     instrumentAxios(api, options);
-    return (url, signal) => api.get(url, { signal });
+    return (url, signal, method) => api(url, { signal, method });
   },
 };
 
@@ -29,6 +29,7 @@ function serveFaults(t) {
     if (action === "drop") response.destroy();
     else if (action === "break") response.write("half", () => response.destroy());
     else if (action === "moved") response.writeHead(307, { location: "/200" }).end();
+    else if (action === "marked") response.writeHead(404, { "x-accede-rollback-only": 1 }).end();
     else if (action !== "hang") response.writeHead(+action).end(request.headers["x-accede-xid"]);
   });
 }
@@ -64,6 +65,32 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
     const url = await serveFaults(t);
     await swallowing(() => newClient({ allow: [404] })(`${url}/404`));
     await swallowing(() => newClient({ strict: false })(`${url}/drop`));
+  });
+
+  test(`${name}: an allowed status does not hide rollback-only`, async (t) => {
+    const url = await serveFaults(t);
+    for (const options of [{ allow: [404] }, { strict: false }]) {
+      const attempt = swallowing(() => newClient(options)(`${url}/marked`));
+      await assert.rejects(attempt, { detail: /status 404, and must roll back/ });
+    }
+  });
+
+  test(`${name}: a strict client says when it has no context`, async (t) => {
+    const echo = ({ headers }, response) => response.end(headers["x-accede-context"]);
+    const url = await serve(t, echo);
+    const get = (options) => newClient(options)(url);
+    const answers = [get(), get({ strict: false }), local(get), withoutXid(get)];
+    assert.deepEqual(await Promise.all(answers), ["none", "", "", ""]);
+  });
+
+  test(`${name}: detached work can make only safe calls`, async (t) => {
+    const methods = [];
+    const url = await serve(t, ({ method }, response) => response.end(void methods.push(method)));
+    const call = (method, options) => detached(() => newClient(options)(url, undefined, method));
+    assert.match(await call("post").catch(String), /afterCommit or local/);
+    await call("get");
+    await call("PUT", { strict: false });
+    assert.deepEqual(methods, ["GET", "PUT"]);
   });
 }
 

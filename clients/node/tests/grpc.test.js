@@ -7,12 +7,14 @@ import {
   currentXid,
   grpcClientInterceptor,
   grpcServerInterceptor,
+  local,
   rollBackOnly,
   transaction,
 } from "accede";
 
 import {
   checkXidsStayApart,
+  detached,
   emails,
   INSERT,
   installCommitFaults,
@@ -128,4 +130,51 @@ test("a strict server refuses missing and invalid XIDs, but answers health check
   metadata.set("x-accede-xid", "x");
   await assert.rejects(unary("x", metadata), { code: INVALID_ARGUMENT });
   assert.equal(await check("x"), "serving");
+});
+
+test("an allowed status does not hide rollback-only", async (t) => {
+  const metadata = new grpc.Metadata();
+  metadata.set("own", "kept");
+  const unary = ({ request }, respond) => {
+    rollBackOnly();
+    const error = { code: NOT_FOUND, ...(request === "with metadata" && { metadata }) };
+    respond(request === "ok" ? null : error, "");
+  };
+  const shop = await connect(t, { unary }, { client: { allow: [NOT_FOUND, ABORTED] } });
+  for (const [request, code, own] of [
+    ["ok", ABORTED, []],
+    ["bare", NOT_FOUND, []],
+    ["with metadata", NOT_FOUND, ["kept"]],
+  ]) {
+    const attempt = transaction("test", async () => {
+      const error = await shop.unary(request).catch((error) => error);
+      assert.deepEqual([error.code, error.metadata.get("own")], [code, own]);
+    });
+    await assert.rejects(attempt, { name: "RolledBackError", detail: /must roll back/ });
+  }
+  assert.deepEqual(metadata.getMap(), { own: "kept" });
+});
+
+test("detached work can make no call", async (t) => {
+  const handler = t.mock.fn((call, respond) => (respond ? respond(null, "") : call.end()));
+  const { unary, stream } = await connect(t, { unary: handler, stream: handler });
+  await unary("connects");
+  for (const call of [unary, stream]) {
+    const attempt = detached(() => call("x"));
+    await assert.rejects(attempt, { code: FAILED_PRECONDITION, details: /afterCommit or local/ });
+  }
+  await unary("still works");
+  assert.equal(handler.mock.callCount(), 2);
+});
+
+test("localByDefault does not cover a caller that has lost its context", async (t) => {
+  const pool = newPool(t);
+  const unary = ({ request }, respond) =>
+    pool.query(INSERT, [request]).then(
+      () => respond(null, "written"),
+      ({ code }) => respond(null, code),
+    );
+  const shop = await connect(t, { unary }, { server: { localByDefault: true } });
+  assert.equal(await shop.unary("by default, lost"), "0A000");
+  assert.equal(await local(() => shop.unary("by default")), "written");
 });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { before, describe, test } from "node:test";
 
-import { instrumentFetch, middleware, publish, record, retry, transaction } from "accede";
+import { middleware, publish, record, retry, transaction } from "accede";
 import express from "express";
 
 import { LIBRARIES } from "./libraries.js";
@@ -12,6 +12,7 @@ import {
   emails,
   eventually,
   gate,
+  heedlessFetch as fetch,
   installCommitFaults,
   rolledBack,
   serve,
@@ -19,7 +20,6 @@ import {
   STILL_RUNNING,
 } from "./support.js";
 
-const fetch = instrumentFetch();
 const insert = (email) => `INSERT INTO customer (email) VALUES ('${email}')`;
 
 before(installCommitFaults);

@@ -3,7 +3,7 @@ import { writeFileSync } from "node:fs";
 import { pipeline } from "node:stream/promises";
 import { test } from "node:test";
 
-import { currentXid, transaction } from "accede";
+import { currentXid, local, transaction } from "accede";
 
 import { newPostgres, POSTGRES_JS } from "./libraries.js";
 import { checkXidsStayApart, direct, eventually, rolledBack, STILL_OPEN } from "./support.js";
@@ -85,5 +85,16 @@ for (const version of Object.keys(POSTGRES_JS)) {
       await assert.rejects(attempt, STILL_OPEN);
       await connection`ROLLBACK`;
     });
+  });
+
+  test(`postgres.js ${version} refuses a connection that is back in the pool`, async (t) => {
+    const sql = newPostgres(t, version, 1);
+    for (const use of [(work) => sql.begin(work), (work) => reserved(sql, work)]) {
+      await rolledBack(async () => {
+        const { leaked } = await use(async (leaked) => ({ leaked, rows: await leaked`SELECT 1` }));
+        await local(() => sql`SELECT 1`);
+        await assert.rejects(add(leaked, "leaked"), /has ended/);
+      });
+    }
   });
 }

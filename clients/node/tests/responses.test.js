@@ -3,11 +3,13 @@ import { once } from "node:events";
 import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 import { before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import {
   fastifyPlugin,
   instrumentFetch,
   middleware,
+  retry,
   rollBackOnly,
   transaction,
   xidHeaders,
@@ -21,10 +23,12 @@ import QueryStream from "pg-query-stream";
 import {
   emails,
   gate,
+  heedlessFetch as fetch,
   INSERT,
   installCommitFaults,
   locally,
   newPool,
+  rolledBack,
   serve,
   serveJoined,
   XID,
@@ -32,7 +36,6 @@ import {
 
 const MIB = 1024 * 1024;
 const TEXT = "text ".repeat(1000);
-const fetch = instrumentFetch();
 const inXid = { headers: { "x-accede-xid": XID } };
 const newApp = (...layers) => express().set("env", "test").use(layers);
 
@@ -224,4 +227,105 @@ test("an event stream is released at once, and breaks if it then writes", async 
   });
   await assert.rejects(attempt, { name: "RolledBackError", detail: /^GET http.* failed/ });
   assert.deepEqual(await emails("event"), []);
+});
+
+test("a response is marked if it is an error and the transaction must roll back", async (t) => {
+  const url = await serveJoined(t, (request, response) => {
+    const [, status, asks] = request.url.split("/");
+    if (asks) rollBackOnly();
+    response.writeHead(+status).end();
+  });
+  const markOf = async (path) => {
+    const { status, headers } = await fetch(url + path, inXid);
+    return `${status} ${headers.get("x-accede-rollback-only")}`;
+  };
+  const marks = await Promise.all(["/404", "/404/asks", "/200/asks"].map(markOf));
+  assert.deepEqual(marks, ["404 null", "404 1", "424 1"]);
+});
+
+test("transaction joins a released stream until its handler ends it", async (t) => {
+  const pool = newPool(t);
+  const [inStream, afterwards] = [gate(), gate()];
+  const url = await serveJoined(t, async (_, response) => {
+    response.setHeader("content-type", "text/event-stream").write("data: 1\n\n");
+    await once(response, "close");
+    const write = (email) => transaction("inner", () => pool.query(INSERT, [email]));
+    inStream.open(await write("joined in stream").catch((error) => error));
+    response.end();
+    await sleep(50);
+    afterwards.open(write("joined afterwards"));
+  });
+  await rolledBack(async () => (await fetch(url)).body.cancel());
+  assert.equal((await inStream).code, "0A000");
+  await afterwards;
+  assert.deepEqual(await emails("joined"), ["joined afterwards"]);
+});
+
+test("a stream can still break after its declared length, or with an error status", async (t) => {
+  const url = await serveJoined(t, async (request, response) => {
+    response.writeHead(+request.url.slice(1), { "content-length": 2 * MIB });
+    await new Promise((written) => response.write(Buffer.alloc(2 * MIB), written));
+    await sleep(100);
+    rollBackOnly();
+    response.end();
+  });
+  for (const status of [200, 404]) await assert.rejects(ask(`${url}/${status}`), /terminated/);
+});
+
+test("a response waits for all of an inner transaction, unless that waits for it", async (t) => {
+  const pool = newPool(t);
+  const writeTwice = (path, pause) =>
+    transaction("inner", async () => {
+      await pool.query(INSERT, [`inner ${path} 1`]);
+      await sleep(pause);
+      await pool.query(INSERT, [`inner ${path} 2`]);
+    }).catch(() => {});
+  const app = newApp(middleware())
+    .get("/before", (_, response) => response.end(void writeTwice("before", 20)))
+    .get("/after", (_, response) => response.end() && writeTwice("after", 600))
+    .get("/around", (_, response) => transaction("inner", () => pipeline(["piped"], response)));
+  const url = await serve(t, app);
+  for (const path of ["after", "before"]) {
+    assert.equal(await ask(`${url}/${path}`), "200 ");
+    assert.deepEqual(await emails(`inner ${path}`), [`inner ${path} 1`, `inner ${path} 2`]);
+  }
+  assert.equal(await ask(`${url}/around`), "200 piped");
+});
+
+test("a response waits for a retry that is pausing", async (t) => {
+  const pool = newPool(t);
+  t.mock.method(Math, "random", () => 1);
+  const url = await serveJoined(t, async (_, response) => {
+    const conflicted = gate();
+    let attempts = 0;
+    retry(() => {
+      if (++attempts > 4) return pool.query(INSERT, ["retried"]);
+      if (attempts === 4) conflicted.open();
+      throw Object.assign(new Error("a conflict"), { code: "40001" });
+    }).catch(() => {});
+    await conflicted;
+    response.end();
+  });
+  assert.deepEqual([await ask(url), await emails("retried")], ["200 ", ["retried"]]);
+});
+
+test("localByDefault ends with the request's work", async (t) => {
+  const pool = newPool(t);
+  const [committed, later] = [gate(), gate()];
+  let leaked;
+  const handler = async (_, response) => {
+    leaked = later.then(() => pool.query(INSERT, ["ordinary leaked"]));
+    await locally(pool, async (client) => {
+      await client.query(INSERT, ["ordinary 1"]);
+      await once(response.end(), "close");
+      await sleep(20);
+      await client.query(INSERT, ["ordinary 2"]);
+    }).finally(committed.open);
+  };
+  await fetch(await serveJoined(t, handler, { localByDefault: true }));
+  await committed;
+  await sleep(20);
+  later.open();
+  await assert.rejects(leaked, { code: "0A000" });
+  assert.deepEqual(await emails("ordinary"), ["ordinary 1", "ordinary 2"]);
 });

@@ -10,7 +10,7 @@ import knex from "knex";
 const { DATABASE_URL, PORT, WEBHOOK_SECRET } = process.env;
 const connection = `${DATABASE_URL}?options=-c%20accede.xid%3Drequired`;
 const db = accede.instrumentKnex(knex({ client: "pg", connection }));
-const fetch = accede.instrumentFetch({ strict: true });
+const fetch = accede.instrumentFetch({ strict: true, allow: [404] });
 const verifier = new accede.Verifier(WEBHOOK_SECRET);
 const withoutContext = AsyncResource.bind((work) => work());
 
@@ -19,7 +19,7 @@ const save = (id, tx = db) => tx("entry").insert({ id });
 async function post(url, steps) {
   const response = await fetch(url, { method: "POST", body: JSON.stringify(steps) });
   const text = await response.text();
-  if (!response.ok) throw new Error(text);
+  if (!response.ok && response.status !== 404) throw new Error(text);
 }
 
 function nameOf(error) {
@@ -49,6 +49,7 @@ function interpreter(request, notes, unfinished) {
       notes.push(note);
     },
     call: post,
+    respond: (status) => request.res.status(status),
     after_commit: (id) => accede.afterCommit(() => save(id)),
     after_rollback: (id) => accede.afterRollback(() => save(id)),
     async outcome(xid) {
@@ -114,7 +115,7 @@ app.post("/run", express.raw({ type: () => true }), async (request, response) =>
   const run = interpreter(request, notes, unfinished);
   const error = await run(JSON.parse(request.body)).catch(nameOf);
   await Promise.allSettled(unfinished.flatMap((tx) => [tx.commit(), tx.executionPromise]));
-  response.status(error ? 500 : 200).json({ notes, error });
+  response.status(error ? 500 : response.statusCode).json({ notes, error });
 });
 
 app.listen(Number(PORT), "127.0.0.1", (error) => {

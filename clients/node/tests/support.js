@@ -5,7 +5,7 @@ import { createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
-import { instrumentPg, local, middleware, transaction } from "accede";
+import { instrumentPg, local, middleware, transaction, xidHeaders } from "accede";
 import pg from "pg";
 
 export const XID = "01c4095368400000";
@@ -92,6 +92,14 @@ export async function rolledBack(work) {
   });
 }
 
+/** Runs the work in the context of a transaction that has committed. */
+export async function detached(work) {
+  const ended = gate();
+  const [result] = await transaction("test", () => [ended.then(work)]);
+  ended.open();
+  return result;
+}
+
 /** Returns a function whose callers all continue in one tick, when `count` of them have come. */
 export function barrier(count) {
   let open;
@@ -108,6 +116,11 @@ export async function serve(t, listener) {
   await once(server, "listening");
   t.after(() => server.close().closeAllConnections());
   return `http://127.0.0.1:${server.address().port}`;
+}
+
+/** Sends the XID, and lets the transaction commit even after a response that forbids it. */
+export function heedlessFetch(url, options) {
+  return fetch(url, { ...options, headers: { ...xidHeaders(), ...options?.headers } });
 }
 
 /** Like `serve`, behind the middleware. */

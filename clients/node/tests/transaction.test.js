@@ -3,6 +3,7 @@ import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 
 import {
+  afterCommit,
   Coordinator,
   currentXid,
   local,
@@ -16,7 +17,17 @@ import {
   xidHeaders,
 } from "accede";
 
-import { emails, eventually, gate, INSERT, newPool, rolledBack, warning, XID } from "./support.js";
+import {
+  emails,
+  eventually,
+  gate,
+  INSERT,
+  newPool,
+  rolledBack,
+  STILL_RUNNING,
+  warning,
+  XID,
+} from "./support.js";
 
 const accede = (...args) => execFileSync(process.env.ACCEDE_TEST_DAEMON, args).toString();
 
@@ -147,4 +158,63 @@ test("retry stops at the deadline, and once the transaction must roll back", asy
     conflict,
   );
   assert.equal(attempts, 3);
+});
+
+test("an inner transaction that is not awaited does not commit in part", async (t) => {
+  const pool = newPool(t);
+  const written = gate();
+  const attempt = transaction("outer", () => {
+    void transaction("inner", async () => {
+      written.open(await pool.query(INSERT, ["first half"]));
+      await gate();
+    });
+    return written;
+  });
+  await assert.rejects(attempt, STILL_RUNNING);
+  assert.deepEqual(await emails("first half"), []);
+});
+
+test("a late hook asks the coordinator that began its transaction", async () => {
+  const { env } = process;
+  const other = new Coordinator({
+    addresses: env.ACCEDE_TEST_SECURE_COORDINATOR,
+    caFile: env.ACCEDE_TEST_CA_FILE,
+    token: env.ACCEDE_TEST_TOKEN,
+  });
+  const [ended, ran] = [gate(), gate()];
+  await other.transaction("test", () => void ended.then(() => afterCommit(ran.open)));
+  ended.open();
+  await ran;
+});
+
+test("retry discards the commit hooks of a failed attempt", async () => {
+  const ran = [];
+  let attempts = 0;
+  const attempt = async () => {
+    const number = ++attempts;
+    await transaction("inner", () => retry(() => afterCommit(() => ran.push(number))));
+    if (number < 3) throw Object.assign(new Error("a conflict"), { code: "40001" });
+  };
+  await transaction("test", () =>
+    Promise.all([retry(attempt), afterCommit(() => ran.push("beside"))]),
+  );
+  assert.deepEqual(ran, ["beside", 3]);
+});
+
+test("a lost local transaction is pending until the application has noticed", async (t) => {
+  const pool = newPool(t);
+  const lose = (after) =>
+    transaction("test", async () => {
+      const client = (await pool.connect()).on("error", () => {});
+      try {
+        await client.query("BEGIN");
+        await client.query(INSERT, ["lost with its connection"]);
+        await new Promise((ended) => client.once("end", ended).connection.stream.destroy());
+        await after(client);
+      } finally {
+        client.release();
+      }
+    });
+  await assert.rejects(lose(Boolean), { detail: /still open/ });
+  await lose((client) => assert.rejects(client.query("COMMIT")));
 });
