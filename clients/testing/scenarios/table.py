@@ -102,6 +102,7 @@ TABLE: list[tuple[str, list[Step], list[str], str]] = [
     ("a request without an XID may write", [A], [], "a"),
     ("a write that has lost its context is refused", [transaction(A, lose(B))], ["0A000"], ""),
     ("a lost context is refused in an ordinary request too", [lose(B)], ["0A000"], ""),
+    ("a call that has lost its context cannot write", [lose(call(SELF, B))], ["failed"], ""),
     ("a local write survives the rollback", [transaction(A, local(B), FAIL)], ["failed"], "b"),
     (
         "the owner runs its commit hook",
