@@ -238,6 +238,18 @@ def test_on_commit_waits_even_if_atomic_is_outside(commits):
     assert ran == ["at once", "outer"] * commits
 
 
+def test_retry_drops_a_deferred_hook_of_a_failed_attempt():
+    def work():
+        on_commit(lambda: ran.append(1))
+        if conflicts:
+            connections["second"].cursor().execute(conflicts.pop())
+
+    ran, conflicts = [], [CONFLICT]
+    with override_settings(ACCEDE_DEFER_ON_COMMIT=True), accede.transaction("test"), atomic():
+        accede.retry(work)
+    assert ran == [1]
+
+
 def test_on_commit_is_local_without_the_setting():
     ran = []
     with rolled_back():
@@ -269,7 +281,7 @@ def test_wrong_settings_are_named():
 
 
 WITH_PSYCOPG2 = """
-import json, sys
+import contextlib, json, psycopg2.extras, sys
 sys.modules["psycopg"] = None
 import accede, django.conf
 from django.db import connection, transaction
@@ -279,6 +291,10 @@ django.conf.settings.configure(INSTALLED_APPS=["accede.django"], DATABASES={"def
 django.setup()
 with accede.local():
     cursor = connection.cursor()
+    cursor.execute("SELECT 1")
+with contextlib.suppress(accede.RolledBackError), accede.transaction("is raw"):
+    connection.connection.cursor(cursor_factory=psycopg2.extras.DictCursor).execute(sys.argv[3])
+    accede.roll_back_only("asked")
 with transaction.atomic(), accede.transaction("reads"):
     cursor.execute("SELECT 1")
 with accede.transaction("commits"), transaction.atomic():

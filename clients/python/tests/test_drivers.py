@@ -233,3 +233,22 @@ def test_other_objects_are_refused():
     for install in (accede.psycopg.install, accede.asyncpg.install):
         with pytest.raises(TypeError, match="not str"):
             install(PROXY_URL)
+
+
+def test_the_open_write_of_a_lost_asyncpg_connection_is_pending():
+    @accede.transaction("test")
+    async def main(is_lost):
+        connection, closed = await connect_asyncpg(), asyncio.Event()
+        connection.add_termination_listener(lambda _: closed.set())
+        await connection.execute("BEGIN")
+        await connection.execute(insert(unique()))
+        if is_lost:
+            backend = await connection.fetchval("SELECT pg_backend_pid()")
+            direct("SELECT pg_terminate_backend(%s, 60000)", backend)
+        else:
+            await connection.close()
+        await asyncio.wait_for(closed.wait(), 60)
+
+    asyncio.run(main(is_lost=False))
+    with pytest.raises(accede.RolledBackError, match="broke"):
+        asyncio.run(main(is_lost=True))

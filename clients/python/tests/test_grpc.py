@@ -1,6 +1,7 @@
 """Both kinds of client against both kinds of server, with all four kinds of call."""
 
 import asyncio
+import contextvars
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -27,6 +28,13 @@ def act(request, context):
         connection.execute(insert(argument))
     if action == "doom":
         accede.roll_back_only("asked")
+        context.set_trailing_metadata([("own", "kept")])
+        if argument == "raise":
+            raise RuntimeError("asked to fail")
+        if argument == "code":
+            context.set_code(StatusCode.NOT_FOUND)
+    if argument == "abort":
+        return context.abort(StatusCode.NOT_FOUND, "own")
     if action == "code":
         context.set_code(StatusCode[argument])
     return str(accede.current_xid()).encode()
@@ -44,7 +52,8 @@ def sync_behavior(kind):
 
 def async_behavior(kind):
     async def respond(request, context):
-        return act(await context.read() if kind.startswith("stream") else request, context)
+        result = act(await context.read() if kind.startswith("stream") else request, context)
+        return result if isinstance(result, bytes) else await result
 
     async def stream(request, context):
         yield await respond(request, context)
@@ -92,14 +101,16 @@ def address(request, run):
 
 @pytest.fixture(params=["sync", "aio"])
 def call(request, address, run):
-    def call_sync(kind, text, **options):
+    def call_sync(kind, text, strict=True, **options):
         with grpc.insecure_channel(address, OPTIONS) as plain:
-            channel = accede.grpc.install(plain, allow=[StatusCode.NOT_FOUND])
+            channel = accede.grpc.install(plain, strict=strict, allow=[StatusCode.NOT_FOUND])
             result = getattr(channel, kind)(f"/test/{kind}")(argument(kind, text), **options)
             return b"".join(result) if kind.endswith("stream") else result
 
-    async def call_aio(kind, text, **options):
-        interceptors = accede.grpc.aio_client_interceptors(allow=[StatusCode.NOT_FOUND])
+    async def call_aio(kind, text, strict=True, **options):
+        interceptors = accede.grpc.aio_client_interceptors(
+            strict=strict, allow=[StatusCode.NOT_FOUND]
+        )
         async with aio.insecure_channel(address, OPTIONS, interceptors=interceptors) as channel:
             result = getattr(channel, kind)(f"/test/{kind}")(argument(kind, text), **options)
             return (
@@ -144,3 +155,45 @@ def test_pending_work_and_bad_metadata_are_refused(call):
             call("unary_unary", f"leave-open {unique()}", metadata=metadata)
         assert raised.value.code() == code
     left_open.pop().close()
+
+
+@pytest.mark.parametrize("kind", ["unary_unary", "stream_stream"])
+@pytest.mark.parametrize("strict", [True, False])
+def test_an_allowed_status_does_not_hide_rollback_only(call, kind, strict):
+    with accede.transaction("test"), pytest.raises(grpc.RpcError, match="own"):
+        call(kind, "just abort", strict)
+    for how, code in [
+        ("code", "NOT_FOUND"),
+        ("abort", "NOT_FOUND"),
+        ("raise", "UNKNOWN"),
+        ("", "ABORTED"),
+    ]:
+        with (
+            pytest.raises(accede.RolledBackError, match=f"{code}, marked rollback-only"),
+            accede.transaction("test"),
+            pytest.raises(grpc.RpcError) as raised,
+        ):
+            call(kind, f"doom {how}", strict)
+        assert ("own", "kept") in list(raised.value.trailing_metadata())
+
+
+def test_a_strict_client_sends_nothing_from_a_finished_scope(call):
+    with accede.transaction("test"):
+        leaked = contextvars.copy_context()
+    with pytest.raises(accede.UsageError, match="after_commit"):
+        leaked.run(call, "unary_unary", "")
+
+
+def test_a_call_that_has_lost_its_context_cannot_write():
+    interceptors = [accede.grpc.ServerInterceptor(local_by_default=True)]
+    server = grpc.server(ThreadPoolExecutor(1), handlers(sync_behavior), interceptors)
+    port, prefix = server.add_insecure_port("127.0.0.1:0"), unique()
+    server.start()
+    with grpc.insecure_channel(f"127.0.0.1:{port}", OPTIONS) as plain:
+        write = accede.grpc.install(plain).unary_unary("/test/unary_unary")
+        with suppress(grpc.RpcError):
+            write(f"write {prefix}lost".encode())
+        with accede.local():
+            write(f"write {prefix}local".encode())
+    server.stop(None).wait()
+    assert emails(prefix) == {"local"}

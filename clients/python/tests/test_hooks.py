@@ -4,6 +4,7 @@ import sys
 import threading
 from contextlib import suppress
 
+import psycopg
 import pytest
 from support import XID, relay, wait_for
 
@@ -149,3 +150,26 @@ def test_a_fork_runs_only_its_own_hooks_and_waiting_ones_do_not_prevent_the_exit
     result = subprocess.run([sys.executable, "-c", FORKS], timeout=50, capture_output=True)
     assert sorted(result.stdout.split()) == [b"child", b"parent"]
     assert b"1 commit hooks are lost" in result.stderr
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("commits", [False, True])
+def test_retry_drops_the_commit_hooks_of_a_failed_attempt(is_async, commits):
+    ran, numbers = [], iter(range(3))
+
+    def finish(number):
+        if number < 2:
+            raise psycopg.errors.SerializationFailure
+
+    def work():
+        number = next(numbers)
+        accede.after_commit(lambda: ran.append(number))
+        accede.after_rollback(lambda: ran.append(number))
+        return asyncio.to_thread(finish, number) if is_async else finish(number)
+
+    with suppress(accede.RolledBackError), accede.transaction("test"):
+        if result := accede.retry(work):
+            asyncio.run(result)
+        if not commits:
+            accede.roll_back_only("asked")
+    assert ran == ([2] if commits else [0, 1, 2])

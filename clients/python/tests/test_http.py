@@ -1,6 +1,7 @@
 """The middleware for incoming requests, on real servers, and the hooks for outgoing ones."""
 
 import asyncio
+import contextvars
 import inspect
 import io
 import itertools
@@ -190,6 +191,8 @@ def peer():
             return None
         if name == "cut":
             return 200, {"content-length": 99, "connection": "close"}, ""
+        if name == "marked":
+            return 404, {"x-accede-rollback-only": "1"}, ""
         if name == "moved":
             return 307, {"location": "/409"}, ""
         return next(flaky) if name == "flaky" else int(name), {}, ""
@@ -198,36 +201,45 @@ def peer():
         yield url
 
 
-def with_requests(url, stream=False):
-    with accede.requests.install(requests.Session(), strict=True, allow=[404]) as session:
+def with_requests(url, stream=False, strict=True):
+    with accede.requests.install(requests.Session(), strict=strict, allow=[404]) as session:
         session.trust_env = False
         retry = Retry(1, allowed_methods=None, status_forcelist=[500])
         session.mount("http://", HTTPAdapter(max_retries=retry if "flaky" in url else 0))
         return session.post(url, stream=stream).content
 
 
-def with_httpx(url):
+def with_httpx(url, strict=True):
     client = httpx.Client(trust_env=False, follow_redirects=True)
-    with accede.httpx.install(client, strict=True, allow=[404]), client.stream("POST", url) as got:
+    with (
+        accede.httpx.install(client, strict=strict, allow=[404]),
+        client.stream("POST", url) as got,
+    ):
         got.read()
 
 
-async def with_async_httpx(url):
+async def with_async_httpx(url, strict=True):
     client = httpx.AsyncClient(trust_env=False, follow_redirects=True)
-    async with accede.httpx.install(client, strict=True, allow=[404]):
+    async with accede.httpx.install(client, strict=strict, allow=[404]):
         await client.post(url)
 
 
-async def with_aiohttp(url):
-    session = accede.aiohttp.install(aiohttp.ClientSession(raise_for_status=True), allow=[404])
+async def with_aiohttp(url, strict=True):
+    session = accede.aiohttp.install(
+        aiohttp.ClientSession(raise_for_status=True), strict=strict, allow=[404]
+    )
     async with session, session.post(url) as response:
         await response.read()
 
 
-def swallow(post, url):
+def complete(result):
+    if inspect.iscoroutine(result):
+        asyncio.run(result)
+
+
+def swallow(post, url, **options):
     with suppress(Exception):
-        if inspect.iscoroutine(result := post(url)):
-            asyncio.run(result)
+        complete(post(url, **options))
 
 
 STRICT = [
@@ -285,3 +297,79 @@ def test_an_unfinished_call_prevents_the_commit(post, cancels, reason):
         with pytest.raises(accede.RolledBackError, match=reason):
             asyncio.run(main(url))
         done.set()
+
+
+@pytest.mark.parametrize("post", STRICT)
+@pytest.mark.parametrize("strict", [True, False])
+def test_every_client_heeds_a_rollback_only_response(post, strict, peer):
+    with pytest.raises(accede.RolledBackError, match="rollback-only"), accede.transaction("test"):
+        swallow(post, f"{peer}/marked", strict=strict)
+    with accede.transaction("test"):
+        swallow(post, f"{peer}/409", strict=False)
+
+
+@pytest.fixture
+def recorder():
+    """A server's URL, and the headers of the requests that it has got."""
+    arrived = []
+    with http_server(lambda _, headers, body: arrived.append(headers) or (200, {}, "")) as url:
+        yield url, arrived
+
+
+@pytest.mark.parametrize("post", STRICT)
+def test_a_strict_client_sends_nothing_from_a_finished_scope(post, recorder):
+    url, arrived = recorder
+    with accede.transaction("test") as xid:
+        leaked = contextvars.copy_context()
+    with pytest.raises(accede.UsageError, match="after_commit"):
+        leaked.run(lambda: complete(post(url)))
+    leaked.run(lambda: complete(post(url, strict=False)))
+    assert [headers[HEADER] for headers in arrived] == [xid]
+
+
+def test_a_finished_scope_may_still_read():
+    transport = httpx.MockTransport(lambda request: httpx.Response(200))
+    client = accede.httpx.install(httpx.Client(transport=transport), strict=True)
+    with accede.transaction("test"):
+        leaked = contextvars.copy_context()
+    assert leaked.run(client.get, "http://127.0.0.1").status_code == 200
+
+
+@pytest.mark.parametrize("post", STRICT)
+def test_a_strict_client_says_that_it_has_no_context(post, recorder):
+    url, arrived = recorder
+    complete(post(url))
+    complete(post(url, strict=False))
+    for block in (accede.local(), accede.use_xid(None), accede.use_xid(XID)):
+        with block:
+            complete(post(url))
+    assert [headers["x-accede-context"] for headers in arrived] == ["none", None, None, None, None]
+
+
+def test_replacing_the_event_hooks_of_httpx_keeps_the_xid(recorder, peer):
+    url, arrived = recorder
+    client = accede.httpx.install(httpx.Client(trust_env=False), strict=True, allow=[404])
+    with client, accede.transaction("test") as xid:
+        client.event_hooks["request"] = []
+        client.post(url)
+        client.event_hooks = {"response": [httpx.Response.raise_for_status]}
+        client.post(url)
+        swallow(client.post, f"{peer}/404")
+    assert [headers[HEADER] for headers in arrived] == [xid, xid]
+
+
+def test_replacing_the_hooks_of_other_clients_keeps_the_xid(recorder):
+    async def post_with_aiohttp():
+        shared = [aiohttp.TraceConfig()]
+        async with accede.aiohttp.install(aiohttp.ClientSession(trace_configs=shared)) as session:
+            assert len(shared) == 1
+            session.trace_configs.clear()
+            await session.post(url)
+
+    url, arrived = recorder
+    with accede.use_xid(XID), accede.requests.install(requests.Session()) as session:
+        session.trust_env, session.hooks, session.headers = False, {}, {}
+        session.mount("http://", HTTPAdapter())
+        session.post(url)
+        asyncio.run(post_with_aiohttp())
+    assert [headers[HEADER] for headers in arrived] == [XID, XID]

@@ -1,6 +1,7 @@
 """A called service's success means that its work is in the transaction."""
 
 import asyncio
+import contextvars
 import threading
 from contextlib import suppress
 from typing import Annotated
@@ -8,6 +9,7 @@ from typing import Annotated
 import django_project
 import flask
 import httpx
+import psycopg
 import pytest
 from django.http import HttpResponse, StreamingHttpResponse
 from fastapi import BackgroundTasks, Depends, FastAPI
@@ -17,10 +19,12 @@ from support import (
     PROXY_URL,
     asgi_server,
     called,
+    connect,
     connect_asyncpg,
     emails,
     insert,
     unique,
+    wait_for,
     wsgi_server,
 )
 
@@ -29,6 +33,7 @@ import accede.sqlalchemy
 import accede.wsgi
 
 MIB = 1 << 20
+MARK = "x-accede-rollback-only"
 
 
 class Customer(SQLModel, table=True):
@@ -175,36 +180,36 @@ async def in_async(chunks):
     params=["wsgi", "asgi", "django-wsgi", "django-asgi", "django-asgi-behind-sync-middleware"],
 )
 def serve(request):
-    """`serve(body, headers)` returns a URL that streams the chunks of `body()`."""
+    """`serve(body, headers, status)` returns a URL that streams the chunks of `body()`."""
     kind, current = request.param, {}
 
     def wsgi(environ, start_response):
-        start_response("200 OK", list(current["headers"].items()))
+        start_response(f"{current['status']} Status", list(current["headers"].items()))
         return current["body"]()
 
     async def asgi(*connection):
-        await StreamingResponse(in_async(current["body"]()), headers=current["headers"])(
-            *connection
-        )
+        chunks = in_async(current["body"]())
+        await StreamingResponse(chunks, current["status"], current["headers"])(*connection)
 
     def view():
         chunks = in_async(current["body"]()) if "asgi" in kind else current["body"]()
-        return StreamingHttpResponse(chunks, headers=current["headers"])
+        return StreamingHttpResponse(chunks, status=current["status"], headers=current["headers"])
 
-    def serve(body, headers):
-        current.update(body=body, headers=headers)
+    def serve(body, headers, status=200):
+        current.update(body=body, headers=headers, status=status)
         return f"{url}/scripted/stream"
 
     django_project.SCRIPTS["stream"] = view
     middleware = ["accede.django.XidMiddleware"]
     if "sync-middleware" in kind:
         middleware.append(f"{__name__}.sync_middleware")
+    settings = {"MIDDLEWARE": middleware, "ACCEDE_LOCAL_BY_DEFAULT": True}
     servers = {
-        "wsgi": lambda: wsgi_server(accede.wsgi.XidMiddleware(wsgi)),
-        "asgi": lambda: asgi_server(accede.asgi.XidMiddleware(asgi)),
-        "django-wsgi": lambda: wsgi_server(django_project.wsgi_app()),
+        "wsgi": lambda: wsgi_server(accede.wsgi.XidMiddleware(wsgi, local_by_default=True)),
+        "asgi": lambda: asgi_server(accede.asgi.XidMiddleware(asgi, local_by_default=True)),
+        "django-wsgi": lambda: wsgi_server(django_project.wsgi_app(**settings)),
     }
-    default = lambda: asgi_server(django_project.asgi_app(MIDDLEWARE=middleware))  # noqa: E731
+    default = lambda: asgi_server(django_project.asgi_app(**settings))  # noqa: E731
     with servers.get(kind, default)() as url:
         yield serve
 
@@ -293,7 +298,8 @@ def test_a_request_without_an_xid_is_not_held(serve, client):
 def test_django_replaces_only_a_success(server, app, own, sent, client):
     django_project.SCRIPTS["doomed"] = lambda: doom() or HttpResponse(status=own)
     with server(app()) as url, called() as headers:
-        assert client.post(f"{url}/scripted/doomed", headers=headers).status_code == sent
+        response = client.post(f"{url}/scripted/doomed", headers=headers)
+    assert (response.status_code, response.headers.get(MARK)) == (sent, "1")
 
 
 def test_wsgi_write_and_close_are_part_of_the_request(client):
@@ -311,3 +317,132 @@ def test_wsgi_write_and_close_are_part_of_the_request(client):
         for size in (1, 2 * MIB):
             assert client.post(f"{url}/ok?{size}", headers=headers).content == bytes(size) + b"/ok"
         assert client.post(f"{url}/doomed?1", headers=headers).status_code == 424
+
+
+@pytest.mark.parametrize(("own", "sent"), [(200, 424), (404, 404)])
+def test_an_abandoned_write_is_marked_and_logged_without_a_long_wait(
+    serve, client, own, sent, caplog
+):
+    def body():
+        connection.execute(insert(unique()))
+        yield b""
+
+    with connect() as connection, called() as headers:
+        response = client.post(serve(body, {}, own), headers=headers, timeout=20)
+        connection.rollback()
+    assert (response.status_code, response.headers.get(MARK)) == (sent, "1")
+    assert any(headers["x-accede-xid"] in it and "still open" in it for it in caplog.messages)
+
+
+@pytest.mark.parametrize(("trouble", "mark"), [(doom, "1"), (int, None)])
+def test_an_error_response_is_kept_and_marked(serve, client, trouble, mark):
+    def body():
+        trouble()
+        yield b"own"
+
+    with called() as headers:
+        response = client.post(serve(body, {}, 404), headers=headers)
+    assert (response.status_code, response.text, response.headers.get(MARK)) == (404, "own", mark)
+
+
+def test_an_uncaught_error_does_not_hide_rollback_only(client):
+    def wsgi(*request):
+        doom()
+        fail()
+
+    async def asgi(*request):
+        wsgi()
+
+    for server in (
+        wsgi_server(accede.wsgi.XidMiddleware(wsgi)),
+        asgi_server(accede.asgi.XidMiddleware(asgi)),
+    ):
+        with server as url, called() as headers:
+            response = client.post(url, headers=headers | {"connection": "close"})
+        assert (response.status_code, response.headers.get(MARK)) == (500, "1")
+
+
+def xid_of_transaction():
+    with accede.transaction("test") as xid:
+        return xid
+
+
+def test_a_released_stream_is_joined_until_its_request_is_over(serve, client):
+    leaked = []
+
+    def body():
+        yield b" "
+        leaked.append(contextvars.copy_context())
+        yield xid_of_transaction().encode()
+
+    with called() as headers:
+        response = client.post(serve(body, {"content-type": "text/event-stream"}), headers=headers)
+    assert response.text.strip() == headers["x-accede-xid"]
+    wait_for(lambda: leaked[0].run(xid_of_transaction) != headers["x-accede-xid"])
+
+
+def may_write():
+    with connect(autocommit=True) as connection, suppress(psycopg.NotSupportedError):
+        return bool(connection.execute(insert(unique())))
+    return False
+
+
+def test_local_by_default_ends_with_the_request_and_spares_a_lost_context(serve, client):
+    leaked = []
+
+    def body():
+        leaked.append(contextvars.copy_context())
+        with accede.local():
+            leaked.append(contextvars.copy_context())
+        yield str(may_write()).encode()
+
+    assert client.post(serve(body, {})).text == "True"
+    wait_for(lambda: not leaked[0].run(may_write))
+    assert leaked[1].run(may_write)
+    assert client.post(serve(body, {}), headers={"x-accede-context": "none"}).text == "False"
+
+
+@pytest.mark.parametrize("has_inner_middleware", [False, True])
+def test_a_transaction_in_a_dependency_decides_before_the_response(client, has_inner_middleware):
+    app, xids, tasks = FastAPI(), [], []
+    if has_inner_middleware:
+        app.middleware("http")(lambda request, call_next: call_next(request))
+    app.add_middleware(accede.asgi.XidMiddleware)
+
+    async def in_transaction(commits: bool):
+        async with accede.transaction("test") as xid:
+            xids.append(xid)
+            yield
+            if not commits:
+                doom()
+
+    @app.post("/plain", dependencies=[Depends(in_transaction)])
+    async def plain():
+        pass
+
+    @app.post("/events", dependencies=[Depends(in_transaction)])
+    async def events():
+        return StreamingResponse(iter(["a", "b"]), media_type="text/event-stream")
+
+    @app.post("/detached")
+    async def detached():
+        @accede.transaction("test")
+        async def job():
+            begun.set()
+            await asyncio.Event().wait()
+
+        begun = asyncio.Event()
+        tasks.append(asyncio.create_task(job()))
+        await begun.wait()
+
+    def post(path):
+        return client.post(url + path, headers={"connection": "close"})
+
+    with asgi_server(app) as url:
+        assert post("/plain?commits=0").status_code == 500
+        assert post("/plain?commits=1").status_code == 200
+        assert accede.outcome(xids[-1]) is accede.Outcome.COMMITTED
+        assert post("/events?commits=1").text == "ab"
+        with pytest.raises(httpx.TransportError):
+            post("/events?commits=0")
+        assert post("/detached").status_code == 200

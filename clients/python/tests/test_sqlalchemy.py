@@ -1,6 +1,7 @@
 import asyncio
 from contextlib import closing, suppress
 
+import psycopg2.extras
 import psycopg_pool
 import pytest
 from sqlalchemy import (
@@ -365,3 +366,12 @@ def test_a_detached_connection(engine, prefix):
 def test_only_postgresql():
     with pytest.raises(ValueError, match="sqlite"):
         accede.sqlalchemy.install(create_engine("sqlite://"))
+
+
+def test_a_psycopg2_cursor_of_another_class_follows_its_context():
+    engine, email = make_engine("psycopg2"), unique()
+    with accede.local(), closing(engine.raw_connection()) as raw, rolled_back():
+        raw.cursor(cursor_factory=psycopg2.extras.DictCursor).execute(hidden_insert(email))
+        raw.commit()
+    engine.dispose()
+    assert emails(email) == set()

@@ -33,7 +33,7 @@ class Local:
         return decorate(function, Local, "accede.local")
 
     def __enter__(self) -> None:
-        self._block = entered(Scope(is_local=True))
+        self._block = entered(Scope(is_local=True, undecided=current_scope().undecided))
         self._block.__enter__()
 
     def __exit__(self, *error: object) -> None:
@@ -52,13 +52,15 @@ def use_xid(xid: str | None) -> AbstractContextManager[None]:
     A block that becomes rollback-only has no response to report that with. At its end it rolls the
     transaction back, and raises RolledBackError unless it raises something else.
     """
-    return entered(Scope()) if xid is None else _joined(parse_xid(xid))
+    if xid is None:
+        return entered(Scope(is_suspended=True, undecided=current_scope().undecided))
+    return _joined(parse_xid(xid))
 
 
 @contextmanager
 def _joined(xid: str) -> Iterator[None]:
     outer, scope = current_scope(), Scope(xid)
-    is_inside = outer.xid == xid and not outer.is_finished
+    is_inside = outer.xid == xid and not outer.is_over
     try:
         with nullcontext() if is_inside else entered(scope):
             yield

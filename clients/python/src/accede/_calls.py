@@ -1,22 +1,34 @@
-"""What the strict clients share: a failed call makes its transaction roll back."""
+"""What the clients share: a failed call makes its transaction roll back."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Container, Iterator
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
 from ._context import Scope, current_scope
+from ._errors import UsageError
+from ._headers import ROLLBACK_ONLY, SAFE_METHODS
 from ._work import Work
+
+_MARKED = "got the status {}, marked rollback-only"
 
 
 class Call(Work):
     """A call to another service, which is pending work until it ends."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, may_be_late: bool) -> None:
         super().__init__()
-        self._name, self._scope = name, current_scope()
+        self._name, self._scope, self.is_running = name, current_scope(), True
+        # First, so that a scope that is finishing either sees this call or refuses it.
         self.join(self._scope)
+        if self._scope.is_finished and not may_be_late:
+            self.end(committed=True)
+            raise UsageError(
+                f"the call {name} was not sent, because this code has outlived its part in the "
+                f"global transaction {self._scope.xid}; make it in accede.after_commit or "
+                "accede.local"
+            )
 
     def problem(self, scope: Scope) -> str | None:
         if self.has_ended:
@@ -24,11 +36,13 @@ class Call(Work):
         return f"the call {self._name} was still running at the end; wait for it"
 
     def fail(self, how: str) -> None:
-        # Without a response, nobody knows how much of its work the other service has done.
-        if self._scope.xid and self._scope.rollback_reason is None:
-            self._scope.roll_back_only(f"the call {self._name} {how}")
+        _fail(self._scope, self._name, how)
+
+    def fail_as_marked(self, status: object) -> None:
+        self.fail(_MARKED.format(status))
 
     def fail_with(self, error: BaseException) -> None:
+        # Without a response, nobody knows how much of its work the other service has done.
         # Only the type, because the message may have the URL's credentials or query.
         self.fail(f"failed with {type(error).__name__}")
 
@@ -45,11 +59,10 @@ class Call(Work):
 
 
 class HttpCall(Call):
-    """As a context manager, it ends the call."""
+    """A strict client's call. As a context manager, it ends the call."""
 
     def __init__(self, method: object, url: object, allow: Collection[int]) -> None:
-        parts = urlsplit(str(url))
-        super().__init__(f"{method} {parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}")
+        super().__init__(_http_name(method, url), may_be_late=str(method).upper() in SAFE_METHODS)
         self._allow = allow
 
     def check(self, status: int) -> None:
@@ -63,3 +76,19 @@ class HttpCall(Call):
         if error is not None:
             self.fail_with(error)
         self.end(committed=True)
+
+
+def heed_mark(method: object, url: object, status: int, headers: Container[str]) -> None:
+    """Passes on a called service's rollback-only, which no client may ignore."""
+    if ROLLBACK_ONLY in headers:
+        _fail(current_scope(), _http_name(method, url), _MARKED.format(status))
+
+
+def _fail(scope: Scope, name: str, how: str) -> None:
+    if scope.xid and scope.rollback_reason is None:
+        scope.roll_back_only(f"the call {name} {how}")
+
+
+def _http_name(method: object, url: object) -> str:
+    parts = urlsplit(str(url))
+    return f"{method} {parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"

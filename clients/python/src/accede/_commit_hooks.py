@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from . import _poller
 from ._context import Scope, current_scope
 from ._coordinator import Coordinator, Outcome
 from ._errors import TooManyHooksError
 from ._hook import Hook
+from ._work import Attempt, attempts
 
 _MAX_WAITING = 10_000
 
@@ -21,7 +22,7 @@ def after_commit(function: Callable[[], object]) -> None:
     Outside a transaction it runs at once. It runs under `local`, and its errors are logged. It is
     lost if the process ends first, so use `publish` for what must happen.
     """
-    register(current_scope(), function, Outcome.COMMITTED)
+    register(current_scope(), function, Outcome.COMMITTED, attempts.get())
 
 
 def after_rollback(function: Callable[[], object]) -> None:
@@ -29,8 +30,11 @@ def after_rollback(function: Callable[[], object]) -> None:
     register(current_scope(), function, Outcome.ROLLED_BACK)
 
 
-def register(scope: Scope, function: Callable[[], object], outcome: Outcome) -> None:
-    hook = Hook(function, outcome, scope.xid)
+def register(
+    scope: Scope, function: Callable[[], object], outcome: Outcome, during: Iterable[Attempt] = ()
+) -> None:
+    """The hook is dropped if one of the attempts `during` which it was asked for fails."""
+    hook = Hook(function, outcome, scope.xid, during)
     if scope.xid is None:
         if outcome is Outcome.COMMITTED:
             hook.run()
@@ -54,6 +58,7 @@ class OwnHooks:
     def __init__(self, xid: str, deadline: float, coordinator: Coordinator) -> None:
         self.xid, self._deadline, self._coordinator = xid, deadline, coordinator
         self.outcome: Outcome | None = None
+        self.is_ending = False
         self._hooks: deque[Hook] = deque()
         self._is_over = False
         self._lock = threading.Lock()
@@ -94,5 +99,5 @@ class OwnHooks:
                 if not self._hooks:
                     return
                 hook = self._hooks.popleft()
-            if hook.outcome is self.outcome:
+            if hook.is_due(self.outcome):
                 yield hook

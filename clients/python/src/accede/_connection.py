@@ -76,6 +76,10 @@ class Link:
     def state(self) -> State:
         raise NotImplementedError
 
+    def is_lost(self) -> bool:
+        """Whether the driver has noticed a broken connection without telling the application."""
+        return False
+
     def probe(self) -> int:
         """Sends PROBE between two statements, and returns its number of rows."""
         raise NotImplementedError
@@ -153,7 +157,6 @@ class LocalTransaction(Work):
         self._link = link
         self.commits = commits
         """If the running statement succeeds and leaves the connection idle, it has committed."""
-        self.is_running = False
         self.has_just_failed = False
         """Not every driver knows a failed transaction from an open one."""
         self.statements = 0
@@ -171,10 +174,14 @@ class LocalTransaction(Work):
             return _FAILED
         if state is State.BUSY and scope.xid in (self.joined, self.joining):
             return _RUNNING
-        if state is not State.IDLE and scope.xid in self._left_with_writes:
-            return _OPEN
-        is_ours = state is State.OPEN and self.joined == scope.xid
-        return _OPEN if is_ours and self.found in (None, Found.WRITES) else None
+        may_have_written = scope.xid in self._left_with_writes or (
+            self.joined == scope.xid and self.found in (None, Found.WRITES)
+        )
+        if not may_have_written or self.has_ended:
+            return None
+        if state is State.IDLE:
+            return _BROKEN if self._link.is_lost() else None
+        return _OPEN
 
     def may_hold_locks(self) -> bool:
         return self._state() is not State.IDLE and self.found is not Found.NOTHING

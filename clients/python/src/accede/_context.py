@@ -34,8 +34,12 @@ class Scope:
     """When the coordinator rolls the transaction back, on the clock of `time.monotonic`."""
     is_local: bool = False
     """There is no XID on purpose, so writes are allowed."""
+    is_suspended: bool = False
+    """There is no XID on purpose, but writes are not allowed by that."""
     is_finished: bool = False
     """Its transaction has ended, or its request has responded, so it can no longer write."""
+    is_over: bool = False
+    """Its own code has ended too, so whatever still has it has outlived that."""
     ends_synchronously: bool = False
     """The code that checks its pending work cannot await."""
     rollback_reason: str | None = None
@@ -43,6 +47,12 @@ class Scope:
     """What has begun here and not ended, in order."""
     hooks: OwnHooks | None = None
     """Set where the transaction began."""
+    undecided: set[OwnHooks] | None = None
+    """The open transactions that began in this request, if its middleware watches them."""
+
+    def end(self) -> None:
+        """Ends a transaction's or request's scope, including the `local` of `local_by_default`."""
+        self.is_finished, self.is_over, self.is_local = self.xid is not None, True, False
 
     @property
     def setting(self) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import importlib
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
@@ -23,7 +24,14 @@ def install(driver: Any) -> None:
         else:
             links[driver] = _hook_instances(driver)
     if is_psycopg2 and not hasattr(driver.cursor_factory, "_accede_hooked"):
-        driver.cursor_factory = _hooked(driver.cursor_factory or _psycopg2_cursor())
+        driver.cursor_factory = _hooked(driver.cursor_factory or _psycopg2().cursor)
+
+
+def hook_all_cursors(parameters: dict[str, Any]) -> None:
+    """Changes the parameters of `psycopg2.connect`, to hook cursors that have their own factory."""
+    given = parameters.get("connection_factory") or _psycopg2().connection
+    if isinstance(given, type) and not hasattr(given, "_accede_hooked"):
+        parameters["connection_factory"] = _hooking(given)
 
 
 @contextmanager
@@ -67,7 +75,7 @@ class DbApiLink(Link):
             return statement(*args, **kwargs)
 
     def tell_now(self) -> None:
-        """For a cursor of the user's own class, which would otherwise run under the last XID."""
+        """For statements that bypass the hook, which would otherwise run under the last XID."""
         driver, setting = self._driver(), current_scope().setting
         if setting != self.told:
             # After a BEGIN, the driver would refuse to change the isolation level.
@@ -98,13 +106,35 @@ class _Psycopg2Link(DbApiLink):
         return LIBPQ_STATES[driver.get_transaction_status()]
 
     def _plain_cursor(self) -> Any:
-        return self._driver().cursor(cursor_factory=_psycopg2_cursor())
+        return self._driver().cursor(cursor_factory=_unhooked_cursor())
 
 
-def _psycopg2_cursor() -> Any:
-    from psycopg2.extensions import cursor  # type: ignore[import-untyped,unused-ignore]
+def _psycopg2() -> Any:
+    return importlib.import_module("psycopg2.extensions")
 
-    return cursor
+
+@functools.cache
+def _unhooked_cursor() -> type:
+    return type("cursor", (_psycopg2().cursor,), {"_accede_hooked": True})
+
+
+@functools.lru_cache(maxsize=32)
+def _hooking(connection_class: type) -> type:
+    base = _psycopg2().connection
+
+    def cursor(
+        driver: Any, name: Any = None, cursor_factory: Any = None, *args: Any, **kwargs: Any
+    ) -> Any:
+        is_class = isinstance(cursor_factory, type)
+        if is_class and driver in links and not hasattr(cursor_factory, "_accede_hooked"):
+            cursor_factory = _hooked(cursor_factory)
+        return base.cursor(driver, name, cursor_factory, *args, **kwargs)
+
+    hooking = type("connection", (base,), {"cursor": cursor, "_accede_hooked": True})
+    if connection_class is base:
+        return hooking
+    # Last, because the application's class may choose the cursor's.
+    return type(connection_class.__name__, (connection_class, hooking), {})
 
 
 @functools.lru_cache(maxsize=32)

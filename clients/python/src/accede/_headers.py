@@ -14,10 +14,12 @@ from ._xid import parse_xid
 _XID = "x-accede-xid"
 _SEATA_XID = "tx_xid"
 _DEADLINE = "x-accede-deadline-ms"
-_SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
+_CONTEXT = "x-accede-context"
 _MAX_DEADLINE_MS = 2**32 - 1
 
-HEADERS = (_XID, _SEATA_XID, _DEADLINE)
+HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT)
+ROLLBACK_ONLY = "x-accede-rollback-only"
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
 REFUSAL_TYPE = "text/plain; charset=utf-8"
 
 
@@ -36,17 +38,26 @@ def outgoing_headers() -> dict[str, str]:
     return {_XID: scope.xid, _DEADLINE: str(left_ms)}
 
 
+def context_headers(strict: bool) -> dict[str, str]:
+    """What keeps a called service from taking a call that has lost its XID for an ordinary one."""
+    scope = current_scope()
+    has_context = scope.xid or scope.is_local or scope.is_suspended
+    return {_CONTEXT: "none"} if strict and not has_context else {}
+
+
 def remove_headers(headers: MutableMapping[str, Any]) -> None:
     for name in HEADERS:
         headers.pop(name, None)
 
 
-def write_headers(headers: MutableMapping[str, Any]) -> bool:
+def write_headers(headers: MutableMapping[str, Any], strict: bool) -> bool:
     """Replaces the transaction headers if there is a current transaction, and says if it did."""
     own = outgoing_headers()
     if own:
         remove_headers(headers)
-        headers.update(own)
+    elif strict:
+        headers.pop(_CONTEXT, None)
+    headers.update(own or context_headers(strict))
     return bool(own)
 
 
@@ -72,13 +83,13 @@ def read_headers(
         )
     if xids:
         return Scope(xids.pop(), min(map(_read_deadline, values(_DEADLINE)), default=None))
-    if strict and method not in _SAFE_METHODS:
+    if strict and method not in SAFE_METHODS:
         raise MissingXidError(
             f"this service requires a transaction, and the request has no header {_XID}; nothing "
             "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
             "made in another thread or outside any transaction"
         )
-    return Scope(is_local=local_by_default)
+    return Scope(is_local=local_by_default and "none" not in values(_CONTEXT))
 
 
 def read_environ(environ: Mapping[str, Any], strict: bool, local_by_default: bool) -> Scope:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import inspect
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -13,6 +13,7 @@ from ._blocks import Local
 from ._context import log
 from ._coordinator import Outcome
 from ._waiting import in_thread
+from ._work import Attempt
 
 thread_cleanups: set[Callable[[], object]] = set()
 """Frameworks add what must be released after a hook has run in one of the package's threads."""
@@ -24,11 +25,22 @@ _tasks: set[asyncio.Task[None]] = set()
 class Hook:
     """Runs under `local`, on the event loop where it was registered, or on none. Never raises."""
 
-    def __init__(self, function: Callable[[], object], outcome: Outcome, xid: str | None) -> None:
+    def __init__(
+        self,
+        function: Callable[[], object],
+        outcome: Outcome,
+        xid: str | None,
+        during: Iterable[Attempt],
+    ) -> None:
         if not callable(function):
             raise TypeError(f"a hook must be a function, not {type(function).__name__}")
-        self.outcome = outcome
+        self._outcome = outcome
+        # A transaction that began inside an attempt may commit even if the attempt fails.
+        self._attempts = [attempt for attempt in during if attempt.xid == xid]
         self._function, self._xid, self._loop = function, xid, _running_loop()
+
+    def is_due(self, outcome: Outcome | None) -> bool:
+        return outcome is self._outcome and not any(it.has_failed for it in self._attempts)
 
     def run(self) -> None:
         here = _running_loop()

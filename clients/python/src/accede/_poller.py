@@ -131,7 +131,7 @@ class Poller:
     def _run(self) -> None:
         while decided := self._next_decided():
             for hook in decided.hooks:
-                if hook.outcome is decided.outcome:
+                if hook.is_due(decided.outcome):
                     # A hook that calls sys.exit must not end the others.
                     with suppress(BaseException):
                         hook.run_in_own_thread()

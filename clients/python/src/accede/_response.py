@@ -14,6 +14,8 @@ from ._work import Work, ask, ask_async, obstacle, pending
 
 _MAX_HELD_BYTES = 1 << 20
 _MAX_WAIT_SECONDS = 30
+# Nothing tells whether a task will still end an idle local transaction.
+_MAX_IDLE_SECONDS = 1
 _LOST = "a local transaction that was open when the response was produced did not commit"
 
 
@@ -28,6 +30,8 @@ class Verdict:
         self.scope = scope
         self.is_success = True
         """False once the application itself reports a failure, which is never replaced."""
+        self.is_marked = False
+        """The response, whether kept or replaced, must tell the caller to roll back."""
         self._promised: set[Work] = set()
 
     def note_produced(self) -> None:
@@ -44,44 +48,61 @@ class Verdict:
     def finish(self) -> str | None:
         """Finishes the scope, and returns the refusal, if any."""
         self.scope.is_finished = True
-        if self.is_success:
-            ask(self.scope)
+        ask(self.scope)
         return self._refusal()
 
     async def finish_async(self, wait: bool) -> str | None:
         """Like `finish`. With `wait`, other tasks first get time to end what is pending."""
         try:
-            if wait and self.is_success:
+            if wait:
                 await self._wait()
         finally:
             self.scope.is_finished = True
-        if self.is_success:
-            await ask_async(self.scope)
+        await ask_async(self.scope)
         return self._refusal()
 
     def fail(self, error: Exception) -> str:
         """Returns the refusal for an error that came after a successful response was produced."""
-        self.scope.is_finished = True
+        self.scope.is_finished = self.is_marked = True
         log.error("a request in transaction %s failed late", self.scope.xid, exc_info=error)
         # Only the type: the message is the application's, and may not be meant for its callers.
         return self._text(f"it raised {type(error).__name__} after it had produced its response")
 
+    @property
+    def _can_refuse(self) -> bool:
+        return self.is_success
+
     async def _wait(self) -> None:
-        scope = self.scope
-        give_up = min(scope.deadline or math.inf, time.monotonic() + _MAX_WAIT_SECONDS)
+        scope, last_active = self.scope, time.monotonic()
+        give_up = min(scope.deadline or math.inf, last_active + _MAX_WAIT_SECONDS)
         for pause in pauses(0.002, 0.1):
-            await self.note_produced_async()
-            if scope.rollback_reason or not pending(scope) or time.monotonic() + pause > give_up:
+            await ask_async(scope)
+            works, now = pending(scope), time.monotonic()
+            self._promised.update(works if self.is_success else ())
+            if scope.rollback_reason or not works:
+                return
+            last_active = max(
+                last_active, *(now if it.is_running else it.last_used for it in works)
+            )
+            if now + pause > min(give_up, last_active + _MAX_IDLE_SECONDS):
                 return
             await asyncio.sleep(pause)
 
     def _refusal(self) -> str | None:
-        if not self.is_success:
-            return None
         reason = obstacle(self.scope)
-        if reason is None and not all(work.has_committed for work in self._promised):
+        if (
+            reason is None
+            and self.is_success
+            and not all(it.has_committed for it in self._promised)
+        ):
             reason = _LOST
-        return None if reason is None else self._text(reason)
+        if reason is None:
+            return None
+        refusal = self._text(reason) if self._can_refuse else None
+        if not self.is_marked:
+            log.warning("a request tells its caller to roll back %s: %s", self.scope.xid, reason)
+        self.is_marked = True
+        return refusal
 
     def _text(self, reason: str) -> str:
         text = f"this service's work is not complete, so roll back {self.scope.xid}: {reason}"
@@ -111,8 +132,13 @@ class HeldResponse(Verdict):
         self._size += size
         if is_last:
             self._length = self._size
-        if self.is_released and self.is_success and self.scope.rollback_reason is not None:
+        if self.is_released and self._can_refuse and self.scope.rollback_reason is not None:
             raise ResponseAbortedError(self._text(self.scope.rollback_reason))
+
+    @property
+    def _can_refuse(self) -> bool:
+        # An error that has left without the mark can only be cut short.
+        return self.is_success or (self.is_released and not self.is_marked)
 
     @property
     def is_complete(self) -> bool:

@@ -30,6 +30,7 @@ def retry(work: Callable[[], Any]) -> Any:
 
     A conflict is SQLSTATE 40001 or 40P01. The last error is raised at the global transaction's
     deadline, or after 10 seconds without one. If `work` is asynchronous, await the result.
+    The `after_commit` hooks of a failed attempt are dropped.
     """
     retries = _Retries()
     while True:
@@ -47,7 +48,7 @@ def retry(work: Callable[[], Any]) -> Any:
 async def _retry_async(work: Callable[[], Any], first: Any, retries: _Retries) -> Any:
     while True:
         try:
-            with retries.attempt():
+            with retries.attempt(resumes=first is not None):
                 running, first = first or work(), None
                 return await running
         except Exception as error:
@@ -65,12 +66,17 @@ class _Retries:
         self._earlier_error = sys.exc_info()[1]
 
     @contextmanager
-    def attempt(self) -> Iterator[None]:
-        self._attempt, outer = Attempt(), attempts.get()
+    def attempt(self, resumes: bool = False) -> Iterator[None]:
+        if not resumes:
+            self._attempt = Attempt(self._scope.xid)
+        outer = attempts.get()
         own = (*outer, self._attempt)
         attempts.set(own)
         try:
             yield
+        except BaseException:
+            self._attempt.has_failed = True
+            raise
         finally:
             # An abandoned coroutine is closed in whichever task the garbage collector interrupts.
             if attempts.get() is own:

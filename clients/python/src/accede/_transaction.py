@@ -70,6 +70,7 @@ class Transaction:
         self._hooks: OwnHooks | None = None
         """None if this has joined another transaction."""
         self._exits = ExitStack()
+        self._undecided: set[OwnHooks] = set()
 
     def __call__(self, function: Function) -> Function:
         settings = self._name, self._timeout, self._given_coordinator, self._undo_wait
@@ -90,6 +91,7 @@ class Transaction:
                 raise
             self._ending(hooks, error)()
         finally:
+            self._undecided.discard(hooks)
             hooks.run()
 
     async def __aenter__(self) -> str:
@@ -120,6 +122,7 @@ class Transaction:
                 await hooks.run_async()
                 ended.result()
         finally:
+            self._undecided.discard(hooks)
             hooks.hand_over()
 
     @property
@@ -133,8 +136,8 @@ class Transaction:
                 "`with` statement"
             )
         self._scope = current_scope()
-        # A finished scope has leaked here, into a detached task or a connection's next request.
-        return None if self._scope.is_finished else self._scope.xid
+        # A scope that is over has leaked here, into a detached task or a connection's next request.
+        return None if self._scope.is_over else self._scope.xid
 
     def _begin(self) -> str:
         return self._coordinator.begin(self._name, self._timeout)
@@ -142,6 +145,9 @@ class Transaction:
     def _enter(self, xid: str, synchronously: bool) -> str:
         deadline = time.monotonic() + self._timeout
         self._hooks = OwnHooks(xid, deadline, self._coordinator)
+        if self._scope.undecided is not None:
+            self._undecided = self._scope.undecided
+            self._undecided.add(self._hooks)
         self._scope = Scope(xid, deadline, ends_synchronously=synchronously, hooks=self._hooks)
         self._exits.enter_context(entered(self._scope))
         return xid
@@ -151,7 +157,8 @@ class Transaction:
         self._exits.close()
         if self._hooks:
             # Before the check for pending work, so that no other thread can add any after it.
-            self._scope.is_finished = True
+            self._scope.end()
+            self._hooks.is_ending = True
         elif error is not None:
             self._scope.roll_back_only(f"transaction {self._name!r} failed: {describe(error)}")
         return self._hooks

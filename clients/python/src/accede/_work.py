@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import time
 from contextvars import ContextVar
 
 from ._context import Scope
@@ -20,10 +21,14 @@ class Work:
         self.began = next(_clock)
         self.has_ended = False
         self.has_committed = False
+        self.is_running = False
+        """It waits for a response, so it goes on without the application's help."""
+        self.last_used = 0.0
         self._scopes: set[Scope] = set()
 
     def join(self, scope: Scope) -> None:
         if scope.xid:
+            self.last_used = time.monotonic()
             self._scopes.add(scope)
             scope.work[self] = None
 
@@ -57,8 +62,9 @@ class Work:
 class Attempt:
     """One run of the function that `retry` was given."""
 
-    def __init__(self) -> None:
-        self.began = next(_clock)
+    def __init__(self, xid: str | None) -> None:
+        self.xid, self.began = xid, next(_clock)
+        self.has_failed = False
         self.failed: set[Work] = set()
         self.had_written: dict[Work, bool] = {}
         """For older local transactions, whether they had written when this first used them."""

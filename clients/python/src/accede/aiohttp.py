@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, TraceConfig
 
-from ._calls import HttpCall
+from ._calls import HttpCall, heed_mark
 from ._context import Scope, current_scope
 from ._headers import write_headers
 from ._work import Work
@@ -26,8 +26,9 @@ def install(
     """
 
     async def start(session: object, trace: Any, request: Any) -> None:
-        is_watched = write_headers(request.headers) and strict
-        trace.call = HttpCall(request.method, request.url, allow) if is_watched else None
+        trace.call = None
+        if write_headers(request.headers, strict) and strict:
+            trace.call = HttpCall(request.method, request.url, allow)
 
     # Unlike a middleware, a trace spans all redirects, and no request can override it.
     config = TraceConfig()
@@ -35,11 +36,24 @@ def install(
     config.on_request_end.append(_end)
     config.on_request_exception.append(_fail)
     config.freeze()
-    session.trace_configs.append(config)
+    session._trace_configs = _Traces(session.trace_configs, config)
     return session
 
 
+class _Traces(list[TraceConfig]):
+    """The application may empty this list, or share the one that it gave with other sessions."""
+
+    def __init__(self, given: list[TraceConfig], own: TraceConfig) -> None:
+        super().__init__(iter(given))
+        self._own = own
+
+    def __iter__(self) -> Iterator[TraceConfig]:
+        yield from super().__iter__()
+        yield self._own
+
+
 async def _end(session: object, trace: Any, result: Any) -> None:
+    heed_mark(result.method, result.url, result.response.status, result.response.headers)
     if trace.call:
         with trace.call:
             trace.call.check(result.response.status)
@@ -48,9 +62,11 @@ async def _end(session: object, trace: Any, result: Any) -> None:
 
 
 async def _fail(session: object, trace: Any, result: Any) -> None:
-    if trace.call:
+    error = result.exception
+    if isinstance(error, ClientResponseError):
+        heed_mark(result.method, result.url, error.status, error.headers or ())
+    if getattr(trace, "call", None):
         with trace.call:
-            error = result.exception
             # `raise_for_status` raises exactly this class. So does the parser, but with a cause.
             if type(error) is ClientResponseError and error.__cause__ is None:
                 trace.call.check(error.status)

@@ -6,22 +6,26 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from ._context import Scope, entered
+from ._commit_hooks import OwnHooks
+from ._context import Scope, current_scope, entered
+from ._coordinator import Outcome
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, read_headers
+from ._headers import REFUSAL_TYPE, ROLLBACK_ONLY, read_headers
 from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
 
 _Send = Callable[[Any], Awaitable[None]]
 _BODY_TYPES = ("http.response.body", "http.response.pathsend", "http.response.zerocopysend")
+_MARK = (ROLLBACK_ONLY.encode(), b"1")
 
 
 class XidMiddleware:
     """Runs each request in the transaction that its headers name.
 
     Under an XID, the response is held until the application is done, and a success becomes a 424
-    if the request's work is not in the transaction.
+    if the request's work is not in the transaction. Without one, a success is held only while a
+    transaction that began in the request is undecided.
 
     Invalid headers get a 400. With `strict`, so does a request without a transaction, unless its
     method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, other requests without one run
@@ -45,10 +49,11 @@ class XidMiddleware:
             return
         # Also without an XID: a server may hand on the context of a connection's previous request.
         with entered(own):
-            if own.xid is None:
-                await self._app(scope, receive, send)
-            else:
-                await _Exchange(own, send).run(lambda hold: self._app(scope, receive, hold))
+            exchange = _Exchange(own, send) if own.xid else _OrdinaryExchange(own, send)
+            try:
+                await exchange.run(lambda hold: self._app(scope, receive, hold))
+            finally:
+                own.end()
 
     def _read(self, request: Mapping[str, Any]) -> Scope:
         def header(name: str) -> str | None:
@@ -57,8 +62,53 @@ class XidMiddleware:
 
         if request["type"] == "http":
             return read_headers(header, request["method"], self._strict, self._local_by_default)
-        is_plain = request["type"] == "websocket" and not header("x-accede-xid")
-        return Scope(is_local=self._local_by_default and is_plain)
+        if request["type"] == "websocket" and not header("x-accede-xid"):
+            is_lost = header("x-accede-context") == "none"
+            return Scope(is_local=self._local_by_default and not is_lost)
+        return Scope()
+
+
+class _OrdinaryExchange:
+    """One request without an XID, whose own transaction may end after its response is produced."""
+
+    def __init__(self, scope: Scope, send: _Send) -> None:
+        self._response, self._send = HeldResponse(scope), send
+        self._held: deque[Any] = deque()
+        self._undecided: set[OwnHooks] = set()
+        scope.undecided = self._undecided
+        self._awaited: list[OwnHooks] = []
+        """What was undecided when a successful response was produced."""
+        self._enclosing: OwnHooks | None = None
+
+    async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
+        try:
+            await app(self._hold)
+        except Exception:
+            if not any(map(_has_failed, self._awaited)):
+                await self._flush()
+            raise
+        # Any other may be a detached task's, which is not what the response reports.
+        if self._enclosing and _has_failed(self._enclosing):
+            raise ResponseAbortedError(
+                f"withheld a response, because transaction {self._enclosing.xid} did not commit"
+            )
+        await self._flush()
+
+    async def _hold(self, message: Any) -> None:
+        if self._undecided and message["type"] == "http.response.start" and message["status"] < 400:
+            self._awaited, self._enclosing = list(self._undecided), current_scope().hooks
+        if not self._awaited:
+            await self._send(message)
+            return
+        response = self._response
+        self._held.append(_follow(response, message))
+        response.is_released |= response.is_due
+        if response.is_released and not response.is_complete:
+            await self._flush()
+
+    async def _flush(self) -> None:
+        while self._held:
+            await self._send(self._held.popleft())
 
 
 class _Exchange:
@@ -74,7 +124,7 @@ class _Exchange:
         try:
             await app(self._hold)
             if self._refusal is None:
-                waits = response.is_replaceable
+                waits = response.is_started and not response.is_released
                 await self._release(await response.finish_async(wait=waits))
         except Exception as error:
             if self._refusal is not None:
@@ -83,28 +133,22 @@ class _Exchange:
                 await self._release(response.fail(error))
                 return
             if not response.is_released:
+                response.is_success = False
+                await response.finish_async(wait=False)
+                if response.is_marked and not response.is_started:
+                    # The error page of whatever encloses this middleware would lack the mark.
+                    await _refuse(self._send, 500, "Internal Server Error", _MARK)
                 await self._release(None)
             raise
-        finally:
-            response.scope.is_finished = True
 
     async def _hold(self, message: Any) -> None:
         response = self._response
         if self._refusal is not None:
             raise ResponseAbortedError(self._refusal)
-        if message["type"] == "http.response.start":
-            headers = list(message.get("headers", ()))
-            message = {**message, "headers": headers}
-            fields = ((name.decode("latin-1"), value.decode("latin-1")) for name, value in headers)
-            response.start(message["status"], fields)
-        elif not response.is_started:
+        message = _follow(response, message)
+        if not response.is_started:
             await self._send(message)
             return
-        elif message["type"] in _BODY_TYPES:
-            if "body" in message:
-                # The application may reuse its buffer.
-                message = {**message, "body": bytes(message["body"])}
-            response.add(len(message.get("body", b"")), is_last=not message.get("more_body"))
         self._held.append(message)
 
         if response.is_due:
@@ -120,17 +164,38 @@ class _Exchange:
     async def _release(self, refusal: str | None) -> None:
         if refusal is not None and self._response.is_released:
             raise ResponseAbortedError(refusal)
+        if self._response.is_marked and self._held and not self._response.is_released:
+            self._held[0]["headers"].append(_MARK)
         self._response.is_released = self._response.scope.is_finished = True
         if refusal is not None:
             self._refusal = refusal
-            await _refuse(self._send, 424, refusal)
+            await _refuse(self._send, 424, refusal, _MARK)
             return
         while self._held:
             await self._send(self._held.popleft())
 
 
-async def _refuse(send: _Send, status: int, text: str) -> None:
+def _has_failed(transaction: OwnHooks) -> bool:
+    return transaction.is_ending and transaction.outcome is not Outcome.COMMITTED
+
+
+def _follow(response: HeldResponse, message: Any) -> Any:
+    """Tells the response about a message, and returns a copy that can be held."""
+    if message["type"] == "http.response.start":
+        headers = list(message.get("headers", ()))
+        message = {**message, "headers": headers}
+        fields = ((name.decode("latin-1"), value.decode("latin-1")) for name, value in headers)
+        response.start(message["status"], fields)
+    elif message["type"] in _BODY_TYPES:
+        if "body" in message:
+            # The application may reuse its buffer.
+            message = {**message, "body": bytes(message["body"])}
+        response.add(len(message.get("body", b"")), is_last=not message.get("more_body"))
+    return message
+
+
+async def _refuse(send: _Send, status: int, text: str, *more: tuple[bytes, bytes]) -> None:
     body = text.encode()
     headers = [(b"content-type", REFUSAL_TYPE.encode()), (b"content-length", b"%d" % len(body))]
-    await send({"type": "http.response.start", "status": status, "headers": headers})
+    await send({"type": "http.response.start", "status": status, "headers": [*headers, *more]})
     await send({"type": "http.response.body", "body": body})

@@ -55,10 +55,17 @@ class _Link(Link):
         super().__init__()
         self._protocol = protocol
         self._probed: asyncio.Event | None = None
+        self._was_closed = False
 
     def state(self) -> State:
         is_open = self._protocol.is_connected() and self._protocol.is_in_transaction()
         return State.OPEN if is_open else State.IDLE
+
+    def is_lost(self) -> bool:
+        return not self._was_closed and not self._protocol.is_connected()
+
+    def note_closing(self) -> None:
+        self._was_closed = not self.is_lost()
 
     def probe(self) -> int:
         raise RuntimeError("asyncpg cannot be asked without awaiting")
@@ -95,6 +102,14 @@ class _Protocol:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._protocol, name)
+
+    def close(self, timeout: Any) -> Any:
+        self._link.note_closing()
+        return self._protocol.close(timeout)
+
+    def abort(self) -> None:
+        self._link.note_closing()
+        self._protocol.abort()
 
     async def prepare(self, *args: Any, **kwargs: Any) -> Any:
         return await self._send(self._protocol.prepare, *args, **kwargs)

@@ -5,9 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Collection, Iterator
 from typing import Any, TypeVar
 
-from httpx import AsyncByteStream, AsyncClient, Client, Request, Response, SyncByteStream
+from httpx import (
+    AsyncByteStream,
+    AsyncClient,
+    Client,
+    HTTPStatusError,
+    Request,
+    Response,
+    SyncByteStream,
+)
 
-from ._calls import HttpCall
+from ._calls import HttpCall, heed_mark
 from ._context import current_xid
 from ._headers import remove_headers, write_headers
 
@@ -22,23 +30,38 @@ def install(client: _Client, *, strict: bool = False, allow: Collection[int] = (
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
     is not in `allow`.
     """
-    client.event_hooks["request"].append(
-        _write_async if isinstance(client, AsyncClient) else _write
-    )
+    _hook_each_request(client, strict)
     if strict:
         _make_strict(client, allow)
     return client
 
 
-def _write(request: Request) -> None:
+def _hook_each_request(client: Any, strict: bool) -> None:
+    """The application can replace event hooks, and `send` misses an authentication's requests."""
+    send = client._send_single_request
+
+    def send_with_xid(request: Request) -> Response:
+        _write(request, strict)
+        return _heeded(send(request))
+
+    async def send_with_xid_async(request: Request) -> Response:
+        _write(request, strict)
+        return _heeded(await send(request))
+
+    is_async = isinstance(client, AsyncClient)
+    client._send_single_request = send_with_xid_async if is_async else send_with_xid
+
+
+def _write(request: Request, strict: bool) -> None:
     # A request that is sent again must not keep the transaction of its first time.
     if request.extensions.get("accede"):
         remove_headers(request.headers)
-    request.extensions = {**request.extensions, "accede": write_headers(request.headers)}
+    request.extensions = {**request.extensions, "accede": write_headers(request.headers, strict)}
 
 
-async def _write_async(request: Request) -> None:
-    _write(request)
+def _heeded(response: Response) -> Response:
+    heed_mark(response.request.method, response.url, response.status_code, response.headers)
+    return response
 
 
 def _make_strict(client: Any, allow: Collection[int]) -> None:
@@ -48,16 +71,25 @@ def _make_strict(client: Any, allow: Collection[int]) -> None:
     def send_strictly(request: Request, **options: Any) -> Any:
         if current_xid() is None:
             return send(request, **options)
-        with HttpCall(request.method, request.url, allow) as call:
+        with _HttpxCall(request.method, request.url, allow) as call:
             return _checked(send(request, **options), call)
 
     async def send_strictly_async(request: Request, **options: Any) -> Any:
         if current_xid() is None:
             return await send(request, **options)
-        with HttpCall(request.method, request.url, allow) as call:
+        with _HttpxCall(request.method, request.url, allow) as call:
             return _checked(await send(request, **options), call)
 
     client.send = send_strictly_async if isinstance(client, AsyncClient) else send_strictly
+
+
+class _HttpxCall(HttpCall):
+    def fail_with(self, error: BaseException) -> None:
+        # An event hook may call `raise_for_status`.
+        if isinstance(error, HTTPStatusError) and error.response.is_error:
+            self.check(error.response.status_code)
+        else:
+            super().fail_with(error)
 
 
 def _checked(response: Response, call: HttpCall) -> Response:

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from requests import PreparedRequest, Response, Session
 from urllib3.exceptions import ConnectTimeoutError
 
-from ._calls import HttpCall
+from ._calls import HttpCall, heed_mark
 from ._headers import write_headers
 
 __all__ = ["install"]
@@ -27,7 +27,10 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
     def send_with_xid(request: PreparedRequest, **options: Any) -> Response:
         # A copy, because the caller may send its request again outside the transaction.
         request = request.copy()
-        if not write_headers(request.headers) or not strict:
+        # On both sides of the application's hooks, which may raise or replace the response.
+        hooks = [hook for hook in request.hooks.get("response", ()) if hook is not _heed]
+        request.hooks = {**request.hooks, "response": [_heed, *hooks, _heed]}
+        if not write_headers(request.headers, strict) or not strict:
             return send(request, **options)
         with HttpCall(request.method, request.url, allow) as call:
             response = send(request, **options)
@@ -39,6 +42,10 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
 
     session.send = send_with_xid  # type: ignore[method-assign,assignment,unused-ignore]
     return session
+
+
+def _heed(response: Response, **options: Any) -> None:
+    heed_mark(response.request.method, response.url, response.status_code, response.headers)
 
 
 def _check_retries(response: Response, call: HttpCall) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.pool import ConnectionPoolEntry
 
-from ._dbapi import DbApiLink, ending
+from ._dbapi import DbApiLink, ending, hook_all_cursors
 from ._drivers import hook
 from ._sqlalchemy_messages import (
     publish,
@@ -44,11 +44,19 @@ def install(engine: _Engine) -> _Engine:
     if not event.contains(target, "before_execute", _before_statement):
         event.listen(target, "checkout", _on_checkout)
         event.listen(target, "before_execute", _before_statement)
+        if target.driver == "psycopg2":
+            event.listen(target, "do_connect", _before_connect)
         dialect: Any = target.dialect
         dialect.do_commit = _observed(dialect.do_commit, commits=True)
         dialect.do_rollback = _observed(dialect.do_rollback, commits=False)
         watch_sessions(dialect)
     return engine
+
+
+def _before_connect(
+    dialect: object, entry: object, arguments: object, parameters: dict[str, Any]
+) -> None:
+    hook_all_cursors(parameters)
 
 
 def _on_checkout(dbapi_connection: Any, entry: ConnectionPoolEntry, proxy: object) -> None:

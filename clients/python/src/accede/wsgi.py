@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from ._body import HeldBody
-from ._context import Resumable, Scope
+from ._context import Resumable, Scope, log
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, read_environ
+from ._headers import REFUSAL_TYPE, ROLLBACK_ONLY, read_environ
 from ._response import HeldResponse, ResponseAbortedError
 
 __all__ = ["XidMiddleware"]
 
 _App = Callable[..., Iterable[bytes]]
+_MARK = (ROLLBACK_ONLY, "1")
 
 
 class XidMiddleware:
@@ -40,19 +41,22 @@ class XidMiddleware:
             return _refuse(start_response, "400 Bad Request", str(error))
         if scope.xid is not None:
             return _Exchange(scope, start_response).run(self._app, environ)
-        with (steps := Resumable(scope)):
-            body = self._app(environ, start_response)
-        # Servers recognize these types, to set Content-Length or to use sendfile.
-        if type(body) in (list, tuple, environ.get("wsgi.file_wrapper")):
-            return body
-        return _Body(body, steps)
+        with ExitStack() as ending:
+            ending.callback(scope.end)
+            with (steps := Resumable(scope)):
+                body = self._app(environ, start_response)
+            # Servers recognize these types, to set Content-Length or to use sendfile.
+            if type(body) in (list, tuple, environ.get("wsgi.file_wrapper")):
+                return body
+            ending.pop_all()
+        return _Body(body, steps, scope)
 
 
 class _Body:
-    """An application's body, which is iterated and closed in the request's scope."""
+    """An application's body, which is iterated and closed in the request's scope, and ends that."""
 
-    def __init__(self, body: Iterable[bytes], steps: Resumable) -> None:
-        self._body, self._steps = body, steps
+    def __init__(self, body: Iterable[bytes], steps: Resumable, scope: Scope) -> None:
+        self._body, self._steps, self._scope = body, steps, scope
         self._close = getattr(body, "close", None)
 
     def __iter__(self) -> Iterator[bytes]:
@@ -60,9 +64,12 @@ class _Body:
 
     def close(self) -> None:
         close, self._close = self._close, None
-        if close:
-            with self._steps:
-                close()
+        try:
+            if close:
+                with self._steps:
+                    close()
+        finally:
+            self._scope.end()
 
 
 class _Exchange:
@@ -73,7 +80,7 @@ class _Exchange:
         self._start_response, self._steps = start_response, Resumable(scope)
         self._response = HeldResponse(scope)
         self._held = HeldBody(self._response)
-        self._body = _Body((), self._steps)
+        self._body = _Body((), self._steps, scope)
         self._head: tuple[str, Any] | None = None
         self._refusal: str | None = None
 
@@ -85,13 +92,18 @@ class _Exchange:
             if self._refusal is None:
                 if not isinstance(error, Exception) or not self._response.is_replaceable:
                     self.close()
-                    raise
+                    if not isinstance(error, Exception) or not self._must_mark_error():
+                        raise
+                    # The server's own error page would lack the mark.
+                    log.exception("a request in transaction %s failed", self._response.scope.xid)
+                    text = "Internal Server Error"
+                    return _refuse(self._start_response, f"500 {text}", text, _MARK)
                 self._refusal = self._response.fail(error)
         if self._refusal is None:
             return body
         with suppress(Exception):
             self.close()
-        return _refuse(self._start_response, "424 Failed Dependency", self._refusal)
+        return _refuse(self._start_response, "424 Failed Dependency", self._refusal, _MARK)
 
     def __iter__(self) -> Iterator[bytes]:
         return self._held.stream(self._rest)
@@ -99,14 +111,22 @@ class _Exchange:
     def close(self) -> None:
         self._body.close()
 
+    def _must_mark_error(self) -> bool:
+        if self._response.is_released:
+            return False
+        self._response.is_success = False
+        self._response.finish()
+        return self._response.is_marked
+
     def _produce(self, app: _App, environ: dict[str, Any]) -> Iterable[bytes]:
         with self._steps:
             body = app(environ, self._hold_head)
-        self._body = _Body(body, self._steps)
+        self._body = _Body(body, self._steps, self._response.scope)
         self._rest = self._until_closed()
         result: Iterable[bytes] = self
         if type(body) is environ.get("wsgi.file_wrapper") and not self._held.chunks:
             result = body
+            self._response.scope.end()
         elif self._held.read(self._rest):
             result = self._held.chunks
         if not self._response.is_released:
@@ -140,9 +160,13 @@ class _Exchange:
         self._refusal = self._response.finish()
         if self._refusal is None and self._head:
             self._response.is_released = True
-            self._write_through = self._start_response(*self._head)
+            status, headers = self._head
+            marks = [_MARK] if self._response.is_marked else []
+            self._write_through = self._start_response(status, [*headers, *marks])
 
 
-def _refuse(start_response: Callable[..., Any], status: str, text: str) -> list[bytes]:
-    start_response(status, [("Content-Type", REFUSAL_TYPE)])
+def _refuse(
+    start_response: Callable[..., Any], status: str, text: str, *more: tuple[str, str]
+) -> list[bytes]:
+    start_response(status, [("Content-Type", REFUSAL_TYPE), *more])
     return [text.encode()]

@@ -38,7 +38,7 @@ settings.configure(
 )
 django.setup()
 
-http = accede.requests.install(requests.Session(), strict=True)
+http = accede.requests.install(requests.Session(), strict=True, allow=[404])
 http.trust_env = False
 
 
@@ -91,12 +91,13 @@ def run(request):
         for other in steps.left_open:
             with closing(other), suppress(Exception):
                 other.commit()
-    return JsonResponse({"notes": steps.notes})
+    return JsonResponse({"notes": steps.notes}, status=steps.status)
 
 
 class Steps:
     def __init__(self, request):
         self.request, self.notes, self.left_open = request, [], []
+        self.status = 200
 
     def run(self, steps):
         for name, *arguments in steps:
@@ -129,7 +130,12 @@ class Steps:
         self.notes.append("received" if message else "duplicate")
 
     def call(self, url, steps):
-        http.post(url, json=steps, timeout=60).raise_for_status()
+        response = http.post(url, json=steps, timeout=60)
+        if response.status_code != 404:
+            response.raise_for_status()
+
+    def respond(self, status):
+        self.status = status
 
     def after_commit(self, id_):
         accede.after_commit(lambda: save(id_))

@@ -24,7 +24,9 @@ engine = create_async_engine(
 )
 accede.sqlalchemy.install(engine)
 Session = async_sessionmaker(engine)
-http = accede.httpx.install(httpx.AsyncClient(trust_env=False, timeout=60), strict=True)
+http = accede.httpx.install(
+    httpx.AsyncClient(trust_env=False, timeout=60), strict=True, allow=[404]
+)
 
 app = FastAPI()
 app.add_middleware(accede.asgi.XidMiddleware, local_by_default=True)
@@ -98,12 +100,13 @@ async def run(request: Request):
             with suppress(Exception):
                 await session.commit()
             await session.close()
-    return {"notes": steps.notes}
+    return JSONResponse({"notes": steps.notes}, steps.status)
 
 
 class Steps:
     def __init__(self, request):
         self.request, self.notes, self.left_open = request, [], []
+        self.status = 200
 
     async def run(self, steps):
         for name, *arguments in steps:
@@ -140,7 +143,12 @@ class Steps:
         self.notes.append("received" if message else "duplicate")
 
     async def call(self, url, steps):
-        (await http.post(url, json=steps)).raise_for_status()
+        response = await http.post(url, json=steps)
+        if response.status_code != 404:
+            response.raise_for_status()
+
+    async def respond(self, status):
+        self.status = status
 
     async def after_commit(self, id_):
         accede.after_commit(lambda: save(id_))

@@ -15,7 +15,7 @@ from django.http import HttpRequest, HttpResponseBadRequest
 from .._body import HeldBody
 from .._context import Resumable, Scope
 from .._errors import InvalidXidError
-from .._headers import REFUSAL_TYPE, read_environ
+from .._headers import REFUSAL_TYPE, ROLLBACK_ONLY, read_environ
 from .._response import HeldResponse
 
 
@@ -55,24 +55,26 @@ class XidMiddleware:
         return respond(request, scope)
 
     def _respond(self, request: HttpRequest, scope: Scope) -> Any:
+        response = None
         try:
             with (steps := Resumable(scope)):
-                response = _with_body_in(steps, self._get_response(request))
+                response = _with_body_in(steps, scope, self._get_response(request))
             if scope.xid:
                 _Exchange(scope, response).hold(is_asgi=hasattr(request, "scope"))
             return response
         finally:
-            scope.is_finished = scope.xid is not None
+            _leave(scope, response)
 
     async def _respond_async(self, request: HttpRequest, scope: Scope) -> Any:
+        response = None
         try:
             with (steps := Resumable(scope)):
-                response = _with_body_in(steps, await self._get_response(request))
+                response = _with_body_in(steps, scope, await self._get_response(request))
             if scope.xid:
                 await _Exchange(scope, response).hold_async()
             return response
         finally:
-            scope.is_finished = scope.xid is not None
+            _leave(scope, response)
 
 
 class _Exchange:
@@ -133,8 +135,13 @@ class _Exchange:
 
     def _apply(self, refusal: str | None) -> None:
         self._held.is_released, response = True, self._response
-        if refusal is None:
-            return
+        if refusal is not None:
+            self._replace(refusal)
+        if self._held.is_marked:
+            response[ROLLBACK_ONLY] = "1"
+
+    def _replace(self, refusal: str) -> None:
+        response = self._response
         # A new response would not close the files and generators of this one.
         response.status_code, response.reason_phrase = 424, "Failed Dependency"
         response.cookies.clear()
@@ -164,15 +171,25 @@ def _has_code_in_body(response: Any) -> bool:
     return response.streaming and not getattr(response, "file_to_stream", None)
 
 
-def _with_body_in(steps: Resumable, response: Any) -> Any:
+def _leave(scope: Scope, response: Any) -> None:
+    scope.is_finished = scope.xid is not None
+    # Otherwise the request goes on until its response is closed.
+    if response is None or not _has_code_in_body(response):
+        scope.end()
+
+
+def _with_body_in(steps: Resumable, scope: Scope, response: Any) -> Any:
     if not _has_code_in_body(response):
         return response
     body, close = response.streaming_content, response.close
 
     # A generator's `finally` runs here if the client goes away.
     def close_in_scope() -> None:
-        with steps:
-            close()
+        try:
+            with steps:
+                close()
+        finally:
+            scope.end()
 
     iterate = steps.iterate_async if response.is_async else steps.iterate
     response.streaming_content, response.close = iterate(body), close_in_scope

@@ -12,6 +12,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from .._commit_hooks import register
 from .._context import current_scope
 from .._coordinator import Outcome
+from .._work import attempts
 from ._aliases import is_outside
 
 
@@ -32,14 +33,14 @@ def defer_on_commit() -> None:
 
 
 def _deferred(function: Callable[[], object]) -> Callable[[], None]:
-    registered_in = current_scope()
+    registered_in, during = current_scope(), attempts.get()
 
     @functools.wraps(function)
     def at_local_commit() -> None:
         # With ATOMIC_REQUESTS, the local commit comes after the global transaction has ended.
         scope = registered_in if registered_in.xid else current_scope()
         if scope.xid:
-            register(scope, function, Outcome.COMMITTED)
+            register(scope, function, Outcome.COMMITTED, during)
         else:
             function()
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from django.apps import AppConfig
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
-from .._dbapi import ending
+from .._dbapi import ending, hook_all_cursors
 from .._drivers import hook
 from .._hook import thread_cleanups
 from ._aliases import check_settings, joins
@@ -25,12 +28,32 @@ class AccedeConfig(AppConfig):
     def ready(self) -> None:
         check_settings()
         defer_on_commit()
+        # Django raises this if neither driver for PostgreSQL is installed.
+        with suppress(ImproperlyConfigured):
+            _hook_psycopg2_cursors()
         thread_cleanups.add(connections.close_all)
         connection_created.connect(_hook)
         # An app that was loaded earlier may have connected already.
         for connection in connections.all(initialized_only=True):
             if connection.connection is not None:
                 _hook(connection)
+
+
+@functools.cache
+def _hook_psycopg2_cursors() -> None:
+    from django.db.backends.postgresql import base
+
+    wrapper_class: Any = base.DatabaseWrapper
+    if wrapper_class.Database.__name__ != "psycopg2":
+        return
+    connect = wrapper_class.get_new_connection
+
+    @functools.wraps(connect)
+    def get_new_connection(connection: BaseDatabaseWrapper, conn_params: dict[str, Any]) -> Any:
+        hook_all_cursors(conn_params)
+        return connect(connection, conn_params)
+
+    wrapper_class.get_new_connection = get_new_connection
 
 
 def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:

@@ -11,8 +11,8 @@ import grpc
 from grpc import aio
 
 from .._calls import Call
-from .._context import Scope
-from .._headers import HEADERS, outgoing_headers
+from .._context import Scope, current_xid
+from .._headers import HEADERS, ROLLBACK_ONLY, context_headers, outgoing_headers
 
 _Codes = Collection[grpc.StatusCode]
 _DETAILS = ("method", "timeout", "credentials", "wait_for_ready", "compression")
@@ -36,44 +36,53 @@ def aio_client_interceptors(*, strict: bool = True, allow: _Codes = ()) -> list[
 
 
 class _GrpcCall(Call):
-    def __init__(self, method: str | bytes, allow: _Codes) -> None:
-        super().__init__(method if isinstance(method, str) else method.decode())
-        self._allow = allow
+    """If it is not strict, it only looks for the rollback-only mark."""
+
+    def __init__(self, method: str | bytes, strict: bool, allow: _Codes) -> None:
+        self._strict, self._allow = strict, allow
         self._call: Any = None
+        super().__init__(
+            method if isinstance(method, str) else method.decode(), may_be_late=not strict
+        )
 
     def follow(self, call: Any) -> None:
         self._call = call
         call.add_done_callback(lambda _: self._settle())
 
     def abandon(self, error: BaseException) -> None:
-        self.fail_with(error)
+        if self._strict:
+            self.fail_with(error)
         self.end(committed=True)
 
     def problem(self, scope: Scope) -> str | None:
         # The caller may see the result before the callback has run.
         if self._call is not None and self._call.done():
             self._settle()
-        return super().problem(scope)
+        return super().problem(scope) if self._strict else None
 
     def _settle(self) -> None:
         if self.has_ended:
             return
-        code = self._call.code()
-        if inspect.iscoroutine(code):
-            code = _result_now(code)
-        if code is not grpc.StatusCode.OK and code not in self._allow:
-            self.fail(f"got the status {code.name}")
+        code = _result_now(self._call.code()) or grpc.StatusCode.UNKNOWN
+        if code is not grpc.StatusCode.OK:
+            trailers = _result_now(self._call.trailing_metadata()) or ()
+            if any(name == ROLLBACK_ONLY for name, _ in trailers):
+                self.fail_as_marked(code.name)
+            elif self._strict and code not in self._allow:
+                self.fail(f"got the status {code.name}")
         self.end(committed=True)
 
 
-def _result_now(code: Any) -> Any:
+def _result_now(result: Any) -> Any:
     """The status of a call that is done needs no event loop."""
+    if not inspect.iscoroutine(result):
+        return result
     try:
-        code.send(None)
+        result.send(None)
     except StopIteration as done:
         return done.value
-    code.close()
-    return grpc.StatusCode.UNKNOWN
+    result.close()
+    return None
 
 
 class _Settings:
@@ -81,11 +90,13 @@ class _Settings:
         self._strict, self._allow = strict, allow
 
 
-def _metadata(details: Any) -> list[tuple[str, Any]] | None:
-    """Returns the call's metadata with the current transaction, or None outside one."""
-    own = outgoing_headers()
-    others = [(name, value) for name, value in details.metadata or () if name not in HEADERS]
-    return [*others, *own.items()] if own else None
+def _metadata(details: Any, strict: bool) -> list[tuple[str, Any]] | None:
+    """Returns the call's metadata with the current context, or None if there is nothing to add."""
+    given = list(details.metadata or ())
+    if own := outgoing_headers():
+        given = [(name, value) for name, value in given if name not in HEADERS]
+    added = own or context_headers(strict)
+    return [*given, *added.items()] if added else None
 
 
 class _Interceptor(
@@ -96,12 +107,12 @@ class _Interceptor(
     grpc.StreamStreamClientInterceptor,
 ):
     def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
-        if metadata := _metadata(details):
+        if metadata := _metadata(details, self._strict):
             kept = {name: getattr(details, name, None) for name in _DETAILS}
             details = SimpleNamespace(**kept, metadata=metadata)
-        if not (metadata and self._strict):
+        if current_xid() is None:
             return continuation(details, request)
-        work = _GrpcCall(details.method, self._allow)
+        work = _GrpcCall(details.method, self._strict, self._allow)
         try:
             work.follow(call := continuation(details, request))
         except BaseException as error:
@@ -117,11 +128,11 @@ class _Interceptor(
 
 class _AioInterceptor(_Settings):
     async def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
-        if metadata := _metadata(details):
+        if metadata := _metadata(details, self._strict):
             details = details._replace(metadata=aio.Metadata(*metadata))
-        if not (metadata and self._strict):
+        if current_xid() is None:
             return await continuation(details, request)
-        work = _GrpcCall(details.method, self._allow)
+        work = _GrpcCall(details.method, self._strict, self._allow)
         try:
             work.follow(call := await continuation(details, request))
         except BaseException as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 import grpc
@@ -13,6 +14,7 @@ from .._context import Resumable, Scope
 from .._errors import InvalidXidError
 from .._headers import MissingXidError, read_headers
 from .._response import Verdict
+from ._status import HeldStatus
 
 # Health checks and reflection belong to no transaction, even on a strict server.
 _INFRASTRUCTURE = ("/grpc.health.", "/grpc.reflection.")
@@ -80,63 +82,81 @@ class _Served:
     def respond(self, request: Any, context: Any) -> Any:
         if self._invalid:
             return context.abort(*self._invalid)
-        self._scope.ends_synchronously = True
-        try:
-            with self._steps:
-                response = self._behavior(request, context)
-            self._conclude(context)
-            return response
-        finally:
-            self._finish()
+        with self._serving(context) as given, self._steps:
+            return self._behavior(request, given)
 
     def stream(self, request: Any, context: Any) -> Iterator[Any]:
         if self._invalid:
             context.abort(*self._invalid)
             return
-        self._scope.ends_synchronously = True
-        try:
+        with self._serving(context) as given:
             with self._steps:
-                responses = self._behavior(request, context)
+                responses = self._behavior(request, given)
             yield from self._steps.iterate(responses)
-            self._conclude(context)
-        finally:
-            self._finish()
 
     async def respond_async(self, request: Any, context: Any) -> Any:
-        if self._invalid:
-            await context.abort(*self._invalid)
-        try:
+        async with self._serving_async(context) as given:
             with self._steps:
-                response = await self._behavior(request, context)
-            await self._conclude_async(context)
-            return response
-        finally:
-            self._finish()
+                return await self._behavior(request, given)
 
     async def stream_async(self, request: Any, context: Any) -> AsyncIterator[Any]:
+        async with self._serving_async(context) as given:
+            async for response in self._steps.iterate_async(self._behavior(request, given)):
+                yield response
+
+    @contextmanager
+    def _serving(self, context: Any) -> Iterator[Any]:
+        """Gives the context for the handler, and decides the status when that is done."""
+        self._scope.ends_synchronously = True
+        try:
+            if self._scope.xid is None:
+                yield context
+                return
+            with (ending := _Ending(self._scope, context)):
+                yield ending.status
+            if abortion := ending.conclude(ending.finish()):
+                context.abort(*abortion)
+        finally:
+            self._scope.end()
+
+    @asynccontextmanager
+    async def _serving_async(self, context: Any) -> AsyncIterator[Any]:
         if self._invalid:
             await context.abort(*self._invalid)
         try:
-            async for response in self._steps.iterate_async(self._behavior(request, context)):
-                yield response
-            await self._conclude_async(context)
+            if self._scope.xid is None:
+                yield context
+                return
+            with (ending := _Ending(self._scope, context)):
+                yield ending.status
+            if abortion := ending.conclude(await ending.finish_async(wait=True)):
+                await context.abort(*abortion)
         finally:
-            self._finish()
+            self._scope.end()
 
-    def _conclude(self, context: Any) -> None:
-        if self._needs_verdict(context) and (refusal := Verdict(self._scope).finish()):
-            context.abort(grpc.StatusCode.ABORTED, refusal)
 
-    async def _conclude_async(self, context: Any) -> None:
-        if self._needs_verdict(context) and (
-            refusal := await Verdict(self._scope).finish_async(wait=True)
-        ):
-            await context.abort(grpc.StatusCode.ABORTED, refusal)
+class _Ending(Verdict):
+    """Surrounds a handler under an XID, and keeps its error back until `conclude`."""
 
-    def _needs_verdict(self, context: Any) -> bool:
-        # The context that grpc.aio gives to a synchronous handler does not tell its code.
-        code = context.code() if hasattr(context, "code") else None
-        return self._scope.xid is not None and code in (None, 0, grpc.StatusCode.OK)
+    def __init__(self, scope: Scope, context: Any) -> None:
+        super().__init__(scope)
+        self.status = HeldStatus(context)
+        self._error: Exception | None = None
 
-    def _finish(self) -> None:
-        self._scope.is_finished = self._scope.xid is not None
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        self._error = error if isinstance(error, Exception) else None
+        self.is_success = error is None and self.status.is_ok
+        return self._error is not None
+
+    def conclude(self, refusal: str | None) -> tuple[grpc.StatusCode, str] | None:
+        """Returns the arguments for `abort`, if the call must end with that."""
+        if self.is_marked:
+            self.status.mark_rollback_only()
+        if refusal is not None:
+            return grpc.StatusCode.ABORTED, refusal
+        if self._error and not self.status.aborted_with:
+            raise self._error
+        return self.status.aborted_with

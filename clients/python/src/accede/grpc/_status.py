@@ -1,0 +1,57 @@
+"""Holds back a call's status until its verdict is known."""
+
+from __future__ import annotations
+
+from typing import Any, NoReturn
+
+import grpc
+from grpc import aio
+
+from .._headers import ROLLBACK_ONLY
+
+
+class HeldStatus:
+    """Stands in for a handler's context. The `abort` of grpc.aio would send the status at once.
+
+    It also remembers what it is told, because the context that grpc.aio gives to a synchronous
+    handler cannot be asked.
+    """
+
+    def __init__(self, context: Any) -> None:
+        self._context = context
+        self._code: grpc.StatusCode | None = None
+        self._trailers: Any = ()
+        self.aborted_with: tuple[grpc.StatusCode, str] | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._context, name)
+
+    def set_code(self, code: grpc.StatusCode) -> None:
+        self._context.set_code(code)
+        self._code = code
+
+    def set_trailing_metadata(self, trailing_metadata: Any) -> None:
+        self._context.set_trailing_metadata(trailing_metadata)
+        self._trailers = trailing_metadata
+
+    def abort(
+        self, code: grpc.StatusCode, details: str = "", trailing_metadata: Any = ()
+    ) -> NoReturn:
+        if trailing_metadata:
+            self.set_trailing_metadata(trailing_metadata)
+        self.set_code(code)
+        self.aborted_with = code, details
+        raise aio.AbortError
+
+    def abort_with_status(self, status: Any) -> NoReturn:
+        self.abort(status.code, status.details, status.trailing_metadata)
+
+    @property
+    def is_ok(self) -> bool:
+        code = self.code() if hasattr(self._context, "code") else self._code
+        return self.aborted_with is None and code in (None, 0, grpc.StatusCode.OK)
+
+    def mark_rollback_only(self) -> None:
+        can_ask = hasattr(self._context, "trailing_metadata")
+        own = self.trailing_metadata() if can_ask else self._trailers
+        self.set_trailing_metadata((*(own or ()), (ROLLBACK_ONLY, "1")))
