@@ -273,4 +273,44 @@ class DataSourceTest {
         var error = assertThrows(SQLException.class, new XidDataSource(Customers.mariaDb())::getConnection);
         Support.assertContains("MariaDB cannot join", error.getMessage());
     }
+
+    @Test
+    void openWriteStaysPendingAfterItsConnectionServedAnotherContext() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            Support.assertRollsBack("still open", () -> {
+                rows.insert(connection, "pending");
+                XidContext.local(() -> connection.createStatement().execute("SHOW search_path"));
+            });
+            connection.rollback();
+            commit(() -> {
+                rows.insert(connection, "kept");
+                XidContext.local(() -> connection.createStatement().execute("SAVEPOINT first"));
+                XidContext.local(() -> connection.createStatement().execute("SAVEPOINT second"));
+                connection.commit();
+            });
+            rows.expect("kept");
+        }
+    }
+
+    @Test
+    void localTransactionThatCannotBeAskedIsPending() throws Exception {
+        try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
+            Support.assertRollsBack("still open", () -> {
+                rows.insert(connection, "lost");
+                connection.unwrap(BaseConnection.class).getQueryExecutor().abort();
+            });
+            assertThrows(SQLException.class, connection::commit);
+        }
+    }
+
+    @Test
+    void rawAccessDoesNotKeepThePreviousContext() throws Exception {
+        try (var rows = new Customers(1, true); var connection = rows.source.getConnection()) {
+            XidContext.local(() -> rows.insert(connection, "first"));
+            Support.rollBack(() -> rows.insert(connection.unwrap(BaseConnection.class), "unwrapped"));
+            XidContext.local(() -> rows.insert(connection, "second"));
+            Support.rollBack(() -> rows.insert(connection.getMetaData().getConnection(), "through the metadata"));
+            rows.expect("first", "second");
+        }
+    }
 }

@@ -2,6 +2,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import accede.StrictCall;
 import accede.Xid;
 import accede.XidClientInterceptor;
 import accede.XidContext;
@@ -28,6 +29,8 @@ import java.io.InputStream;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
 import java.util.Scanner;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -162,6 +165,18 @@ class GrpcTest {
             response.onError(Status.NOT_FOUND.asException());
         });
         Support.assertRollsBack("NOT_FOUND", () -> failure(STRICT, "marked"));
+        Support.assertRollsBack("NOT_FOUND", () -> failure(new XidClientInterceptor(), "marked"));
+    }
+
+    @Test
+    void localByDefaultEndsWithItsCall() throws Exception {
+        var later = new CompletableFuture<Callable<Boolean>>();
+        serve(new XidServerInterceptor().localByDefault(), (name, response) -> {
+            later.complete(XidContext.carry(() -> !StrictCall.headers("GET").isEmpty()));
+            respond(response, "ok");
+        });
+        call(new XidClientInterceptor(), "ordinary");
+        Support.await("the call's tasks have no context", later.get());
     }
 
     @Test

@@ -1,9 +1,11 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Action;
+import accede.StrictCall;
 import accede.Xid;
 import accede.XidContext;
 import jakarta.servlet.AsyncContext;
@@ -20,6 +22,8 @@ import java.net.http.HttpResponse.BodyHandlers;
 import java.sql.Connection;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
@@ -206,6 +210,68 @@ class HeldResponseTest {
                 response.setStatus(404);
             }
         }).headers().firstValue("x-accede-rollback-only").isPresent());
+    }
+
+    static Stream<Handler> lateObjections() {
+        return Stream.of(
+                (request, response) -> {
+                    response.sendError(404);
+                    XidContext.rollBackOnly("asked");
+                },
+                (request, response) -> {
+                    XidContext.rollBackOnly("asked");
+                    throw Support.SOLD_OUT;
+                },
+                (request, response) -> request.startAsync().setTimeout(1),
+                (request, response) -> {
+                    AsyncContext async = request.startAsync();
+                    StrictCall.begin("never ends");
+                    response.sendError(404);
+                    async.complete();
+                });
+    }
+
+    @ParameterizedTest
+    @MethodSource("lateObjections")
+    void containersErrorPageIsMarked(Handler fail) throws Exception {
+        var response = post(fail);
+        assertTrue(response.statusCode() >= 400);
+        assertEquals(Optional.of("1"), response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER));
+    }
+
+    @Test
+    void transactionJoinsAReleasedStreamUntilTheRequestIsOver() throws Exception {
+        Callable<Xid> inner = () -> Support.ACCEDE.transaction("inner", Support::xid);
+        var later = new CompletableFuture<Callable<Xid>>();
+        assertEquals(xid.toString(), post((request, response) -> {
+            response.setContentType("text/event-stream");
+            response.flushBuffer();
+            response.getWriter().print(inner.call());
+            later.complete(XidContext.carry(inner));
+        }).body());
+        assertNotEquals(xid, later.get().call());
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void localByDefaultEndsWithItsRequest(boolean isAsync) throws Exception {
+        var later = new CompletableFuture<Callable<Boolean>>();
+        Callable<Boolean> isLost = () -> !StrictCall.headers("GET").isEmpty();
+        handler = (request, response) -> {
+            later.complete(XidContext.carry(isLost));
+            if (!isAsync) {
+                rows.insert("in time");
+                return;
+            }
+            AsyncContext async = request.startAsync();
+            async.start(unchecked(() -> {
+                rows.insert("in time");
+                async.complete();
+            }));
+        };
+        CLIENT.send(HttpRequest.newBuilder(CONTAINER.url("/strict/")).build(), BodyHandlers.discarding());
+        rows.expect("in time");
+        Support.await("the request's tasks have no context", later.get());
     }
 
     @Test

@@ -1,3 +1,4 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.XidContext;
@@ -114,6 +115,59 @@ class HibernateTest {
                 Support.ACCEDE.transaction("leaves it alone", () -> existing(rows, "inner"));
             }));
             rows.expect("changed before", "inner");
+        }
+    }
+
+    /** As with open-in-view, the session outlives its local transactions. */
+    @Test
+    void changeThatWasRolledBackIsNotFlushedLater() throws Exception {
+        try (var rows = new Customers(1, true)) {
+            int id = existing(rows, "old");
+            for (boolean isLoadedBefore : new boolean[] {true, false}) {
+                try (var session = factory.openSession()) {
+                    if (isLoadedBefore) {
+                        session.find(Customer.class, id);
+                    }
+                    Support.rollBack(() -> session.find(Customer.class, id).email = rows.email("new"));
+                    XidContext.local(() -> session.inTransaction(local -> session.flush()));
+                }
+            }
+            rows.expect("old");
+        }
+    }
+
+    @Test
+    void entitiesWhoseRowsWereUndoneLeaveTheSession() throws Exception {
+        try (var rows = new Customers(1, true); var session = factory.openSession()) {
+            Support.assertRolledBack("by another client", () -> Support.ACCEDE.transaction("is overruled", () -> {
+                session.inTransaction(local -> create(session, rows, "undone"));
+                Support.ACCEDE.rollBack(Support.xid(), "by another client");
+            }));
+            assertEquals(0, session.getStatistics().getEntityCount());
+        }
+    }
+
+    @Test
+    void changeIsNoticedInASessionThatHadChangesBefore() throws Exception {
+        try (var rows = new Customers(1, true); var session = factory.openSession()) {
+            int id = existing(rows, "old");
+            var local = session.beginTransaction();
+            var customer = session.find(Customer.class, id);
+            customer.email = rows.email("before");
+            Support.rollBack(() -> customer.email = rows.email("inside"));
+            assertTrue(local.getRollbackOnly());
+            local.rollback();
+        }
+    }
+
+    @Test
+    void rollbackLeavesASessionAloneThatItHasNotChanged() throws Exception {
+        try (var rows = new Customers(1, true); var session = factory.openSession()) {
+            var customer = session.find(Customer.class, existing(rows, "old"));
+            customer.email = rows.email("before");
+            Support.rollBack(() -> session.find(Customer.class, customer.id));
+            XidContext.local(() -> session.inTransaction(local -> session.flush()));
+            rows.expect("before");
         }
     }
 

@@ -50,6 +50,13 @@ class StrictClientTest {
     }
 
     @Test
+    void rollbackOnlyErrorCountsForAClientThatIsNotStrict() {
+        var client = new XidHttpClient(PLAIN);
+        Support.assertRollsBack("status 404", () -> client.send(post("marked"), BodyHandlers.discarding()));
+        Support.assertRollsBack("status 404", () -> client.sendAsync(post("marked"), BodyHandlers.discarding()).join());
+    }
+
+    @Test
     void callWithoutAContextSaysSo() throws Exception {
         assertEquals("none", STRICT.send(post("context"), BodyHandlers.ofString()).body());
     }

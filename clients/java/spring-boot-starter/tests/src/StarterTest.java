@@ -10,15 +10,18 @@ import accede.Xid;
 import accede.XidContext;
 import accede.spring.LocalSynchronization;
 import accede.spring.StrictInterceptor;
+import com.zaxxer.hikari.HikariDataSource;
 import io.github.resilience4j.circuitbreaker.CircuitBreaker;
 import io.github.resilience4j.circuitbreaker.CircuitBreakerRegistry;
 import jakarta.persistence.EntityManager;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
+import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -37,6 +40,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
+import org.springframework.web.reactive.function.client.WebClient;
+import reactor.core.publisher.Mono;
+import reactor.core.scheduler.Schedulers;
 import shop.Customer;
 import shop.Orders;
 import shop.Shipping;
@@ -248,15 +254,52 @@ class StarterTest {
                 app.publishEvent(new Orders.Placed(heard));
                 throw Support.SOLD_OUT;
             }));
+            Support.rollBack(() -> app.publishEvent(new Orders.Placed(heard)));
         });
-        assertEquals(List.of("commit", "rollback"), heard);
+        assertEquals(List.of("commit", "rollback", "rollback"), heard);
+    }
+
+    @Test
+    void unwrappedPoolDoesNotKeepThePreviousContext() throws Exception {
+        XidContext.local(() -> insert("local"));
+        var pool = new JdbcTemplate(app.getBean(DataSource.class).unwrap(HikariDataSource.class));
+        Support.rollBack(() -> pool.update(Customers.INSERT, rows.email("undone")));
+        rows.expect("local");
     }
 
     static Stream<UnaryOperator<String>> clients() {
         UnaryOperator<String> feign = app.getBean(Stock.class)::take;
         return Stream.of(feign, app.getBean(Shipping.class)::ship, calling(app.getBean(RestClient.class)),
                 calling(app.getBean(RestClient.Builder.class).build()), calling(app.getBean(RestTemplate.class)),
-                calling(app.getBean(RestTemplateBuilder.class).build()));
+                calling(app.getBean(RestTemplateBuilder.class).build()), calling(app.getBean(WebClient.class)),
+                calling(app.getBean(WebClient.Builder.class).build()));
+    }
+
+    private static UnaryOperator<String> calling(WebClient client) {
+        return answer -> post(client, answer).block();
+    }
+
+    private static Mono<String> post(WebClient client, String answer) {
+        return client.post().uri(PEER.url(answer)).retrieve().bodyToMono(String.class);
+    }
+
+    @Test
+    void webClientJoinsWhereItIsSubscribedOrElseWhereItIsBuilt() {
+        var client = app.getBean(WebClient.class);
+        Mono<String> early = post(client, "200");
+        Support.ACCEDE.transaction("calls", () -> {
+            assertEquals(Support.xid().toString(), early.block());
+            assertEquals(Support.xid().toString(), post(client, "200").subscribeOn(Schedulers.single()).block());
+            assertEquals("none", early.flatMap(first -> post(client, "context").subscribeOn(Schedulers.single()))
+                    .subscribeOn(Schedulers.single()).block());
+        });
+    }
+
+    @Test
+    void webClientCallThatIsNotAwaitedRollsBack() {
+        Mono<String> silent = post(app.getBean(WebClient.class), "silent");
+        Support.assertRollsBack("in flight", () -> silent.onErrorComplete().subscribe());
+        Support.assertRollsBack("cancellation", () -> silent.timeout(Duration.ofMillis(500), Mono.empty()).block());
     }
 
     private static UnaryOperator<String> calling(RestClient client) {

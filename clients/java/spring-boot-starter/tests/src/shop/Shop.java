@@ -14,6 +14,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.scheduling.annotation.EnableAsync;
 import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
+import org.springframework.web.reactive.function.client.WebClient;
 import org.springframework.web.service.registry.ImportHttpServices;
 
 /** The application of the starter's tests. */
@@ -37,6 +38,11 @@ public class Shop {
     @SuppressWarnings("removal")
     RestTemplate ownTemplate() {
         return new RestTemplate();
+    }
+
+    @Bean
+    WebClient ownWebClient() {
+        return WebClient.create();
     }
 
     /** Asks for the pool by its class, as some applications do. */

@@ -81,12 +81,17 @@ public final class Accede {
      * @throws CancellationException if the thread is interrupted when the work returns, which rolls back
      */
     public <T, E extends Exception> T transaction(String name, Duration timeout, Work<T, E> work) throws E {
+        return TransactionObservers.around(() -> beginOrJoin(name, timeout, work));
+    }
+
+    private <T, E extends Exception> T beginOrJoin(String name, Duration timeout, Work<T, E> work) throws E {
         Scope outer = XidContext.scope();
         // Otherwise the outer transaction could commit the first half of the work that another thread does here.
         Thread thread = Thread.currentThread();
         PendingWork running = () -> Thread.currentThread() == thread ? null
                 : "the inner transaction \"" + name + "\" was still running in another thread; wait for that thread";
-        if (!outer.track(running)) {
+        // A new transaction in a released stream would survive the rollback of the stream's caller.
+        if (!outer.track(running) && !outer.isServingTransaction()) {
             long start = System.nanoTime();
             Xid xid = begin(name, timeout);
             return new Transaction(Scope.of(xid, timeout.minusNanos(System.nanoTime() - start), this)).run(work);

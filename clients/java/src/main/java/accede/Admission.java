@@ -20,14 +20,14 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
     Scope admit(Function<String, List<String>> headers, boolean isSafeMethod) {
         Xid xid = Xid.fromHeaders(headers).orElse(null);
         if (xid != null) {
-            return Scope.of(xid, Headers.readTimeLeft(headers), client);
+            return Scope.ofRequest(xid, Headers.readTimeLeft(headers), client);
         }
         if (isStrict && !isSafeMethod) {
             throw new IllegalArgumentException("this service requires a transaction, and the request has no header "
                     + Xid.HEADER + "; nothing was done. Make the call inside a transaction, with a client that sends"
                     + " the header");
         }
-        return isLocalByDefault && !Headers.hasNoContext(headers) ? Scope.LOCAL : Scope.NONE;
+        return isLocalByDefault && !Headers.hasNoContext(headers) ? Scope.ofRequest(null, null, client) : Scope.NONE;
     }
 
     /** Returns the text that replaces a successful response. */

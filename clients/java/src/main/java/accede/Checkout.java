@@ -28,12 +28,14 @@ final class Checkout implements PendingWork {
     /** The state after the last call. A closed connection's own state may already be that of its next user. */
     private volatile boolean wasInTransaction;
     private final BooleanSupplier isInTransaction = () -> wasInTransaction;
-    /** The scope that last used the connection. */
+    /** The scope that last used the connection, or whose writes its local transaction holds. */
     private volatile Scope scope = Scope.NONE;
     /** Whether a response was produced while the current local transaction was open. */
     private volatile boolean isVouchedFor;
     /** Whether a statement has failed after others of the same local transaction, which may have written. */
     private boolean hasFailedMidway;
+    /** Set when another scope finds an open write. The proxy would refuse the question under that scope's value. */
+    private boolean isKnownToHaveWritten;
 
     Checkout(Connection connection, XidDataSource.Container container) throws SQLException {
         this.connection = connection;
@@ -75,6 +77,9 @@ final class Checkout implements PendingWork {
         if (connection.isClosed()) {
             return;
         }
+        // The proxy accepts SAVEPOINT, SET and SHOW under another value, which must not hide the open write.
+        boolean staysBehind = current != scope && scope.xid != null && !scope.isFinished() && hasOpenWrite();
+        isKnownToHaveWritten |= staysBehind;
         boolean isOpen = current.track(this);
         try {
             proxy.tell(current.xid == null ? valueWithoutXid(current)
@@ -86,11 +91,15 @@ final class Checkout implements PendingWork {
             }
             throw refused;
         }
-        moveTo(current);
+        if (!staysBehind) {
+            moveTo(current);
+        } else if (!scope.xid.equals(current.xid)) {
+            current.untrack(this);
+        }
     }
 
     private String valueWithoutXid(Scope current) {
-        boolean isLocal = current == Scope.LOCAL || container != null && container.isStarting();
+        boolean isLocal = current.isLocal() || container != null && container.isStarting();
         return isLocal ? ProxySession.LOCAL : ProxySession.NO_XID;
     }
 
@@ -176,6 +185,7 @@ final class Checkout implements PendingWork {
         } finally {
             if (!isClosed()) {
                 wasInTransaction = proxy.isInTransaction();
+                isKnownToHaveWritten &= wasInTransaction;
             }
             busy.unlock();
         }
@@ -191,7 +201,7 @@ final class Checkout implements PendingWork {
 
     /** A connection that broke in a local transaction counts until the application has rolled back or closed it. */
     private boolean hasOpenWrite() {
-        return isClosed() ? wasInTransaction : proxy.hasOpenWrite();
+        return isClosed() ? wasInTransaction : isKnownToHaveWritten || proxy.hasOpenWrite();
     }
 
     @Override

@@ -33,7 +33,7 @@ final class Exchange implements AsyncListener {
 
     Exchange(Scope scope, HttpServletResponse response) {
         this.scope = scope;
-        this.response = new HeldResponse(scope, response);
+        this.response = new HeldResponse(scope, response, this::isAsync);
     }
 
     void dispatch(HttpServletRequest request, ServletResponse wrapped, FilterChain chain)
@@ -66,11 +66,7 @@ final class Exchange implements AsyncListener {
     /** Returns whether the caller has been sent 424. Otherwise the container responds with 500, or aborts. */
     private boolean replaceAfter(Throwable failure) throws IOException {
         scope.rollBackOnly(Admission.failedAfterResponse(failure));
-        boolean isAsync;
-        synchronized (this) {
-            isAsync = async != null;
-        }
-        if (!isAsync && response.isReplaceable()) {
+        if (!isAsync() && response.isReplaceable()) {
             LOG.log(Level.ERROR, "a request in transaction " + scope.xid + " failed after it had produced its response",
                     failure);
             return true;
@@ -83,6 +79,10 @@ final class Exchange implements AsyncListener {
     private IOException abort() {
         return new IOException("the response is aborted, because "
                 + Admission.objection(scope, scope.rollBackReason()));
+    }
+
+    private synchronized boolean isAsync() {
+        return async != null;
     }
 
     synchronized void asyncStarted(AsyncContext context) {
@@ -107,7 +107,7 @@ final class Exchange implements AsyncListener {
         try {
             task.run();
         } catch (Throwable failure) {
-            scope.rollBackOnly(Admission.failedAfterResponse(failure));
+            response.fail(Admission.failedAfterResponse(failure));
             throw failure;
         } finally {
             endTask();
@@ -161,12 +161,12 @@ final class Exchange implements AsyncListener {
 
     @Override
     public void onTimeout(AsyncEvent event) {
-        scope.rollBackOnly("the request timed out before the service was done with it");
+        response.fail("the request timed out before the service was done with it");
     }
 
     @Override
     public void onError(AsyncEvent event) {
-        scope.rollBackOnly("the request failed before the service was done with it");
+        response.fail("the request failed before the service was done with it");
     }
 
     /** Ends an exchange that the container has completed by itself. */

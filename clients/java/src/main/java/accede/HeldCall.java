@@ -99,6 +99,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             }
             hasEnded = true;
         }
+        scope.endRequest();
         String objection = scope.finishRequest().orElse(null);
         if (objection != null && status.isOk()) {
             super.close(Status.ABORTED.withDescription(Admission.objection(scope, objection)), marked(new Metadata()));

@@ -12,6 +12,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.BooleanSupplier;
 
 /**
  * A response that is not committed until its scope has finished. The status and headers go straight to the container,
@@ -33,6 +34,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
 
     private final Scope scope;
     private final HttpServletResponse container;
+    private final BooleanSupplier isAsync;
     /** What outer filters had set, such as the headers for CORS. A replacement keeps them. */
     private final Map<String, List<String>> earlierHeaders = new HashMap<>();
     /** A timeout may end the response while another thread writes to it. */
@@ -43,8 +45,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
     /** A redirect, or another call that would commit the response. */
     private volatile Action<IOException> ending;
 
-    HeldResponse(Scope scope, HttpServletResponse response) {
+    HeldResponse(Scope scope, HttpServletResponse response, BooleanSupplier isAsync) {
         super(hiddenFromTomcat(response));
+        this.isAsync = isAsync;
         this.scope = scope;
         container = response;
         response.getHeaderNames().forEach(name -> earlierHeaders.put(name, List.copyOf(response.getHeaders(name))));
@@ -85,6 +88,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     boolean end() throws IOException {
         lock.lock();
         try {
+            scope.endRequest();
             boolean holds = state != State.STREAMING || scope.rollBackReason() == null;
             if (state == State.HELD) {
                 release(State.ENDED);
@@ -101,7 +105,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
     void discard() {
         lock.lock();
         try {
+            scope.endRequest();
             scope.finishRequest();
+            markIfRollbackOnly();
             body.clear();
             ending = null;
             if (state == State.HELD && !container.isCommitted()) {
@@ -137,6 +143,19 @@ final class HeldResponse extends HttpServletResponseWrapper {
         body.send();
         if (ending != null) {
             ending.run();
+        }
+    }
+
+    /** Notes a failure of an asynchronous request, for which the container may send its own error page. */
+    void fail(String reason) {
+        scope.rollBackOnly(reason);
+        lock.lock();
+        try {
+            if (state == State.HELD) {
+                markIfRollbackOnly();
+            }
+        } finally {
+            lock.unlock();
         }
     }
 
@@ -294,11 +313,10 @@ final class HeldResponse extends HttpServletResponseWrapper {
             }
             setStatus(status);
             noteProduced();
-            ending = status < SC_BAD_REQUEST ? call : () -> { };
-            // The container sends its error page only after the dispatch, and may have to complete the request for it.
-            if (status >= SC_BAD_REQUEST) {
-                markIfRollbackOnly();
-                call.run();
+            ending = call;
+            // The container may have to complete the request for its error page, and takes no header after this call.
+            if (status >= SC_BAD_REQUEST && isAsync.getAsBoolean()) {
+                release(State.ENDED);
             }
         } finally {
             lock.unlock();

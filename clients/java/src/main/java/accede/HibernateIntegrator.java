@@ -22,6 +22,9 @@ public final class HibernateIntegrator implements Integrator {
     /** The events by which an entity enters or leaves a session. */
     private static final Set<String> EVENTS =
             Set.of("create", "merge", "delete", "post-load", "lock", "save", "update", "save-update", "replicate");
+    /** The events by which a session has written. */
+    private static final Set<String> WRITES = Set.of("post-insert", "post-update", "post-delete",
+            "post-collection-recreate", "post-collection-update", "post-collection-remove");
     private static final ClassValue<Method> GET_SESSION = new ClassValue<>() {
         @Override
         protected Method computeValue(Class<?> event) {
@@ -40,7 +43,7 @@ public final class HibernateIntegrator implements Integrator {
     @Override
     public void integrate(Metadata metadata, BootstrapContext bootstrap, SessionFactoryImplementor factory) {
         for (EventType<?> type : EventType.values()) {
-            if (EVENTS.contains(type.eventName())) {
+            if (EVENTS.contains(type.eventName()) || WRITES.contains(type.eventName())) {
                 listen(factory.getEventEngine().getListenerRegistry(), type);
             }
         }
@@ -59,20 +62,24 @@ public final class HibernateIntegrator implements Integrator {
 
     private static <T> void listen(EventListenerRegistry registry, EventType<T> type) {
         Class<T> listener = type.baseListenerInterface();
-        var handler = new Listener();
+        var handler = new Listener(WRITES.contains(type.eventName()));
         registry.getEventListenerGroup(type).appendListener(
                 listener.cast(Proxy.newProxyInstance(listener.getClassLoader(), new Class<?>[] {listener}, handler)));
     }
 
-    private static final class Listener implements InvocationHandler {
+    private record Listener(boolean isWrite) implements InvocationHandler {
         @Override
         public Object invoke(Object proxy, Method method, Object[] arguments) throws ReflectiveOperationException {
             if (method.getDeclaringClass() == Object.class) {
                 return method.getName().equals("equals") ? proxy == arguments[0] : method.invoke(this);
             }
+            // Hibernate asks whether the listener needs to be called after the commit.
+            if (method.getReturnType() == boolean.class) {
+                return false;
+            }
             // A stateless session holds nothing back.
             if (GET_SESSION.get(arguments[0].getClass()).invoke(arguments[0]) instanceof EventSource session) {
-                OrmSessions.use(session, () -> new HibernateSession(session));
+                OrmSessions.use(session, isWrite, () -> new HibernateSession(session));
             }
             return null;
         }

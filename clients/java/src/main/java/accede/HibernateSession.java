@@ -8,6 +8,7 @@ import org.hibernate.event.spi.EventSource;
 final class HibernateSession implements OrmSessions.Session {
     private final WeakReference<EventSource> reference;
     private final Thread user = Thread.currentThread();
+    private final PendingWork flushed = new Changes(session -> true);
 
     HibernateSession(EventSource session) {
         reference = new WeakReference<>(session);
@@ -48,11 +49,30 @@ final class HibernateSession implements OrmSessions.Session {
                 + " local transaction inside the global one, and do not call transaction inside @Transactional" : null;
     }
 
-    /** Otherwise a caller that catches the error would flush the changes as ordinary writes. */
+    @Override
+    public PendingWork laterChanges(boolean isNew) {
+        EventSource session = reference.get();
+        try {
+            return new Changes((isNew || session == null ? new EntityStates() : new EntityStates(session))::differFrom);
+        } catch (RuntimeException cannotTell) {
+            return flushed;
+        }
+    }
+
+    @Override
+    public PendingWork flushedChanges() {
+        return flushed;
+    }
+
     @Override
     public void abandon() {
+        discardIf(session -> hasChanges());
+    }
+
+    /** Otherwise a caller that catches the error would flush the changes as ordinary writes. */
+    private void discardIf(Predicate<EventSource> isAffected) {
         EventSource session = reference.get();
-        if (Thread.currentThread() != user || session == null || !hasChanges()) {
+        if (Thread.currentThread() != user || session == null || !isOpenAnd(isAffected)) {
             return;
         }
         try {
@@ -62,6 +82,25 @@ final class HibernateSession implements OrmSessions.Session {
             session.clear();
         } catch (RuntimeException broken) {
             // Such a session cannot flush either, and its error must not stop the rollback.
+        }
+    }
+
+    /** Changes that do not prevent a commit, but must not outlive a rollback. */
+    private final class Changes implements PendingWork {
+        private final Predicate<EventSource> exist;
+
+        Changes(Predicate<EventSource> exist) {
+            this.exist = exist;
+        }
+
+        @Override
+        public String describe() {
+            return null;
+        }
+
+        @Override
+        public void abandon() {
+            discardIf(exist);
         }
     }
 }

@@ -11,6 +11,12 @@ final class OrmSessions {
         boolean isOpen();
 
         boolean hasChanges();
+
+        /** Returns work that, if it is abandoned, drops what has changed since now, or since the session was new. */
+        PendingWork laterChanges(boolean isNew);
+
+        /** Returns work that, if it is abandoned, drops the entities whose rows the undo changes. */
+        PendingWork flushedChanges();
     }
 
     private static final ThreadLocal<Map<Object, Session>> USED = new ThreadLocal<>();
@@ -19,30 +25,38 @@ final class OrmSessions {
     }
 
     /** Records that the current thread and scope use a session. */
-    static void use(Object key, Work<Session, RuntimeException> create) {
+    static void use(Object key, boolean hasWritten, Work<Session, RuntimeException> create) {
         if (USED.get() == null) {
             USED.set(new WeakHashMap<>());
         }
         Map<Object, Session> used = USED.get();
+        Scope scope = XidContext.scope();
         Session session = used.get(key);
         if (session == null) {
             used.values().removeIf(other -> !other.isOpen());
             session = create.run();
             used.put(key, session);
+            scope.track(session.laterChanges(true));
         }
-        XidContext.scope().track(session);
+        scope.track(session);
+        if (hasWritten) {
+            scope.track(session.flushedChanges());
+        }
     }
 
     /**
-     * Has a new scope check this thread's sessions that have no changes yet. No event tells when a setter changes an
-     * entity that was loaded earlier.
+     * Has a new scope check this thread's sessions, because no event tells when a setter changes an entity that was
+     * loaded earlier. Changes that a session already has are not the scope's pending work.
      */
-    static void watchUnchanged(Scope scope) {
+    static void watch(Scope scope) {
         Map<Object, Session> used = USED.get() == null ? Collections.emptyMap() : USED.get();
         // A copy, because the check may load entities.
         for (Session session : used.values().toArray(Session[]::new)) {
-            if (session.isOpen() && !session.hasChanges()) {
-                scope.track(session);
+            if (session.isOpen()) {
+                if (!session.hasChanges()) {
+                    scope.track(session);
+                }
+                scope.track(session.laterChanges(false));
             }
         }
     }

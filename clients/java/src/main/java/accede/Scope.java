@@ -18,7 +18,7 @@ final class Scope {
     /** Deliberately outside any transaction. */
     static final Scope LOCAL = new Scope(null, null, null, false);
 
-    /** Null in {@link #NONE} and {@link #LOCAL}, which never change. */
+    /** Null outside a transaction. Such a scope keeps no work, hooks or reason. */
     final Xid xid;
     /** Null for the client that the environment describes. */
     final Accede client;
@@ -29,6 +29,7 @@ final class Scope {
     private final Set<PendingWork> work = new LinkedHashSet<>();
     private final List<Hook> hooks = new ArrayList<>();
     private volatile boolean isFinished;
+    private volatile boolean isRequestRunning;
     private volatile String rollBackReason;
 
     private Scope(Xid xid, Duration timeLeft, Accede client, boolean closesWhenFinished) {
@@ -38,9 +39,16 @@ final class Scope {
         this.closesWhenFinished = closesWhenFinished;
     }
 
-    /** Returns the scope of a transaction or a request. The time left may be null. */
+    /** Returns the scope of a transaction that this process has begun. */
     static Scope of(Xid xid, Duration timeLeft, Accede client) {
         return new Scope(xid, timeLeft, client, true);
+    }
+
+    /** Returns the scope of a request. Without an XID, it is like {@link #LOCAL} until {@link #endRequest}. */
+    static Scope ofRequest(Xid xid, Duration timeLeft, Accede client) {
+        var scope = new Scope(xid, timeLeft, client, true);
+        scope.isRequestRunning = true;
+        return scope;
     }
 
     /** Returns a scope for {@link XidContext#with}, whose tasks may still write after that call has returned. */
@@ -50,6 +58,24 @@ final class Scope {
 
     Optional<Duration> timeLeft() {
         return Optional.ofNullable(deadline).map(end -> Duration.ofNanos(end - System.nanoTime()));
+    }
+
+    boolean isLocal() {
+        return xid == null && this != NONE;
+    }
+
+    /** Whether this is the scope of an ordinary request that is over, and so stands for {@link #NONE}. */
+    boolean hasLapsed() {
+        return isLocal() && this != LOCAL && !isRequestRunning;
+    }
+
+    /** Whether a request under an XID is still being handled, even if its response has been released. */
+    boolean isServingTransaction() {
+        return xid != null && isRequestRunning;
+    }
+
+    void endRequest() {
+        isRequestRunning = false;
     }
 
     boolean isFinished() {

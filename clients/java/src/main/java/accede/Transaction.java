@@ -35,7 +35,7 @@ final class Transaction {
         Optional<String> objection;
         RUNNING.put(xid, scope);
         try {
-            OrmSessions.watchUnchanged(scope);
+            OrmSessions.watch(scope);
             value = XidContext.in(scope, work);
             if (Thread.currentThread().isInterrupted()) {
                 throw new CancellationException("the thread of transaction " + xid + " was interrupted");
@@ -62,17 +62,24 @@ final class Transaction {
         try {
             answer = accede.requestCommit(xid);
         } catch (OutcomeUnknownException unknown) {
+            abandonWork();
             OutcomePoller.watch(scope);
             throw unknown;
         }
-        settle(answer, false);
         if (answer.outcome() == Outcome.ROLLED_BACK) {
+            abandonWork();
+            settle(answer, false);
             throw answer.asException(xid);
         }
+        settle(answer, false);
+    }
+
+    private void abandonWork() {
+        scope.work().forEach(PendingWork::abandon);
     }
 
     private void rollBack(String reason, boolean isCancelled) {
-        scope.work().forEach(PendingWork::abandon);
+        abandonWork();
         accede.tryRollBack(xid, reason)
                 .ifPresentOrElse(answer -> settle(answer, isCancelled), () -> OutcomePoller.watch(scope));
     }

@@ -19,7 +19,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
     /** The error codes that do not roll back, or null if this interceptor is not strict. */
     private final Set<Code> allowed;
 
-    /** Creates an interceptor that leaves failures to the caller. */
+    /** Creates an interceptor that leaves failures to the caller, unless the called service is rollback-only. */
     public XidClientInterceptor() {
         this(null);
     }
@@ -50,7 +50,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
                 }
                 own.forEach((name, value) -> headers.put(key(name), value));
                 if (allowed == null) {
-                    super.start(listener, headers);
+                    super.start(heedingRollbackOnly(scope, method.getFullMethodName(), listener), headers);
                     return;
                 }
                 var strict = new StrictCall(scope, method.getFullMethodName());
@@ -60,6 +60,19 @@ public final class XidClientInterceptor implements ClientInterceptor {
                     strict.failed(error);
                     throw error;
                 }
+            }
+        };
+    }
+
+    private static <R> ClientCall.Listener<R> heedingRollbackOnly(
+            Scope scope, String name, ClientCall.Listener<R> listener) {
+        return new SimpleForwardingClientCallListener<>(listener) {
+            @Override
+            public void onClose(Status status, Metadata trailers) {
+                if (trailers.containsKey(key(StrictCall.ROLLBACK_ONLY_HEADER))) {
+                    new StrictCall(scope, name).failed("status " + status.getCode());
+                }
+                super.onClose(status, trailers);
             }
         };
     }

@@ -2,6 +2,7 @@ package accede;
 
 import java.lang.reflect.Method;
 import java.sql.Connection;
+import java.sql.DatabaseMetaData;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
 import java.sql.Statement;
@@ -9,7 +10,7 @@ import java.sql.Statement;
 /** Wraps a connection and its statements, and passes the calls that concern transactions to their {@link Checkout}. */
 final class XidConnection extends Forwarder {
     private final Checkout checkout;
-    /** The wrapped connection, if this forwards to one of its statements. */
+    /** The wrapped connection, if this forwards to one of its statements or to its metadata. */
     private final Connection owner;
 
     private XidConnection(Object target, Checkout checkout, Connection owner) {
@@ -50,8 +51,9 @@ final class XidConnection extends Forwarder {
             return true;
         }
         Object result = route(name, arguments, () -> forward(method, arguments), wrapper);
-        if (Statement.class.isAssignableFrom(method.getReturnType())) {
-            return new XidConnection(result, checkout, (Connection) wrapper).as(method.getReturnType());
+        Class<?> type = method.getReturnType();
+        if (Statement.class.isAssignableFrom(type) || type == DatabaseMetaData.class) {
+            return new XidConnection(result, checkout, (Connection) wrapper).as(type);
         }
         return name.equals("getConnection") ? owner : result;
     }

@@ -170,7 +170,8 @@ public final class XidContext {
     }
 
     static Scope scope() {
-        return Objects.requireNonNullElse(CURRENT.get(), Scope.NONE);
+        Scope scope = CURRENT.get();
+        return scope == null || scope.hasLapsed() ? Scope.NONE : scope;
     }
 
     static <T, E extends Exception> T in(Scope scope, Work<T, E> work) throws E {
@@ -199,6 +200,11 @@ public final class XidContext {
 
         private Snapshot(Scope scope) {
             this.scope = scope;
+        }
+
+        /** Whether the thread was neither in a transaction nor in {@link XidContext#local(Work)}. */
+        public boolean isEmpty() {
+            return scope == Scope.NONE;
         }
 
         /** Makes this the current thread's context. Returns the previous one, which the caller must install again. */

@@ -1,6 +1,8 @@
 package accede;
 
 import jakarta.servlet.AsyncContext;
+import jakarta.servlet.AsyncEvent;
+import jakarta.servlet.AsyncListener;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
 import jakarta.servlet.FilterChain;
@@ -43,7 +45,7 @@ public final class XidFilter implements Filter {
         return new XidFilter(Admission.STRICT);
     }
 
-    /** Returns a copy that runs a request without an XID as in {@link XidContext#local(Work)}. */
+    /** Returns a copy that runs a request without an XID as in {@link XidContext#local(Work)}, until it ends. */
     public XidFilter localByDefault() {
         return new XidFilter(admission.localByDefault());
     }
@@ -58,7 +60,7 @@ public final class XidFilter implements Filter {
             throws IOException, ServletException {
         DispatcherType type = request.getDispatcherType();
         if (type == DispatcherType.ERROR && admission.isLocalByDefault() && request.getAttribute(EXCHANGE) == null) {
-            filterIn(Scope.LOCAL, request, response, chain);
+            filterIn(Scope.ofRequest(null, null, null), request, response, chain);
             return;
         }
         // A forward or include stays on its thread, which may have begun a transaction since. An error page is in none.
@@ -96,6 +98,33 @@ public final class XidFilter implements Filter {
             chain.doFilter(request, response);
         } finally {
             XidContext.swap(outer);
+            if (scope.isLocal() && request.isAsyncStarted()) {
+                request.getAsyncContext().addListener(new EndOfRequest(scope));
+            } else {
+                scope.endRequest();
+            }
+        }
+    }
+
+    private record EndOfRequest(Scope scope) implements AsyncListener {
+        @Override
+        public void onComplete(AsyncEvent event) {
+            scope.endRequest();
+        }
+
+        @Override
+        public void onStartAsync(AsyncEvent event) {
+            event.getAsyncContext().addListener(this);
+        }
+
+        @Override
+        public void onTimeout(AsyncEvent event) {
+            // onComplete follows.
+        }
+
+        @Override
+        public void onError(AsyncEvent event) {
+            // onComplete follows.
         }
     }
 }

@@ -29,7 +29,10 @@ public final class XidHttpClient extends HttpClient {
     /** The error statuses that do not roll back, or null if this client is not strict. */
     private final Set<Integer> allowed;
 
-    /** Wraps a client, and leaves failures to the caller. On Java 21 or later, close that client, not the wrapper. */
+    /**
+     * Wraps a client, and leaves failures to the caller, unless the called service is rollback-only. On Java 21 or
+     * later, close that client, not the wrapper.
+     */
     public XidHttpClient(HttpClient client) {
         this(client, null);
     }
@@ -63,6 +66,17 @@ public final class XidHttpClient extends HttpClient {
         return allowed != null && XidContext.current().isPresent();
     }
 
+    private static <T> BodyHandler<T> heedingRollbackOnly(HttpRequest request, BodyHandler<T> body) {
+        Scope scope = XidContext.scope();
+        return scope.xid == null ? body : response -> {
+            if (response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER).isPresent()) {
+                new StrictCall(scope, StrictCall.name(request.method(), request.uri().toString()))
+                        .failed("status " + response.statusCode());
+            }
+            return body.apply(response);
+        };
+    }
+
     private void end(StrictCall call, HttpResponse<?> response) {
         call.responded(response.statusCode(), allowed,
                 response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER).isPresent());
@@ -71,7 +85,7 @@ public final class XidHttpClient extends HttpClient {
     @Override
     public <T> HttpResponse<T> send(HttpRequest request, BodyHandler<T> body) throws IOException, InterruptedException {
         if (!isWatched()) {
-            return client.send(withXid(request), body);
+            return client.send(withXid(request), heedingRollbackOnly(request, body));
         }
         var call = StrictCall.begin(request.method(), request.uri());
         try {
@@ -93,7 +107,7 @@ public final class XidHttpClient extends HttpClient {
     public <T> CompletableFuture<HttpResponse<T>> sendAsync(
             HttpRequest request, BodyHandler<T> body, PushPromiseHandler<T> pushes) {
         if (!isWatched()) {
-            return client.sendAsync(withXid(request), body, pushes);
+            return client.sendAsync(withXid(request), heedingRollbackOnly(request, body), pushes);
         }
         var call = StrictCall.begin(request.method(), request.uri());
         try {

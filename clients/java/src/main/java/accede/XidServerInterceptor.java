@@ -52,14 +52,14 @@ public final class XidServerInterceptor implements ServerInterceptor {
             return new ServerCall.Listener<>() { };
         }
         if (scope.xid == null) {
-            var listener = new Listener<Q>(part -> XidContext.in(scope, () -> {
+            var listener = new Listener<Q>(scope, part -> XidContext.in(scope, () -> {
                 part.run();
                 return null;
             }), () -> { });
             return listener.start(() -> next.startCall(call, headers));
         }
         var held = new HeldCall<>(scope, call);
-        return new Listener<Q>(held::runPart, held::finishScope).start(() -> next.startCall(held, headers));
+        return new Listener<Q>(scope, held::runPart, held::finishScope).start(() -> next.startCall(held, headers));
     }
 
     private static List<String> values(Metadata headers, String name) {
@@ -71,11 +71,13 @@ public final class XidServerInterceptor implements ServerInterceptor {
 
     /** Runs each callback in the call's scope, since gRPC may give each another thread. */
     private static final class Listener<Q> extends ServerCall.Listener<Q> {
+        private final Scope scope;
         private final Consumer<Runnable> inScope;
         private final Runnable finishScope;
         private ServerCall.Listener<Q> handler = new ServerCall.Listener<>() { };
 
-        Listener(Consumer<Runnable> inScope, Runnable finishScope) {
+        Listener(Scope scope, Consumer<Runnable> inScope, Runnable finishScope) {
+            this.scope = scope;
             this.inScope = inScope;
             this.finishScope = finishScope;
         }
@@ -102,15 +104,22 @@ public final class XidServerInterceptor implements ServerInterceptor {
 
         @Override
         public void onCancel() {
-            finishScope.run();
-            inScope.accept(handler::onCancel);
+            end(handler::onCancel);
         }
 
         @Override
         public void onComplete() {
-            // An outer interceptor may have closed the call.
-            finishScope.run();
-            inScope.accept(handler::onComplete);
+            end(handler::onComplete);
+        }
+
+        private void end(Runnable lastCallback) {
+            try {
+                // The client or an outer interceptor may have closed the call.
+                finishScope.run();
+                inScope.accept(lastCallback);
+            } finally {
+                scope.endRequest();
+            }
         }
     }
 }

@@ -152,6 +152,15 @@ public final class AccedeAutoConfiguration {
     }
 
     @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.web.reactive.function.client.WebClient")
+    static class Reactive {
+        @Bean
+        static WebClients accedeWebClients(Environment environment) {
+            return new WebClients(AccedeProperties.of(environment));
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "feign.Capability")
     static class FeignClients {
         @Bean

@@ -5,8 +5,8 @@ import accede.XidContext;
 import java.util.Collections;
 import java.util.IdentityHashMap;
 import java.util.List;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
-import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.springframework.transaction.support.ResourceHolderSynchronization;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -39,22 +39,22 @@ final class DeferredSynchronization implements LocalSynchronization {
     }
 
     /**
-     * Runs a global transaction. If that fails, an enclosing local transaction may still commit, which the
-     * synchronizations that were registered in the meantime must not take for their own commit.
+     * Returns what to do if the global transaction that begins now fails. An enclosing local transaction may still
+     * commit, which the synchronizations that were registered in the meantime must not take for their own commit.
      */
-    static Object cancellingOnFailure(Supplier<Object> transaction) {
+    static Consumer<Throwable> cancellingOnFailure() {
         if (!TransactionSynchronizationManager.isSynchronizationActive()) {
-            return transaction.get();
+            return failure -> { };
         }
         var earlier = Collections.newSetFromMap(new IdentityHashMap<>());
         TransactionSynchronizationManager.getSynchronizations().forEach(each -> earlier.add(targetOf(each)));
-        try {
-            return transaction.get();
-        } catch (Throwable failure) {
-            replace(each -> !earlier.contains(targetOf(each)) && shouldWait(targetOf(each)),
-                    failure instanceof OutcomeUnknownException ? STATUS_UNKNOWN : STATUS_ROLLED_BACK);
-            throw failure;
-        }
+        return failure -> {
+            // The global transaction's own code may have ended the local one.
+            if (TransactionSynchronizationManager.isSynchronizationActive()) {
+                replace(each -> !earlier.contains(targetOf(each)) && shouldWait(targetOf(each)),
+                        failure instanceof OutcomeUnknownException ? STATUS_UNKNOWN : STATUS_ROLLED_BACK);
+            }
+        };
     }
 
     private static void replace(Predicate<TransactionSynchronization> isChosen, int statusAfterCommit) {

@@ -30,12 +30,10 @@ final class GlobalTransactionAdvisor implements MethodInterceptor {
 
     private final Supplier<Accede> accede;
     private final Environment environment;
-    private final boolean defers;
 
     private GlobalTransactionAdvisor(Supplier<Accede> accede, Environment environment) {
         this.accede = accede;
         this.environment = environment;
-        defers = AccedeProperties.of(environment).defers();
     }
 
     static DefaultPointcutAdvisor create(Supplier<Accede> accede, Environment environment) {
@@ -59,8 +57,7 @@ final class GlobalTransactionAdvisor implements MethodInterceptor {
         }
         String name = found.name().isEmpty() ? type.getSimpleName() + "." + method.getName() : found.name();
         Duration timeout = DurationStyle.detectAndParse(environment.resolveRequiredPlaceholders(found.timeout()));
-        Supplier<Object> transaction = () -> accede.get().transaction(name, timeout, () -> proceed(name, invocation));
-        return defers ? DeferredSynchronization.cancellingOnFailure(transaction) : transaction.get();
+        return accede.get().transaction(name, timeout, () -> proceed(name, invocation));
     }
 
     private static Object proceed(String name, MethodInvocation invocation) {

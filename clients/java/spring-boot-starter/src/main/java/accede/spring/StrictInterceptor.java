@@ -93,7 +93,7 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
 
         @Override
         public InputStream getBody() throws IOException {
-            return new FilterInputStream(response.getBody()) {
+            return new FilterInputStream(watching(response::getBody)) {
                 @Override
                 public int read() throws IOException {
                     return watching(in::read);
@@ -106,10 +106,11 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
             };
         }
 
-        private int watching(Work<Integer, IOException> read) throws IOException {
+        private <T> T watching(Work<T, IOException> read) throws IOException {
             try {
                 return read.run();
-            } catch (IOException error) {
+            } catch (IOException | RuntimeException error) {
+                // With Reactor Netty, the error is unchecked.
                 call.failed(error);
                 throw error;
             }

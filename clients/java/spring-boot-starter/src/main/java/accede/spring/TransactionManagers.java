@@ -1,18 +1,34 @@
 package accede.spring;
 
+import accede.TransactionObservers;
 import accede.XidContext;
+import java.util.function.Consumer;
+import org.springframework.beans.factory.DisposableBean;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.transaction.ConfigurableTransactionManager;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.support.AbstractTransactionStatus;
 
-/** Listens to the local transactions of each transaction manager. */
-final class TransactionManagers implements BeanPostProcessor {
+/** Listens to the local transactions of each transaction manager, and to the global ones that they enclose. */
+final class TransactionManagers implements BeanPostProcessor, DisposableBean, TransactionObservers.Observer {
     private final boolean defers;
 
     TransactionManagers(boolean defers) {
         this.defers = defers;
+        if (defers) {
+            TransactionObservers.add(this);
+        }
+    }
+
+    @Override
+    public Consumer<Throwable> beginning() {
+        return DeferredSynchronization.cancellingOnFailure();
+    }
+
+    @Override
+    public void destroy() {
+        TransactionObservers.remove(this);
     }
 
     @Override

@@ -1,0 +1,73 @@
+package accede.spring;
+
+import accede.StrictCall;
+import accede.XidContext;
+import java.util.Arrays;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.Collectors;
+import org.springframework.web.reactive.function.client.ClientRequest;
+import org.springframework.web.reactive.function.client.ClientResponse;
+import org.springframework.web.reactive.function.client.ExchangeFilterFunction;
+import org.springframework.web.reactive.function.client.ExchangeFunction;
+import org.springframework.web.reactive.function.client.WebClient;
+import reactor.core.publisher.Mono;
+
+/**
+ * Makes a {@code WebClient} send the XID, and roll the transaction back after a failed call. A call has the context of
+ * the thread that subscribes to it, or else that of the thread that has built its request.
+ */
+final class StrictExchangeFilter implements ExchangeFilterFunction {
+    private static final String BUILT_IN = StrictExchangeFilter.class.getName();
+
+    private final Set<Integer> allowed;
+
+    StrictExchangeFilter(int... allowed) {
+        this.allowed = Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet());
+    }
+
+    static void noteContext(WebClient.RequestHeadersSpec<?> request) {
+        request.attribute(BUILT_IN, XidContext.capture());
+    }
+
+    @Override
+    public Mono<ClientResponse> filter(ClientRequest request, ExchangeFunction next) {
+        return Mono.defer(() -> {
+            XidContext.Snapshot context = XidContext.capture();
+            if (context.isEmpty() && request.attributes().get(BUILT_IN) instanceof XidContext.Snapshot built) {
+                context = built;
+            }
+            XidContext.Snapshot outer = context.install();
+            try {
+                return exchange(request, next);
+            } finally {
+                outer.install();
+            }
+        });
+    }
+
+    private Mono<ClientResponse> exchange(ClientRequest request, ExchangeFunction next) {
+        Map<String, String> own = StrictCall.headers(request.method().name());
+        ClientRequest sent = ClientRequest.from(request).headers(headers -> own.forEach(headers::set)).build();
+        if (XidContext.current().isEmpty()) {
+            return next.exchange(sent);
+        }
+        var call = StrictCall.begin(request.method().name(), request.url());
+        var hasResponded = new AtomicBoolean();
+        return Mono.defer(() -> next.exchange(sent))
+                .map(response -> {
+                    hasResponded.set(true);
+                    call.responded(response.statusCode().value(), allowed,
+                            !response.headers().header(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty());
+                    return response.mutate().body(body -> body.doOnError(call::failed)).build();
+                })
+                .doOnError(call::failed)
+                .doOnCancel(() -> {
+                    // Operators also cancel a source whose value they have taken.
+                    if (!hasResponded.get()) {
+                        call.failed("a cancellation");
+                    }
+                });
+    }
+}
