@@ -42,7 +42,8 @@ class World:
         self, path: str, xid: str | None = None, on_head: Callable[[], object] = lambda: None
     ) -> web.Response:
         headers = {"x-accede-xid": xid} if xid else {}
-        return web.post(self.servers.service + path, b"{}", headers, on_head)
+        # These routes read no body, and Werkzeug's server may wait forever for the end of one.
+        return web.post(self.servers.service + path, b"", headers, on_head)
 
     def deliver(self, message: uuid.UUID, *steps: Step) -> list[str]:
         """Like `run`, with the signature of a message."""

@@ -169,8 +169,9 @@ async fn a_session_that_is_lost_before_the_commit_rolls_back<G: Fixture>() -> an
         };
         assert_eq!(back.cause, RollBackCause::BranchFailed, "{back}");
         let why = back.to_string();
-        // A session that still says it was killed is as certain as one that is gone.
-        assert!(why.contains("is gone") || why.contains("killed"), "{why}");
+        // The last comes from an agent that has stopped waiting for the order, and tried to prepare.
+        let lost = ["is gone", "killed", "is unknown"];
+        assert!(lost.iter().any(|words| why.contains(words)), "{why}");
     }
     eventually("nothing is left", SOON, async || {
         s.shop.is_settled(&[]).await
