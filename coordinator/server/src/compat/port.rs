@@ -112,6 +112,10 @@ async fn serve(
     ending: Ending,
     (mut stream, peer): (TcpStream, SocketAddr),
 ) {
+    // seata-go takes a clean close for final, and reconnects only after a reset.
+    if dtm.is_none() && stream.set_zero_linger().is_err() {
+        return;
+    }
     let stays = ending
         .graceful
         .run_until_cancelled(stays_here(&hub, &mut stream));

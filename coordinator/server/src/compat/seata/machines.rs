@@ -5,7 +5,14 @@
 //! is an undecided transaction with a single step, which lasts until the engine reports an outcome.
 //! Each attempt of the step asks the engine to continue in its current direction.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use accede_core::{
     Action, AmendKeyed, BeginKeyed, BranchId, Command, FinishBranch, Keyed, OnTrouble, Order,
@@ -18,6 +25,7 @@ use tokio::time::sleep;
 
 use super::{Peer, orders::failed, resources::named, xid, xid_text};
 use crate::{
+    clock,
     context::ServerContext,
     pipeline::{queue::Job, reply_to::ReplyTo},
     wire::{convert::Checked, refusal},
@@ -67,6 +75,14 @@ impl Machine {
 
 pub(crate) fn is_machine(transaction: &Transaction) -> bool {
     transaction.keyed().is_some() && transaction.name().starts_with(NAME_PREFIX)
+}
+
+/// The engine sorts states that began at the same time by this id, as text. So ids rise, and all have
+/// 19 digits. They follow the wall clock, because the next one may come from another leader.
+fn next_state_id() -> u64 {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_max(10_u64.pow(18) + (clock::wall().0 << 12), Relaxed);
+    LAST.fetch_add(1, Relaxed)
 }
 
 fn compensated(xid: Xid) -> Command {
@@ -188,7 +204,7 @@ impl Peer {
             ))
             .into());
         }
-        Ok(rand::random_range(1..=i64::MAX.unsigned_abs()))
+        Ok(next_state_id())
     }
 
     pub(super) async fn report_machine(

@@ -102,7 +102,8 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
     ] {
         let mut stream = TcpStream::connect(&ground.door).await?;
         stream.write_all(&bytes).await?;
-        ensure!(timeout(SOON, stream.read(&mut [0])).await?? == 0);
+        let ended = timeout(SOON, stream.read(&mut [0])).await?;
+        ensure!(ended.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset));
         accede_tests::eventually(reason, SOON, async || {
             ground.daemon.as_ref()?.output().find(reason)
         })

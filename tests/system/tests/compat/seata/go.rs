@@ -1,9 +1,12 @@
 //! Sends the frames that `seata-go` sends, in the orders that its goroutines allow.
 
+use std::io::ErrorKind;
+
 use accede_tests::seata::{ASK, frame, long, text, who};
 use anyhow::{Result, ensure};
+use tokio::io::AsyncReadExt as _;
 
-use super::wire::{AT, Client, DSN, ONE_WAY, ROLL_BACK, ROLLED_BACK};
+use super::wire::{AT, Client, DSN, ONE_WAY, ROLL_BACK, ROLLED_BACK, STATE_MACHINE};
 use crate::fixture::Fixture;
 
 const PING: [u8; 16] = [0xda, 0xda, 1, 0, 0, 0, 16, 0, 16, 3, 1, 0, 0, 0, 0, 1];
@@ -71,4 +74,41 @@ async fn it_gets_its_orders_after_a_restart_without_announcing_anything() -> Res
     ensure!(!shown.contains("secret"), "{shown}");
     go.answer(ROLL_BACK, ROLLED_BACK).await?;
     ground.until(&xid, "has rolled back").await
+}
+
+#[tokio::test]
+async fn its_connection_ends_with_a_reset_after_a_stop_and_after_a_crash() -> Result<()> {
+    let mut ground = Fixture::new().await?;
+    for is_stopped in [false, true] {
+        let mut go = Client::go(&ground, DSN).await?;
+        match is_stopped {
+            true => ground.stop().await?,
+            false => ground.crash().await?,
+        }
+        let ended = go.stream.read_to_end(&mut Vec::new()).await;
+        assert_eq!(
+            ended.map_err(|error| error.kind()),
+            Err(ErrorKind::ConnectionReset)
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_ids_of_a_machines_states_rise_as_text_across_a_restart() -> Result<()> {
+    let mut ground = Fixture::new().await?;
+    let mut go = Client::go(&ground, DSN).await?;
+    let begin = [&600_000_i32.to_be_bytes()[..], &text("$Saga_trip")];
+    let (xid, mut ids) = (go.ask(1, &begin).await?.xid(), Vec::new());
+    for state in 0..20 {
+        if state == 10 {
+            ground.crash().await?;
+            go = Client::go(&ground, DSN).await?;
+        }
+        let registered = go.register(&xid, STATE_MACHINE, "").await?;
+        let id = registered.last_chunk().map(|id| i64::from_be_bytes(*id));
+        ids.extend(id.map(|id| id.to_string()));
+    }
+    assert!(ids.len() == 20 && ids.is_sorted_by(|a, b| a < b), "{ids:?}");
+    Ok(())
 }

@@ -11,6 +11,7 @@ pub(super) const DSN: &str = "ann:secret@tcp(db:3306)/shop";
 pub(super) const ONE_WAY: u8 = 2;
 pub(super) const AT: u8 = 0;
 pub(super) const TCC: u8 = 1;
+pub(super) const STATE_MACHINE: u8 = 2;
 pub(super) const XA: u8 = 3;
 
 /// Types of orders, and the statuses that answer them.
