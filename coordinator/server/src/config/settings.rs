@@ -427,6 +427,21 @@ mod tests {
     }
 
     #[test]
+    fn a_refused_registry_shows_no_part_of_its_password() {
+        for url in [
+            "etcd://h:2379/dtm?user=app&password=P@secret",
+            "etcd://h:2379/dtm?password=P&secret&secret2&secret3",
+            "etcd://app:secret?secret@h:2379",
+        ] {
+            let text = refused(|config| config.dtm_registry = vec![url.into()]);
+            assert!(
+                text.contains("dtm_registry") && !text.contains("secret"),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn what_cannot_work_is_named() {
         let text = refused(|config| config.listen.set_ip([0, 0, 0, 0].into()));
         assert!(text.contains("0.0.0.0:7700") && text.contains("--insecure"));

@@ -90,7 +90,7 @@ impl Setting {
             },
             // With commas between them, or each in quotes.
             Kind::List => {
-                let items = text.split_whitespace();
+                let items = text.split_whitespace().flat_map(each_url);
                 let items = items.map(|item| item.trim_matches([',', '"', '\'']));
                 let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
                 Ok(items.join(" "))
@@ -116,6 +116,23 @@ impl Setting {
             }
         }
     }
+}
+
+/// Splits before each scheme that follows a comma. Other commas separate the hosts of one URL.
+fn each_url(text: &str) -> Vec<&str> {
+    let is_in_scheme = |c: char| c.is_ascii_alphanumeric() || "+\"'".contains(c);
+    let (mut urls, mut start) = (Vec::new(), 0);
+    for (comma, _) in text.match_indices(',') {
+        if text[comma + 1..]
+            .trim_start_matches(is_in_scheme)
+            .starts_with("://")
+        {
+            urls.push(&text[start..comma]);
+            start = comma;
+        }
+    }
+    urls.push(&text[start..]);
+    urls
 }
 
 /// A value without what shells, files of variables and Windows leave around it: one pair of quotes,

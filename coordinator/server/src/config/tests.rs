@@ -300,7 +300,7 @@ fn values_are_taken_as_people_and_shells_write_them() {
         ("ACCEDE_LOG_FILTER", "\"WARN\""),
         (
             "ACCEDE_SAGA_CALLBACKS",
-            "\"http://a/\", 'http://b/'  http://c/",
+            "\"http://a/\", 'http://b/'  http://c/,http://d:1/x/",
         ),
     ];
     let settings = loaded(None, &variables, &[]).expect("sound");
@@ -315,7 +315,7 @@ fn values_are_taken_as_people_and_shells_write_them() {
     assert_eq!(settings.log_filter, "WARN");
     assert_eq!(
         server.saga_callbacks,
-        ["http://a/", "http://b/", "http://c/"]
+        ["http://a/", "http://b/", "http://c/", "http://d:1/x/"]
     );
     let shown = settings
         .effective

@@ -130,6 +130,25 @@ impl Etcd {
         Ok(addresses.collect())
     }
 
+    /// Writes the records in the forms of both frameworks, whose keys do not overlap.
+    async fn put_missing(&self, own: SocketAddr, lease: &str, is_new: bool) -> Result {
+        let name = &self.remote.path;
+        let instance = json!({"id": lease, "name": name, "endpoints": [format!("grpc://{own}")]});
+        for (name, value) in [
+            (Name::GoZero(name), own.to_string()),
+            (Name::Kratos(name), instance.to_string()),
+        ] {
+            let key = encode(name.prefix() + lease);
+            // Each write wakes all clients that watch the name. A role may lack the right to read.
+            let read = self.call("kv/range", json!({"key": key}));
+            if is_new || read.await.is_ok_and(|found| found["kvs"].is_null()) {
+                let record = json!({"key": key, "value": encode(value), "lease": lease});
+                self.call("kv/put", record).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn send(&self, path: &str, body: &Value, token: Option<&str>) -> Result<Response> {
         let call = Call {
             method: Method::POST,
@@ -169,29 +188,23 @@ impl Registry for Etcd {
         &self.remote
     }
 
-    /// In the forms of both frameworks, whose keys do not overlap.
     async fn register(&self, own: SocketAddr) -> Result<String> {
         let seconds = 3 * REGISTRY_HEARTBEAT.as_secs();
         let lease = self.call("lease/grant", json!({"TTL": seconds})).await?;
         let lease = lease["ID"]
             .as_str()
             .ok_or("it granted no lease; is it etcd 3.4 or later?")?;
-        let name = &self.remote.path;
-        let instance = json!({"id": lease, "name": name, "endpoints": [format!("grpc://{own}")]});
-        for (name, value) in [
-            (Name::GoZero(name), own.to_string()),
-            (Name::Kratos(name), instance.to_string()),
-        ] {
-            let key = encode(name.prefix() + lease);
-            let record = json!({"key": key, "value": encode(value), "lease": lease});
-            self.call("kv/put", record).await?;
-        }
+        self.put_missing(own, lease, true).await?;
         Ok(lease.to_owned())
     }
 
-    async fn renew(&self, _: SocketAddr, lease: &str) -> Result<bool> {
+    async fn renew(&self, own: SocketAddr, lease: &str) -> Result<bool> {
         let renewed = self.call("lease/keepalive", json!({"ID": lease})).await?;
-        Ok(!renewed["result"]["TTL"].is_null())
+        if renewed["result"]["TTL"].is_null() {
+            return Ok(false);
+        }
+        // A lease outlives the deletion of its keys.
+        self.put_missing(own, lease, false).await.map(|()| true)
     }
 
     async fn deregister(&self, _: SocketAddr, lease: &str) -> Result {

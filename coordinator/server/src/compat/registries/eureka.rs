@@ -78,7 +78,7 @@ impl Registry for Eureka {
         }});
         self.call(Method::POST, None, record.to_string())
             .await?
-            .json()?;
+            .require(StatusCode::NO_CONTENT, "")?;
         Ok(id)
     }
 

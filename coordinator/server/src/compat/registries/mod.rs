@@ -53,9 +53,11 @@ impl Registries {
             .iter()
             .map(|url| ("seata_registry", url));
         for (key, url) in seata.chain(config.dtm_registry.iter().map(|url| ("dtm_registry", url))) {
-            // What precedes an @ may be a password.
-            let shown = url.rsplit('@').next().unwrap_or_default();
-            let shown = shown.split('?').next().unwrap_or_default();
+            // A password may hold any character, so nothing around an @ is shown.
+            let shown = match url.contains('@') {
+                true => format!("{}:…", url.split([':', '@']).next().unwrap_or_default()),
+                false => url.split('?').next().unwrap_or_default().to_owned(),
+            };
             let added = all.add(config, key, url);
             added.map_err(|reason| setting(key, &shown, reason))?;
         }

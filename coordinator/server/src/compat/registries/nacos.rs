@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use http::{Method, StatusCode};
-use serde_json::Value;
 use url::form_urlencoded::Serializer;
 
 use super::{
@@ -65,18 +64,18 @@ impl Nacos {
     }
 
     /// Logs in when the token is missing or has expired.
-    async fn call(&self, method: Method, path: &str, own: SocketAddr) -> Result<Value> {
+    async fn call(&self, method: Method, path: &str, own: SocketAddr) -> Result<Response> {
         let send = async || {
             let path = format!("ns/{path}?{}", self.query(own));
             self.send(method.clone(), &path, String::new()).await
         };
         let response = send().await?;
         if !matches!(response.0, StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED) {
-            return response.json();
+            return Ok(response);
         }
         let token = self.log_in().await?;
         *self.0.token.lock() = token;
-        send().await?.json()
+        send().await
     }
 }
 
@@ -86,15 +85,20 @@ impl Registry for Nacos {
     }
 
     async fn register(&self, own: SocketAddr) -> Result<String> {
-        self.call(Method::POST, "instance", own).await?;
+        let response = self.call(Method::POST, "instance", own).await?;
+        response.require(StatusCode::OK, "ok")?;
         Ok(String::new())
     }
 
     async fn renew(&self, own: SocketAddr, _: &str) -> Result<bool> {
-        Ok(self.call(Method::PUT, "instance/beat", own).await?["code"] != NOT_FOUND)
+        let response = self.call(Method::PUT, "instance/beat", own).await?;
+        // Other implementations of the API respond as to a registration.
+        let is_ok = response.require(StatusCode::OK, "ok").is_ok();
+        Ok(is_ok || response.json()?["code"] != NOT_FOUND)
     }
 
     async fn deregister(&self, own: SocketAddr, _: &str) -> Result {
-        self.call(Method::DELETE, "instance", own).await.map(drop)
+        let response = self.call(Method::DELETE, "instance", own).await?;
+        response.require(StatusCode::OK, "ok")
     }
 }

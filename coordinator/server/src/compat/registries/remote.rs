@@ -16,6 +16,7 @@ use tokio::{
     net::{UdpSocket, lookup_host},
     time::timeout,
 };
+use tower::BoxError;
 use url::form_urlencoded;
 
 use super::Result;
@@ -56,13 +57,37 @@ pub(super) struct Call<'a> {
 pub(super) struct Response(pub(super) StatusCode, Bytes);
 
 impl Response {
-    /// The body of a successful response, or null if it is not JSON.
+    /// The body of a successful response, or null if it has none.
     pub(super) fn json(self) -> Result<Value> {
-        if !self.0.is_success() {
-            let text = String::from_utf8_lossy(&self.1);
-            return Err(format!("it returned {}: {:.200}", self.0, text.trim()).into());
+        match self.success()? {
+            [] => Ok(Value::Null),
+            body => serde_json::from_slice(body).map_err(|_| self.foreign()),
         }
-        Ok(serde_json::from_slice(&self.1).unwrap_or_default())
+    }
+
+    /// Succeeds only for this very response. A login page or another server may return 200 too.
+    pub(super) fn require(&self, status: StatusCode, body: &str) -> Result {
+        match self.success()? == body.as_bytes() && self.0 == status {
+            true => Ok(()),
+            false => Err(self.foreign()),
+        }
+    }
+
+    fn success(&self) -> Result<&[u8]> {
+        match self.0.is_success() {
+            true => Ok(self.1.trim_ascii()),
+            false => Err(self.shown().into()),
+        }
+    }
+
+    fn foreign(&self) -> BoxError {
+        let shown = self.shown();
+        format!("this is not the registry's response, so check its port and path; {shown}").into()
+    }
+
+    fn shown(&self) -> String {
+        let text = String::from_utf8_lossy(&self.1);
+        format!("it returned {}: {:.200}", self.0, text.trim())
     }
 }
 
@@ -83,13 +108,12 @@ impl Remote {
         if !hosts.split(',').all(has_port) {
             return Err("each host must have the form HOST:PORT".into());
         }
-        let parameters: HashMap<_, _> = form_urlencoded::parse(query.as_bytes())
-            .into_owned()
-            .collect();
+        let pairs = form_urlencoded::parse(query.as_bytes());
         let known = [known, COMMON_PARAMETERS].concat();
-        if let Some(name) = parameters
-            .keys()
-            .find(|name| !known.contains(&name.as_str()))
+        // The first one, because later ones may be pieces of its value, which may be a password.
+        if let Some((name, _)) = pairs
+            .into_iter()
+            .find(|(name, _)| !known.contains(&&**name))
         {
             return Err(format!(
                 "it has no parameter {name:?}; use {}",
@@ -105,7 +129,7 @@ impl Remote {
             has_tls: kind != scheme,
             hosts: hosts.split(',').map(str::to_owned).collect(),
             path: path.trim_matches('/').to_owned(),
-            parameters,
+            parameters: pairs.into_owned().collect(),
             listener: None,
             client: client::client(Trust::read(kind != scheme, ca)?.http()),
             current: AtomicUsize::new(0),

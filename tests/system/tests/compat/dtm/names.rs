@@ -152,6 +152,8 @@ mod on_etcd {
         ];
         at.ground.restart_with(&flags).await?;
         etcd.until_registered(&at.ground.dtm[1]).await?;
+        etcd.ctl("del --prefix dtmservice/").await?;
+        etcd.until_registered(&at.ground.dtm[1]).await?;
 
         let (go_zero, forbidden) = (format!("etcd://{address}/stock.rpc"), &at.ground.service);
         at.ok("submit", &saga("waits", &go_zero)).await?;

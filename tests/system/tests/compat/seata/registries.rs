@@ -54,6 +54,18 @@ async fn story<Server>(
     Ok(())
 }
 
+#[tokio::test]
+async fn a_login_page_is_not_taken_for_a_registration() -> Result<()> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let page = axum::Router::new().fallback(async || "<html>Sign in</html>");
+    tokio::spawn(async move { axum::serve(listener, page).await });
+    let mut ground = Fixture::new().await?;
+    let both = format!("nacos://{address},eureka://{address}");
+    ground.restart_with(&[["--seata-registry", &both]]).await?;
+    ground.until_logged("not the registry's response", 2).await
+}
+
 mod on_java {
     use super::*;
     use crate::{
