@@ -108,7 +108,8 @@ pub const SEATA_END_WAIT: Duration = Duration::from_secs(25);
 pub const SEATA_GO_END_WAIT: Duration = Duration::from_secs(15);
 /// How much earlier than the coordinator a Seata client may have started counting a timeout.
 pub const SEATA_CLOCK_LEAD: Duration = Duration::from_secs(30);
-/// The same for `seata-go`. It is short because that client takes 100 s to see an error.
+/// The same for `seata-go`: up to a second of rounding, and a begin that waits for an election. It is
+/// short because that client takes 100 s to see an error.
 pub const SEATA_GO_CLOCK_LEAD: Duration = Duration::from_secs(3);
 /// How often a response that waits for phase two checks whether an attempt has failed.
 pub const SEATA_END_POLL: Duration = Duration::from_millis(25);
@@ -167,6 +168,8 @@ pub const URL_DELIVERY: Duration = Duration::from_secs(30);
 /// How long a failed delivery keeps its turn. Without it, a large backlog would flood a failing
 /// service, and fill the log with failures.
 pub const URL_DELIVERY_PAUSE: Duration = Duration::from_millis(100);
+/// How often a message that waits out a `Retry-After` checks whether its subscription has a new URL.
+pub const URL_CHANGE_POLL: Duration = Duration::from_secs(5);
 /// Default delay before the check-back of a half message that was prepared without a session.
 pub const ASK_AFTER: Duration = Duration::from_secs(30);
 /// A database's relay counts as gone if it has not reported for this long. It reports every 5 s.

@@ -133,6 +133,9 @@ struct Address {
 
 impl Address {
     fn new(mut url: Url) -> Result<Self, Error> {
+        // Only web forms mean a space by it, whereas many Base64 secrets have one.
+        let query = url.query().map(|query| query.replace('+', "%2B"));
+        url.set_query(query.as_deref());
         let (own, others): (Vec<_>, Vec<_>) = url
             .query_pairs()
             .into_owned()
@@ -255,4 +258,19 @@ pub async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<
     tokio::time::timeout(limits::ANSWER, work)
         .await
         .map_err(late)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plus_in_an_option_stays_a_plus() {
+        for more in ["", "&durable=true"] {
+            let url = format!("kafka://h:9092?sasl.password=a+b%20c{more}");
+            let address = Address::new(url.parse().expect("a URL")).expect("it is valid");
+            let options: Vec<_> = address.url.query_pairs().collect();
+            assert_eq!(options, [("sasl.password".into(), "a+b c".into())]);
+        }
+    }
 }

@@ -21,7 +21,7 @@ use url::Url;
 use super::{Callbacks, http::retry_after, place, problem, trust::reason};
 use crate::{
     context::ServerContext,
-    limits::{URL_DELIVERY, URL_DELIVERY_PAUSE},
+    limits::{URL_CHANGE_POLL, URL_DELIVERY, URL_DELIVERY_PAUSE},
 };
 
 /// Why a message was not delivered.
@@ -58,7 +58,17 @@ impl Callbacks {
         sleep(URL_DELIVERY_PAUSE).await;
         // The service may throttle just this message's tenant, so the others go on.
         drop(turn);
-        sleep(Duration::from_millis(wished.unwrap_or_default().into())).await;
+        // The wish is that URL's, so it ends when an operator sets another.
+        let moved = async {
+            while self.url_of(hub, order) == url {
+                sleep(URL_CHANGE_POLL).await;
+            }
+        };
+        let _ = timeout(
+            Duration::from_millis(wished.unwrap_or_default().into()),
+            moved,
+        )
+        .await;
         match url {
             Ok(url) => self.redacted(&url, outcome),
             Err(_) => outcome,
@@ -120,6 +130,8 @@ impl Callbacks {
         body: Bytes,
     ) -> Result<Bytes, Missed> {
         let request = Request::post(url.as_str()).header(http::header::USER_AGENT, "accede");
+        // Without it, some servers refuse an empty body with 411.
+        let request = request.header(http::header::CONTENT_LENGTH, body.len());
         let mut request = request.body(Full::new(body)).map_err(never)?;
         request.headers_mut().extend(headers);
         let response = self.http.request(request).await.map_err(|error| {

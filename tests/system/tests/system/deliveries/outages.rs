@@ -87,6 +87,28 @@ async fn throttled_and_hanging_messages_hold_back_only_their_keys() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_url_ends_the_wait_that_the_old_one_asked_for() -> Result<()> {
+    let receiver = Receiver::start(|call| match call.uri.path() {
+        "/new" => Some((StatusCode::OK, [("retry-after", "0")])),
+        _ => Some((StatusCode::TOO_MANY_REQUESTS, [("retry-after", "600")])),
+    });
+    let receiver = receiver.await?;
+    let (g, _relay) = subscribed(&receiver, "").await?;
+    g.write("placed", "a", b"").await?;
+    receiver.until(false, 1).await?;
+    g.accede(&format!(
+        "subscription add placed mail --url {}/new",
+        receiver.url
+    ))
+    .await?;
+    assert_eq!(
+        receiver.until(true, 1).await?[0].header("content-length"),
+        "0"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lone_message_that_times_out_can_be_dropped() -> Result<()> {
     let receiver = Receiver::start(|call| (call.body != "hangs").then_some(StatusCode::OK)).await?;
     let (g, _relay) = subscribed(&receiver, "--concurrency 1 --timeout 50ms").await?;
