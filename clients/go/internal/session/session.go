@@ -59,7 +59,7 @@ type transaction struct {
 	attempt *scope.Attempt
 	base    *scope.Scope // where it began
 	joined  *scope.Scope // the last scope with an XID that it served
-	// Whether it has a statement that the application may count on. This stands in for the database's
+	// Whether it has a statement that the application may count on. This replaces the database's
 	// answer once it has failed.
 	hasWork      bool
 	isDiscarded  bool

@@ -12,7 +12,7 @@ import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
 
 /**
  * Hooks Spring Cloud's circuit breakers, including those of Feign clients. The scope reaches the breaker's thread, and
- * a fallback makes the transaction roll back, because it stands in for work that was not done.
+ * a fallback makes the transaction roll back, because it replaces work that was not done.
  */
 final class CircuitBreakers implements BeanPostProcessor {
     @Override
