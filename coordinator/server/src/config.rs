@@ -22,6 +22,7 @@ pub(crate) mod settings;
 mod table;
 #[cfg(test)]
 mod tests;
+mod value;
 
 pub use table::{SETTINGS, Setting};
 
@@ -326,6 +327,7 @@ impl Settings {
             });
         }
         let value = setting
+            .kind
             .read(raw)
             .and_then(|value| self.assign(setting.key, &value).map(|()| value));
         let value = value.map_err(|reason| ConfigError::Value {
@@ -481,16 +483,16 @@ fn default_of(key: &str, server: &ServerConfig) -> String {
         "segment_bytes" => server.segment_bytes.to_string(),
         "snapshot_entries" => server.snapshot_entries.to_string(),
         "snapshot_bytes" => server.snapshot_bytes.to_string(),
-        "election_timeout" => table::show_duration(server.election_timeout),
-        "retention" => table::show_duration(server.retention),
+        "election_timeout" => value::show_duration(server.election_timeout),
+        "retention" => value::show_duration(server.retention),
         "retention_transactions" => server.retention_transactions.to_string(),
         "archive_bytes" => server.archive_bytes.to_string(),
         "worker_threads" => limits::WORKER_THREADS.to_string(),
         "max_branches" => server.max_branches.to_string(),
         "seata_xa_strict" => server.seata_xa_strict.to_string(),
-        "dtm_request_timeout" => table::show_duration(server.dtm.request_timeout),
-        "dtm_timeout_to_fail" => table::show_duration(server.dtm.timeout_to_fail),
-        "dtm_retry_interval" => table::show_duration(server.dtm.retry_interval),
+        "dtm_request_timeout" => value::show_duration(server.dtm.request_timeout),
+        "dtm_timeout_to_fail" => value::show_duration(server.dtm.timeout_to_fail),
+        "dtm_retry_interval" => value::show_duration(server.dtm.retry_interval),
         "console" | "seata_plain_xids" => "auto".to_owned(),
         "log_format" => "text".to_owned(),
         "log_filter" => DEFAULT_LOG_FILTER.to_owned(),

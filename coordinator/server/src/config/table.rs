@@ -1,13 +1,11 @@
 //! The table of all settings.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use accede_core::limits as core_limits;
 use accede_log::MAX_SEGMENT_BYTES;
 
-use super::{Raw, VARIABLE_PREFIX};
-use accede_explain::text::parse_duration;
-
+use super::{VARIABLE_PREFIX, value::Kind};
 use crate::limits;
 
 /// The definition of a setting.
@@ -23,29 +21,7 @@ pub struct Setting {
     pub allowed: &'static str,
     /// A description of the setting's effect.
     pub about: &'static str,
-    kind: Kind,
-}
-
-#[derive(Debug)]
-enum Kind {
-    Text,
-    Path,
-    /// One of a few.
-    Word,
-    Switch,
-    List,
-    Number {
-        min: u64,
-        max: u64,
-    },
-    Bytes {
-        min: u64,
-        max: u64,
-    },
-    Duration {
-        min: Duration,
-        max: Duration,
-    },
+    pub(super) kind: Kind,
 }
 
 impl Setting {
@@ -60,89 +36,6 @@ impl Setting {
     pub fn is_switch(&self) -> bool {
         matches!(self.kind, Kind::Switch)
     }
-
-    /// What the file or the text says, in the form that `Settings` takes.
-    pub(super) fn read(&self, raw: &Raw) -> Result<String, String> {
-        match (&self.kind, raw) {
-            // Made before quotes and spaces were taken off: it may hold a log.
-            (Kind::Path, Raw::Text(text)) if Path::new(text).exists() => Ok(text.clone()),
-            (Kind::List, Raw::Text(text)) => self.read_text(text),
-            (_, Raw::Text(text)) => self.read_text(bare(text)),
-            (Kind::List, Raw::List(items)) => Ok(items.join(" ")),
-            (Kind::Switch, Raw::Switch(on)) => Ok(on.to_string()),
-            (Kind::Number { min, max } | Kind::Bytes { min, max }, Raw::Number(number)) => {
-                in_range(*number, *min, *max)
-            }
-            (_, Raw::Number(_)) => Err("has the wrong type: a number".to_owned()),
-            (_, Raw::Switch(_)) => Err("has the wrong type: a boolean".to_owned()),
-            (_, Raw::List(_)) => Err("has the wrong type: a list".to_owned()),
-            (_, Raw::Other(what)) => Err(format!("has the wrong type: {what}")),
-        }
-    }
-
-    fn read_text(&self, text: &str) -> Result<String, String> {
-        match &self.kind {
-            Kind::Text | Kind::Path => Ok(text.to_owned()),
-            Kind::Word => Ok(text.to_ascii_lowercase()),
-            Kind::Switch => match text.to_ascii_lowercase() {
-                word if matches!(word.as_str(), "true" | "false") => Ok(word),
-                _ => Err("has the wrong type: a string".to_owned()),
-            },
-            // With commas between them, or each in quotes.
-            Kind::List => {
-                let items = text.split_whitespace().flat_map(each_url);
-                let items = items.map(|item| item.trim_matches([',', '"', '\'']));
-                let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
-                Ok(items.join(" "))
-            }
-            Kind::Number { min, max } => {
-                let number = text
-                    .parse()
-                    .map_err(|_| "is not a whole number".to_owned())?;
-                in_range(number, *min, *max)
-            }
-            Kind::Bytes { min, max } => {
-                let bytes = parse_bytes(text).ok_or("is not a number of bytes")?;
-                in_range(bytes, *min, *max)
-            }
-            Kind::Duration { min, max } => {
-                let duration = parse_duration(text).map_err(|_| "is not a duration")?;
-                if duration < *min || duration > *max {
-                    let side = if duration < *min { "below" } else { "above" };
-                    let bound = if duration < *min { min } else { max };
-                    return Err(format!("is {side} {}", show_duration(*bound)));
-                }
-                Ok(show_duration(duration))
-            }
-        }
-    }
-}
-
-/// Splits before each scheme that follows a comma. Other commas separate the hosts of one URL.
-fn each_url(text: &str) -> Vec<&str> {
-    let is_in_scheme = |c: char| c.is_ascii_alphanumeric() || "+\"'".contains(c);
-    let (mut urls, mut start) = (Vec::new(), 0);
-    for (comma, _) in text.match_indices(',') {
-        if text[comma + 1..]
-            .trim_start_matches(is_in_scheme)
-            .starts_with("://")
-        {
-            urls.push(&text[start..comma]);
-            start = comma;
-        }
-    }
-    urls.push(&text[start..]);
-    urls
-}
-
-/// A value without what shells, files of variables and Windows leave around it: one pair of quotes,
-/// spaces, the end of a line.
-fn bare(text: &str) -> &str {
-    let text = text.trim();
-    let inner = ['"', '\'']
-        .iter()
-        .find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));
-    inner.map_or(text, str::trim)
 }
 
 /// All settings.
@@ -504,42 +397,3 @@ pub static SETTINGS: [Setting; 42] = [
         kind: Kind::Text,
     },
 ];
-
-fn in_range(number: u64, min: u64, max: u64) -> Result<String, String> {
-    match number {
-        _ if number < min => Err(format!("is below {min}")),
-        _ if number > max => Err(format!("is above {max}")),
-        _ => Ok(number.to_string()),
-    }
-}
-
-/// Units of durations with their milliseconds, the largest first.
-const DURATION_UNITS: [(&str, u64); 5] = [
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("min", 60_000),
-    ("s", 1_000),
-    ("ms", 1),
-];
-
-/// The shortest form that [`parse_duration`] reads back.
-pub(super) fn show_duration(duration: Duration) -> String {
-    let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let whole = |(_, factor): &&(&str, u64)| ms > 0 && ms.is_multiple_of(*factor);
-    let (name, factor) = DURATION_UNITS.iter().find(whole).unwrap_or(&("ms", 1));
-    format!("{}{name}", ms / factor)
-}
-
-/// Reads `67108864`, `64MiB`, `64 MiB`.
-fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let factor: u64 = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" => 1,
-        "kib" => 1024,
-        "mib" => 1024 * 1024,
-        "gib" => 1024 * 1024 * 1024,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
-}
