@@ -380,6 +380,7 @@ impl Settings {
             "tls_ca" => server.tls_ca = given.map(Into::into),
             "clients_file" => server.clients_file = given.map(Into::into),
             "insecure" => server.insecure = value == "true",
+            "insecure_compat_ports" => server.insecure_compat_ports = value == "true",
             "data_dir" if value.is_empty() => return Err("is empty".to_owned()),
             "data_dir" => server.data_dir = value.into(),
             "name" => server.name = value.to_owned(),
@@ -478,6 +479,7 @@ fn default_of(key: &str, server: &ServerConfig) -> String {
     match key {
         "listen" => server.listen.to_string(),
         "insecure" => server.insecure.to_string(),
+        "insecure_compat_ports" => server.insecure_compat_ports.to_string(),
         "data_dir" => server.data_dir.display().to_string(),
         "name" => server.name.clone(),
         "segment_bytes" => server.segment_bytes.to_string(),

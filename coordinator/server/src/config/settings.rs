@@ -40,6 +40,8 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// Allows a non-loopback address without TLS or a clients file.
     pub insecure: bool,
+    /// Allows non-loopback addresses for the Seata and DTM ports only.
+    pub insecure_compat_ports: bool,
     /// The name shown to operators. In a cluster, it must be one of `members`.
     pub name: String,
     /// All members of the cluster, including this one.
@@ -129,6 +131,7 @@ impl ServerConfig {
             data_dir: data_dir.into(),
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)),
             insecure: false,
+            insecure_compat_ports: false,
             name: "accede".to_owned(),
             members: Vec::new(),
             peer_listen: None,
@@ -261,10 +264,11 @@ impl ServerConfig {
 
     fn check_doors(&self) -> Result<(), Error> {
         let reason = "its clients use neither TLS nor authentication; restrict access to the port, and set \
-         insecure";
+         insecure_compat_ports";
+        let is_allowed = self.insecure || self.insecure_compat_ports;
         match self
             .doors()
-            .find(|(.., at)| !self.insecure && !at.ip().is_loopback())
+            .find(|(.., at)| !is_allowed && !at.ip().is_loopback())
         {
             Some((key, _, at)) => Err(setting(key, &at, reason.to_owned())),
             None => Ok(()),
@@ -287,7 +291,8 @@ impl ServerConfig {
     }
 
     /// Whether the setting `console` allows the console.
-    pub(crate) fn has_console(&self) -> bool {
+    #[must_use]
+    pub fn has_console(&self) -> bool {
         self.console.unwrap_or(self.is_protected())
     }
 

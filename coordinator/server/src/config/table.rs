@@ -39,7 +39,7 @@ impl Setting {
 }
 
 /// All settings.
-pub static SETTINGS: [Setting; 42] = [
+pub static SETTINGS: [Setting; 43] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -53,6 +53,14 @@ pub static SETTINGS: [Setting; 42] = [
         flag: "insecure",
         allowed: "true or false",
         about: "Allow listening on a non-loopback address without TLS or a clients file.",
+        kind: Kind::Switch,
+    },
+    Setting {
+        key: "insecure_compat_ports",
+        flag: "insecure-compat-ports",
+        allowed: "true or false",
+        about: "Allow non-loopback addresses for the Seata and DTM ports, which have no TLS or \
+         authentication. Unlike insecure, it does not apply to the client and peer ports.",
         kind: Kind::Switch,
     },
     Setting {
