@@ -1,4 +1,4 @@
-# Prometheus alert rules for the Accede coordinator, written by ./dev bless.
+# Prometheus alert rules for Accede's coordinator and proxy, written by ./dev bless.
 groups:
   - name: accede
     rules:
@@ -166,3 +166,27 @@ groups:
         annotations:
           summary: "Transactions are rolling back because they timed out or their process disappeared."
           console: /console/tx?status=rolled-back&order=newest
+      - alert: AccedeProxyNotReady
+        expr: 1 - (accede_proxy_ready or (up == 0 and on (job, instance) last_over_time(accede_proxy_ready[1d]))) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A proxy is down or not ready, so no branch can commit through it."
+          action: "the proxy's /readyz names the reason; see docs/operations/troubleshooting.md"
+          console: /console/participants
+      - alert: AccedeProxyRefusesCommits
+        expr: sum without (result) (rate(accede_proxy_commits_total{result="refused"}[5m])) / sum without (result) (rate(accede_proxy_commits_total[5m])) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A proxy refuses more than 5% of the commits under an XID, with errors that a retry does not cure."
+          action: "the service's database errors name the reason; see docs/operations/troubleshooting.md"
+          console: /console/tx?status=rolled-back&order=newest
+      - alert: AccedeProxyStuckOrders
+        expr: increase(accede_proxy_orders_total{result="stuck"}[10m]) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: "A proxy could not finish a branch, which now needs manual repair."
+          action: "accede tx list --status stuck, then accede tx why XID"
+          console: /console/tx?status=stuck

@@ -46,7 +46,7 @@ fn assert_file(path: &str, text: &str) {
 #[test]
 fn alert_rules_are_those_of_the_console() {
     let mut rules =
-        "# Prometheus alert rules for the Accede coordinator, written by ./dev bless.\n\
+        "# Prometheus alert rules for Accede's coordinator and proxy, written by ./dev bless.\n\
                      groups:\n  - name: accede\n    rules:\n"
             .to_owned();
     // A JSON string is a YAML string. Unquoted, one colon makes Prometheus refuse the whole file.
@@ -77,6 +77,14 @@ fn alert_rules_are_those_of_the_console() {
         );
     }
     assert_file("docs/operations/alerts.yml", &rules);
+}
+
+#[test]
+fn every_alert_has_a_runbook_entry() {
+    let page = read("docs/operations/troubleshooting.md");
+    for name in ALERTS.iter().map(|alert| alert.name) {
+        assert!(page.contains(&format!("`{name}`")), "no entry for {name}");
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod lists;
 mod looks;
 mod on_prometheus;
 mod other_origin;
+mod proxy;
 mod repair;
 mod shop;
 mod traces;

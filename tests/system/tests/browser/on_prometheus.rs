@@ -1,5 +1,5 @@
-//! Checks that a real Prometheus scrapes the daemon, loads the alert rules, and evaluates every
-//! dashboard query.
+//! Checks that a real Prometheus scrapes the daemon and a proxy, loads the alert rules, and
+//! evaluates every dashboard query.
 
 use std::{fs, process::Stdio};
 
@@ -10,17 +10,21 @@ use reqwest::Url;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use crate::{shop::Shop, until};
+use crate::{proxy::Proxy, shop::Shop, until};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_query_finds_figures() -> Result<()> {
     let (shop, port) = (Shop::open(&[]).await?, free_port().to_string());
+    let mut proxy = Proxy::start(&shop).await?;
     let config = json!({
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": [format!("{ROOT}/docs/operations/alerts.yml")],
-        "scrape_configs": [{"job_name": "accede", "static_configs": [{"targets": [shop.url.strip_prefix("http://")]}]}],
+        "scrape_configs": [
+            {"job_name": "accede", "static_configs": [{"targets": [shop.url.strip_prefix("http://")]}]},
+            {"job_name": "proxy", "static_configs": [{"targets": [proxy.http.to_string()]}]},
+        ],
     });
     let data = tempfile::tempdir()?;
     fs::write(data.path().join("prometheus.yml"), config.to_string())?;
@@ -55,6 +59,11 @@ async fn every_query_finds_figures() -> Result<()> {
         .await?;
     }
     finds(r#"ALERTS{alertname="AccedeStuck", alertstate="firing"} and on () count(ALERTS{alertstate="firing"}) == 1"#).await?;
+
+    finds(r#"accede_proxy_ready == 1 unless on () ALERTS{job="proxy"}"#).await?;
+    proxy.fail_an_undo_and_a_commit(&shop).await?;
+    finds(r#"ALERTS{alertname="AccedeProxyStuckOrders", alertstate="firing"}"#).await?;
+    finds(r#"ALERTS{alertname="AccedeProxyRefusesCommits"}"#).await?;
 
     let dashboard: Value =
         serde_json::from_slice(&fs::read(format!("{ROOT}/docs/operations/grafana.json"))?)?;
@@ -91,5 +100,14 @@ async fn every_query_finds_figures() -> Result<()> {
             .error_for_status()?;
     }
     drop(shop);
-    finds(r#"ALERTS{alertname="AccedeDown"}"#).await
+    finds(r#"ALERTS{alertname="AccedeDown"}"#).await?;
+    let not_ready = r#"ALERTS{alertname="AccedeProxyNotReady"}"#;
+    finds(&format!(
+        r#"{not_ready} and on (job) up{{job="proxy"}} == 1"#
+    ))
+    .await?;
+    // The alert goes on after the proxy has died, and the dead coordinator does not raise it.
+    drop(proxy);
+    let died = r#"max_over_time(up{job="proxy"}[3s]) == 0"#;
+    finds(&format!("count({not_ready}) == 1 and on () {died}")).await
 }

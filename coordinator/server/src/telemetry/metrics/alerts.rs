@@ -30,7 +30,7 @@ pub struct Alert {
 /// The figure as the daemon finds it itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value {
-    /// The console shows this trouble without an alarm, and at once.
+    /// The console shows this trouble without an alarm and at once, or only a proxy has the figure.
     NotNeeded,
     Now(fn(&Sample) -> f64),
     /// From the sample of so many minutes ago, and the newest one.
@@ -276,5 +276,40 @@ pub const ALERTS: &[Alert] = &[
         action: "",
         page: "/console/tx?status=rolled-back&order=newest",
         value: Value::Over(10, |a, b| (b.timed_out - a.timed_out) as f64 / 600.0),
+    },
+    Alert {
+        name: "AccedeProxyNotReady",
+        // A proxy that has died reports nothing, so its target's earlier samples identify it.
+        query: "1 - (accede_proxy_ready or (up == 0 and on (job, instance) last_over_time(accede_proxy_ready[1d])))",
+        above: 0.0,
+        minutes: 2,
+        critical: true,
+        summary: "A proxy is down or not ready, so no branch can commit through it.",
+        action: "the proxy's /readyz names the reason; see docs/operations/troubleshooting.md",
+        page: "/console/participants",
+        value: Value::NotNeeded,
+    },
+    Alert {
+        name: "AccedeProxyRefusesCommits",
+        // A share, because a busy service always has a few commits that come after a timeout.
+        query: r#"sum without (result) (rate(accede_proxy_commits_total{result="refused"}[5m])) / sum without (result) (rate(accede_proxy_commits_total[5m]))"#,
+        above: 0.05,
+        minutes: 5,
+        critical: false,
+        summary: "A proxy refuses more than 5% of the commits under an XID, with errors that a retry does not cure.",
+        action: "the service's database errors name the reason; see docs/operations/troubleshooting.md",
+        page: "/console/tx?status=rolled-back&order=newest",
+        value: Value::NotNeeded,
+    },
+    Alert {
+        name: "AccedeProxyStuckOrders",
+        query: r#"increase(accede_proxy_orders_total{result="stuck"}[10m])"#,
+        above: 0.0,
+        minutes: 0,
+        critical: true,
+        summary: "A proxy could not finish a branch, which now needs manual repair.",
+        action: "accede tx list --status stuck, then accede tx why XID",
+        page: "/console/tx?status=stuck",
+        value: Value::NotNeeded,
     },
 ];
