@@ -137,10 +137,14 @@ Examples:
     /// Inspect and change the members of a cluster.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Back up a running coordinator to a file.
-    #[command(after_help = "Example:\n  accede backup /backups/accede.snap")]
+    /// Back up a running coordinator to a file, or to stdout.
+    #[command(after_help = "\
+Examples:
+  accede backup /backups/accede.snap
+  kubectl exec accede-0 -- /accede backup - >accede.snap")]
     Backup {
-        /// The backup file. An existing file is replaced once the new one is complete.
+        /// The backup file. An existing file is replaced once the new one is complete. With `-`, the
+        /// backup goes to stdout, and the result to stderr.
         file: PathBuf,
     },
     /// Restore a backup into an empty data directory, after all copies of the data are lost.

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write as _},
+    io::{self, IsTerminal as _, Write as _},
     os::unix::fs::{MetadataExt as _, lchown},
     path::{Path, PathBuf},
 };
@@ -13,7 +13,7 @@ use accede_server::{
     backup::{self, Backup},
     config::Place,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     args::{self, DataDir, Recover, Restore},
@@ -23,7 +23,7 @@ use crate::{
     failure::Failure,
     file::{self, Readers, cannot},
     output::{Output, write_line},
-    text,
+    stdio, text,
 };
 
 const AFTERWARDS: &str = "\
@@ -32,6 +32,13 @@ databases: check your business data from that period, and the orphans that agent
 Start this coordinator, and start any other members with empty data directories.";
 
 pub(crate) async fn take(path: &Path, target: &Target, output: Output) -> Result<(), Failure> {
+    let to_stdout = stdio::is_stdout(path);
+    if to_stdout && io::stdout().is_terminal() {
+        return Err(Failure::usage(
+            "a backup is binary, and stdout is a terminal; redirect it to a file, and run kubectl \
+             or docker without -t",
+        ));
+    }
     let mut from = Coordinator::connect(target).await?;
     let mut bytes = Vec::new();
     let received = async {
@@ -48,19 +55,63 @@ pub(crate) async fn take(path: &Path, target: &Target, output: Output) -> Result
         ))
     };
     let index = Backup::read(bytes.clone()).map_err(damaged)?.index();
+    if to_stdout {
+        stdio::write(&bytes).map_err(|error| {
+            Failure::failed(format!(
+                "cannot write the backup to stdout: {error}; discard what was written, and retry"
+            ))
+        })?;
+        let (value, text) = describe("The backup", index, bytes.len());
+        return output.write_to(&mut io::stderr(), &value, &text);
+    }
     file::write(path, &bytes, Readers::Owner)?;
-    let size = text::bytes(bytes.len() as u64);
-    let text = format!(
-        "{} contains everything up to log entry {index} ({size}).",
-        path.display()
-    );
-    output.write(&json!({ "index": index, "bytes": bytes.len() }), &text)
+    let (value, text) = describe(&path.to_string_lossy(), index, bytes.len());
+    output.write(&value, &text)
+}
+
+fn describe(name: &str, index: u64, bytes: usize) -> (Value, String) {
+    let size = text::bytes(bytes as u64);
+    let text = format!("{name} contains everything up to log entry {index} ({size}).");
+    (json!({ "index": index, "bytes": bytes }), text)
+}
+
+/// Reads and validates a whole backup, so that a truncated one changes nothing. Also returns its
+/// size in bytes.
+fn read(path: &Path) -> Result<(Backup, usize), Failure> {
+    let (source, bytes) = if stdio::is_stdin(path) {
+        let source = Path::new("on stdin");
+        let bytes = stdio::read().map_err(cannot("read the backup", source))?;
+        let terminal = "a backup is binary, and stdin is a terminal; redirect it from a file, and \
+                        run kubectl or docker with -i but without -t";
+        (source, bytes.ok_or_else(|| Failure::usage(terminal))?)
+    } else {
+        let bytes = fs::read(path).map_err(cannot("read the backup", path))?;
+        (path, bytes)
+    };
+    let size = bytes.len();
+    let backup = Backup::read(bytes).map_err(|error| {
+        let advice = match size {
+            0 if stdio::is_stdin(path) => {
+                "it is empty; kubectl and docker pass stdin on only with -i".to_owned()
+            }
+            _ => format!("{error} ({size} bytes were read); use a complete copy"),
+        };
+        let source = source.display();
+        Failure::failed(format!(
+            "cannot read the backup {source}: {advice}. Nothing was changed"
+        ))
+    })?;
+    Ok((backup, size))
 }
 
 pub(crate) async fn restore(given: &Restore, output: Output) -> Result<(), Failure> {
+    if given.check {
+        let (backup, size) = read(&given.file)?;
+        let (value, text) = describe("The backup", backup.index(), size);
+        return output.write(&value, &text);
+    }
     let data_dir = data_dir(&given.place)?;
-    let read = fs::read(&given.file).and_then(Backup::read);
-    let read = read.map_err(cannot("read the backup", &given.file))?;
+    let (read, _) = read(&given.file)?;
     keeping_owner(&data_dir, || {
         backup::restore(&ServerConfig::new(&data_dir), &read).map_err(Failure::failed)
     })?;

@@ -1,8 +1,16 @@
 //! Implements `accede dev`, a development coordinator that keeps no data.
 
-use std::{io, net::SocketAddr};
+use std::{
+    env, io,
+    net::{Ipv4Addr, SocketAddr},
+};
 
-use accede_server::{DEFAULT_PORT, Left, config::Place, limits::MIN_SEGMENT_BYTES};
+use accede_server::{
+    DEFAULT_PORT, Left,
+    config::{Place, Settings},
+    limits::MIN_SEGMENT_BYTES,
+};
+use tempfile::TempDir;
 
 use crate::{
     args, check_config,
@@ -21,13 +29,8 @@ pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Fa
             "accede dev keeps no data, so it takes no --data-dir; use accede serve --data-dir",
         ));
     }
-    let home = tempfile::Builder::new()
-        .prefix("accede-dev-")
-        .tempdir()
-        .map_err(|error| {
-            Failure::failed(format!("cannot create a temporary directory: {error}"))
-        })?;
     let mut settings = check_config::load(given)?;
+    let home = temporary_directory(&settings)?;
     let is_default = |key| settings.place_of(key) == Place::Default;
     let (small, quiet) = (is_default("segment_bytes"), is_default("log_filter"));
     let mut set = |flag, value: &str| settings.set(flag, value).map_err(Failure::usage);
@@ -37,21 +40,51 @@ pub(crate) async fn run(given: &args::Settings, output: Output) -> Result<(), Fa
     if quiet {
         set("log-filter", "warn")?;
     }
-    set("data-dir", &home.path().to_string_lossy())?;
+    // One level down, so that `restore` does not take what a kill leaves behind for real data.
+    set("data-dir", &home.path().join("data").to_string_lossy())?;
     settings.server.for_trials();
-    let left = serve::until_ended(settings, greet).await?;
+    let has_console = settings.server.has_console();
+    let left = serve::until_ended(settings, |address| greet(address, has_console)).await?;
     serve::tell(&left, &farewell(&left), output)
 }
 
+/// The container image has no `/tmp`. Only its configured data directory is writable.
+fn temporary_directory(settings: &Settings) -> Result<TempDir, Failure> {
+    const PREFIX: &str = "accede-dev-";
+    let created =
+        TempDir::with_prefix(PREFIX).or_else(|error| match settings.place_of("data_dir") {
+            Place::Default => Err(error),
+            _ => TempDir::with_prefix_in(PREFIX, &settings.server.data_dir).or(Err(error)),
+        });
+    created.map_err(|error| {
+        Failure::failed(format!(
+            "cannot create a temporary directory in {}: {}; set TMPDIR to a writable directory",
+            env::temp_dir().display(),
+            error.kind()
+        ))
+    })
+}
+
 /// Says where it serves and what to do next. If nobody reads that there is nobody to tell.
-fn greet(address: SocketAddr) {
+fn greet(listen: SocketAddr, has_console: bool) {
+    // Browsers refuse to connect to 0.0.0.0.
+    let address = if listen.ip().is_unspecified() {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port()))
+    } else {
+        listen
+    };
+    let console = if has_console {
+        format!("Its console is at http://{address}/console")
+    } else {
+        "Its console is off; --console on serves it.".to_owned()
+    };
     let elsewhere = match address.port() {
         DEFAULT_PORT => String::new(),
         _ => format!("\n  export ACCEDE_COORDINATOR=http://{address}"),
     };
     let text = format!(
-        "A development coordinator is listening on http://{address}. It keeps no data; Ctrl-C stops it.\n\
-         Its console is at http://{address}/console\n\
+        "A development coordinator is listening on http://{listen}. It keeps no data; Ctrl-C stops it.\n\
+         {console}\n\
          \n\
          In another terminal:{elsewhere}\n  \
            accede example --help    Generate two small services that use it\n  \

@@ -26,6 +26,7 @@ mod resource;
 mod schema;
 mod serve;
 mod service;
+mod stdio;
 mod subscription;
 mod tx;
 mod view;
@@ -65,10 +66,12 @@ fn main() -> ExitCode {
         }
     };
     let output = Output::new(cli.json);
+    let has_data_on_stdout =
+        matches!(&cli.command, Verb::Backup { file } if stdio::is_stdout(file));
     match run(cli, output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            report(&failure, output);
+            report(&failure, output, has_data_on_stdout);
             ExitCode::from(&failure)
         }
     }
@@ -130,9 +133,9 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
     })
 }
 
-/// The sentence goes to stderr; with `--json` stdout ends with it as well. If neither can be
-/// written, the exit code still tells.
-fn report(failure: &Failure, output: Output) {
+/// The sentence goes to stderr; with `--json` stdout ends with it as well, or stderr if stdout
+/// carries data. If neither can be written, the exit code still tells.
+fn report(failure: &Failure, output: Output, has_data_on_stdout: bool) {
     let sentence = format!("accede: {failure}");
     let sentence = match failure {
         // It quotes only the user's own input, and may point at a place in a file.
@@ -145,6 +148,10 @@ fn report(failure: &Failure, output: Output) {
             error: failure.to_string(),
             exit_code: failure.code(),
         };
-        let _ = output.write(&failed, "");
+        let _ = if has_data_on_stdout {
+            output.write_to(&mut io::stderr(), &failed, "")
+        } else {
+            output.write(&failed, "")
+        };
     }
 }

@@ -36,6 +36,16 @@ impl Output {
     /// # Errors
     /// When stdout cannot be written; a reader that went away is no error.
     pub(crate) fn write(self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
+        self.write_to(&mut io::stdout(), value, text)
+    }
+
+    /// Like [`Self::write`], for a command whose stdout may carry data.
+    pub(crate) fn write_to(
+        self,
+        to: &mut impl Write,
+        value: &impl Serialize,
+        text: &str,
+    ) -> Result<(), Failure> {
         let line = if self.json {
             escape::json(&serde_json::to_string(value).map_err(Failure::failed)?).into_owned()
         } else if self.colour {
@@ -43,7 +53,7 @@ impl Output {
         } else {
             escape::lines(text.trim_end()).into_owned()
         };
-        write_line(&mut io::stdout().lock(), &line)
+        write_line(to, &line)
     }
 
     /// An empty table with these column titles.

@@ -68,10 +68,14 @@ others with empty directories. The command ends with a pause of 15 s, in which l
 
 Examples:
   accede restore /backups/accede.snap --config /etc/accede.toml
-  accede restore /backups/accede.snap --data-dir /var/lib/accede/data")]
+  accede restore /backups/accede.snap --data-dir /var/lib/accede/data
+  gunzip <accede.snap.gz | accede restore - --check")]
 pub(crate) struct Restore {
-    /// A file written by `accede backup`.
+    /// A file written by `accede backup`, or `-` for stdin.
     pub(crate) file: PathBuf,
+    /// Only verify that the backup is complete and undamaged.
+    #[arg(long)]
+    pub(crate) check: bool,
     #[command(flatten)]
     pub(crate) place: DataDir,
 }

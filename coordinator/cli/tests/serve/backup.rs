@@ -11,7 +11,7 @@ use accede_proto::v1::{
 use rustix::process::Signal;
 
 use crate::{
-    daemon::{Daemon, run},
+    daemon::{Daemon, accede, run},
     directory,
 };
 
@@ -189,7 +189,10 @@ fn a_restore_lands_where_the_daemon_looks() {
 
     fs::remove_dir_all(&state).expect("removed");
     fs::write(&config, format!("data_dir = {:?}", text(&data))).expect("written");
-    assert_eq!(restore(&["--config", text(&config)]).0, Some(0));
+    let stdin = fs::File::open(&backup).expect("opened");
+    let mut from_stdin = accede(&["restore", "-", "--config", text(&config)]);
+    let restored = from_stdin.stdin(stdin).output().expect("it runs");
+    assert!(restored.status.success(), "{restored:?}");
     let daemon = Daemon::start(&data);
     assert!(!daemon.start_log.contains(FOUNDING));
     look(&daemon, &xids);

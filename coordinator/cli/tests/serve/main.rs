@@ -2,6 +2,7 @@
 //! documentation.
 
 mod backup;
+mod backup_streams;
 mod bulk_repair;
 mod credentials;
 mod daemon;
@@ -223,6 +224,29 @@ fn wrong_settings_are_wrong_use() {
         .output()
         .expect("runs");
     assert_eq!(wrong.status.code(), Some(2));
+}
+
+#[test]
+fn consent_for_the_compat_ports_opens_no_other_port() {
+    const CONSENT: &str = "--insecure-compat-ports";
+    let check = |flags: &[&str]| run(&[&["check-config"], flags].concat());
+    for port in ["--seata-listen", "--dtm-listen", "--dtm-grpc-listen"] {
+        let (code, _, stderr) = check(&[port, "0.0.0.0:8091"]);
+        assert_eq!(code, Some(2));
+        assert!(stderr.contains("set insecure_compat_ports"), "{stderr}");
+        for consent in [CONSENT, "--insecure"] {
+            let (code, _, stderr) = check(&[port, "0.0.0.0:8091", consent]);
+            assert_eq!(code, Some(0), "{stderr}");
+        }
+    }
+    let peers = ["--name=a", "--members=a,b,c", "--peer-listen=0.0.0.0:7701"];
+    for flags in [&["--listen=0.0.0.0:7700"][..], &peers] {
+        let (code, _, stderr) = check(&[flags, &[CONSENT]].concat());
+        assert!(
+            code == Some(2) && stderr.contains("0.0.0.0:770"),
+            "{stderr}"
+        );
+    }
 }
 
 #[test]
