@@ -164,6 +164,7 @@ class Pod:
         """Runs the probes until the process exits or the pod is deleted."""
         probes = {kind: probe for kind, probe in self.container.items() if kind.endswith("Probe")}
         due, failures = dict.fromkeys(probes, 0), dict.fromkeys(probes, 0)
+        self.set_ready(not probes)
         while process.poll() is None and not self.terminating.wait(0.1):
             for kind in ["startupProbe"] if "startupProbe" in probes else list(probes):
                 probe = probes[kind]
@@ -182,9 +183,14 @@ class Pod:
 
     def supervise(self):
         command = json.loads(IMAGE["ENTRYPOINT"]) + self.container["args"]
+        command = ["sh", self.exec, *command]
+        if self.container.get("stdin"):
+            # In place of kubectl attach, a client writes to this pipe.
+            os.mkfifo(self.home / "stdin")
+            command = ["sh", "-c", 'exec "$@" <"$0"', self.home / "stdin", *command]
         while True:
             with (self.home / "log").open("a") as log:
-                process = subprocess.Popen(["sh", self.exec, *command], stdout=log, stderr=log)
+                process = subprocess.Popen(command, stdout=log, stderr=log)
             self.watch(process)
             self.set_ready(False)
             if self.terminating.is_set():

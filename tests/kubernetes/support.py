@@ -24,16 +24,49 @@ MONITORED = {
     "networkPolicy": {"scrapers": [{"namespaceSelector": {"matchLabels": {"team": "metrics"}}}]},
 }
 RECOVER = {"replicas": 0, "recover": {"member": 0, "by": "on-call", "reason": 'a: "b", #c'}}
+RESTORE = {"replicas": 0, "restore": True}
+DIGEST = "sha256:" + "0" * 64
+SIDECAR = {
+    "image": "other",
+    "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+}
 CUSTOMIZED = {
     "image": {"repository": "registry:5000/accede", "tag": "1", "pullSecrets": ["pull"]},
     "settings": {
         "snapshot_entries": 1000000,
         "saga_callbacks": ["https://a/", "https://b/"],
         "seata_listen": "[::]:8091",
+        "insecure_compat_ports": True,
         "log_format": None,
     },
     "storage": {"size": "1Ti", "className": "fast"},
-    "service": {"type": "LoadBalancer", "annotations": {"a": "b"}},
+    "service": {
+        "type": "LoadBalancer",
+        "annotations": {"a": "b"},
+        "labels": {"exposed": "yes"},
+        "loadBalancerClass": "example.com/internal",
+        "loadBalancerSourceRanges": ["10.0.0.0/8"],
+        "externalTrafficPolicy": "Local",
+    },
+    "imagePullSecrets": [{"name": "second"}, "pull"],
+    "commonLabels": {"owner": "payments", "app.kubernetes.io/component": "other"},
+    "commonAnnotations": {"contact": "on-call", "accede/members": "1"},
+    "serviceAccount": {"create": True, "annotations": {"role": "r"}, "automount": True},
+    "extraEnv": [{"name": "ACCEDE_RETENTION", "value": "1h"}],
+    "extraEnvFrom": [{"secretRef": {"name": "more"}}],
+    "securityContext": {"runAsUser": 1000, "readOnlyRootFilesystem": False},
+    "affinity": {
+        "nodeAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": {
+                "nodeSelectorTerms": [{"matchExpressions": [{"key": "a", "operator": "Exists"}]}]
+            }
+        }
+    },
+    "schedulerName": "other",
+    "dnsConfig": {"options": [{"name": "ndots", "value": "2"}]},
+    "hostAliases": [{"ip": "10.0.0.1", "hostnames": ["stock"]}],
+    "initContainers": [{"name": "before"} | SIDECAR],
+    "extraContainers": [{"name": "beside"} | SIDECAR],
     "clusterDomain": "k8s.internal",
     "ipv6": True,
     "drainSeconds": 0,

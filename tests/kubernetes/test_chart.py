@@ -3,26 +3,38 @@
 import base64
 import os
 import re
+import shutil
 import tempfile
 import unittest
+from pathlib import Path
 
 import yaml
 
 from support import (
     ACCEDE,
+    BASE,
     CERT_MANAGER,
     CHART,
     CUSTOMIZED,
+    DIGEST,
     INSECURE,
     MONITORED,
     PACKAGING,
     RECOVER,
+    RESTORE,
     ROOT,
     CommandError,
     helm,
     render,
     run,
 )
+
+# Immutable in a StatefulSet, so it must stay as released.
+SELECTOR = {
+    "app.kubernetes.io/name": "accede",
+    "app.kubernetes.io/instance": "accede",
+    "app.kubernetes.io/component": "coordinator",
+}
 
 
 def pod(objects):
@@ -39,7 +51,7 @@ def ports(rule):
 
 class Chart(unittest.TestCase):
     def test_lint(self):
-        for values in [{}, CERT_MANAGER | MONITORED | CUSTOMIZED, INSECURE | RECOVER]:
+        for values in [{}, CERT_MANAGER | MONITORED | CUSTOMIZED, INSECURE | RECOVER, RESTORE]:
             helm("lint", "--strict", CHART, values=values)
 
     def test_versions_are_those_of_the_binary(self):
@@ -130,8 +142,104 @@ class Chart(unittest.TestCase):
             "tolerations",
             "topologySpreadConstraints",
             "priorityClassName",
+            "schedulerName",
+            "dnsConfig",
+            "hostAliases",
+            "initContainers",
         ]:
             self.assertEqual(spec[key], CUSTOMIZED[key])
+        self.assertEqual(spec["affinity"]["nodeAffinity"], CUSTOMIZED["affinity"]["nodeAffinity"])
+        own = {"podAntiAffinity": {}}
+        self.assertEqual(pod(render({"affinity": own}))["affinity"], own)
+
+    def test_common_metadata_is_everywhere_but_in_selectors_and_claims(self) -> None:
+        objects = render(CERT_MANAGER | MONITORED | CUSTOMIZED | RESTORE)
+        members, job = objects["StatefulSet/accede"], objects["Job/accede-restore"]
+        for each in [*objects.values(), members["spec"]["template"], job["spec"]["template"]]:
+            labels = each["metadata"]["labels"]
+            self.assertEqual(labels["owner"], "payments")
+            self.assertNotEqual(labels["app.kubernetes.io/component"], "other")
+            self.assertEqual(each["metadata"]["annotations"]["contact"], "on-call")
+        self.assertEqual(members["metadata"]["annotations"]["accede/members"], "3")
+        self.assertEqual(members["spec"]["selector"]["matchLabels"], SELECTOR)
+        self.assertEqual(members["spec"]["volumeClaimTemplates"][0]["metadata"], {"name": "data"})
+        service = objects["Service/accede"]
+        self.assertEqual(service["spec"]["selector"], SELECTOR)
+        for key, value in CUSTOMIZED["service"].items():
+            if key in service["metadata"]:
+                self.assertLess(value.items(), service["metadata"][key].items())
+            else:
+                self.assertEqual(service["spec"][key], value)
+
+    def test_the_usual_values_reach_the_pod(self) -> None:
+        objects = render(CUSTOMIZED)
+        spec = pod(objects)
+        container, beside = spec["containers"]
+        self.assertEqual([beside], CUSTOMIZED["extraContainers"])
+        self.assertEqual(spec["imagePullSecrets"], [{"name": "pull"}, {"name": "second"}])
+        self.assertEqual(container["envFrom"], CUSTOMIZED["extraEnvFrom"])
+        self.assertEqual(variables(objects)["ACCEDE_RETENTION"], "1h")
+        restricted = pod(render({}))["containers"][0]["securityContext"]
+        self.assertEqual(container["securityContext"], restricted | CUSTOMIZED["securityContext"])
+        self.assertEqual(spec["serviceAccountName"], "accede")
+        self.assertIs(spec["automountServiceAccountToken"], True)
+        self.assertEqual(objects["ServiceAccount/accede"]["metadata"]["annotations"]["role"], "r")
+        objects = render({"serviceAccount": {"name": "existing"}})
+        self.assertEqual(pod(objects)["serviceAccountName"], "existing")
+        self.assertNotIn("ServiceAccount/existing", objects)
+
+    def test_image_names(self) -> None:
+        for image, mirror, name in [
+            ({"repository": "accede", "digest": DIGEST}, "", f"accede@{DIGEST}"),
+            ({"repository": "a/accede", "registry": "r:5000"}, "", "r:5000/a/accede:1"),
+            ({"repository": "a/accede", "registry": "r:5000"}, "m.io/", "m.io/a/accede:1"),
+            ({"repository": "r.io/accede"}, "m.io", "r.io/accede:1"),
+        ]:
+            objects = render({"image": image | {"tag": "1"}, "global": {"imageRegistry": mirror}})
+            self.assertEqual(pod(objects)["containers"][0]["image"], name)
+
+    def test_a_subchart_follows_the_global_values(self) -> None:
+        with tempfile.TemporaryDirectory() as parent:
+            shutil.copytree(CHART, Path(parent, "charts/accede"))
+            Path(parent, "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
+            shared = {"imageRegistry": "m.io", "imagePullSecrets": ["pull"], "other": 1}
+            values = {"accede": BASE, "global": shared}
+            only = "--show-only=charts/accede/templates/statefulset.yaml"
+            text = helm("template", "accede", parent, only, values=values)
+        spec = yaml.safe_load(text)["spec"]["template"]["spec"]
+        self.assertEqual(spec["imagePullSecrets"], [{"name": "pull"}])
+        self.assertRegex(spec["containers"][0]["image"], "^m.io/registry/accede:")
+
+    def test_overridden_names_leave_the_selector(self) -> None:
+        for values, name in [
+            ({"nameOverride": "tc"}, "accede-tc"),
+            ({"fullnameOverride": "tc"}, "tc"),
+        ]:
+            objects = render(values)
+            self.assertTrue(all(key.split("/")[1].startswith(name) for key in objects))
+            spec = objects[f"StatefulSet/{name}"]["spec"]
+            self.assertEqual(spec["selector"]["matchLabels"], SELECTOR)
+            self.assertEqual(spec["serviceName"], f"{name}-members")
+
+    def test_optional_values_may_be_missing_as_with_reuse_values(self) -> None:
+        schema = yaml.safe_load((CHART / "values.schema.json").read_text())
+        optional = schema["properties"].keys() - {*schema["required"], "enabled"}
+        optional -= {"resources", "podSecurityContext", "disruptionBudget"}
+        self.assertEqual(render(dict.fromkeys(optional)), render({}))
+
+    def test_on_delete_drops_the_rolling_update(self) -> None:
+        spec = render({"updateStrategy": {"type": "OnDelete"}})["StatefulSet/accede"]["spec"]
+        self.assertEqual(spec["updateStrategy"], {"type": "OnDelete", "rollingUpdate": None})
+
+    def test_a_restore_fills_a_claim_that_the_first_member_then_uses(self) -> None:
+        objects = render(CUSTOMIZED | RESTORE)
+        claim = objects["PersistentVolumeClaim/data-accede-0"]
+        [template] = objects["StatefulSet/accede"]["spec"]["volumeClaimTemplates"]
+        self.assertEqual(claim["spec"], template["spec"])
+        self.assertEqual(claim["metadata"]["annotations"]["helm.sh/resource-policy"], "keep")
+        job = objects["Job/accede-restore"]["spec"]["template"]["spec"]
+        self.assertEqual(job["volumes"][0]["persistentVolumeClaim"]["claimName"], "data-accede-0")
+        self.assertTrue(job["containers"][0]["stdin"] and job["containers"][0]["stdinOnce"])
 
     def test_recovery_stops_the_members(self):
         objects = render(RECOVER)
@@ -148,6 +256,9 @@ class Chart(unittest.TestCase):
             ({"replicas": -1}, "replicas"),
             ({"insecure": "false"}, "insecure"),
             ({"image": {"repository": "registry/accede:1"}}, "repository"),
+            ({"image": {"repository": "accede", "digest": "latest"}}, "digest"),
+            ({"extraEnv": {"A": "b"}}, "extraEnv"),
+            ({"updateStrategy": {"rollingUpdate": {"maxUnavailable": 2}}}, "rollingUpdate"),
             ({"tls": {"secret": "tls"}}, "secret"),
             ({"tls": {"certManager": {"issuerRef": {"kind": "Issuer"}}}}, "issuerRef"),
             ({"clients": ["no-role"]}, "clients"),
@@ -169,6 +280,12 @@ class Chart(unittest.TestCase):
             ({"tls": CERT_MANAGER["tls"] | {"secretName": "tls"}}, "exactly one"),
             ({"insecure": True}, "remove either"),
             (INSECURE | {"clients": ["a view"]}, "remove either"),
+            ({"settings": {"dtm_listen": "0.0.0.0:36789"}}, "insecure_compat_ports=true"),
+            ({"extraEnv": [{"name": "ACCEDE_INSECURE"}]}, "the chart manages"),
+            ({"extraEnv": [{"name": "ACCEDE_SEATA_LISTEN"}]}, "only the ports in settings"),
+            ({"extraEnv": [{"name": "ACCEDE_LOG_FORMAT"}]}, "both extraEnv and settings"),
+            ({"restore": True}, "all members stopped"),
+            (RECOVER | RESTORE, "no recover job"),
             ({"replicas": 5}, "greater than members"),
             ({"serviceMonitor": {"enabled": True}}, "tokenSecret"),
             (MONITORED | {"networkPolicy": {}}, "would block Prometheus"),

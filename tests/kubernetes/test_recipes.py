@@ -19,6 +19,7 @@ from support import (
     INSECURE,
     MONITORED,
     RECOVER,
+    RESTORE,
     ROOT,
     CommandError,
     render,
@@ -27,13 +28,14 @@ from support import (
 )
 
 PAGE = (ROOT / "docs/operations/kubernetes.md").read_text()
-# Only a real kubelet serves exec and logs. Helm gets shorter pauses and smaller log segments.
+# Only a real kubelet serves exec, attach and logs. Helm gets shorter pauses and smaller segments.
 PRELUDE = f"""
 accede() {{ "$ACCEDE_TEST_DAEMON" "$@"; }}
 helm() {{ command helm "$@" --set minReadySeconds=1,drainSeconds=2,settings.segment_bytes=8MiB; }}
 kubectl() {{
     case $1 in
         exec) sh "{WORK}/$2/exec" "${{@:4}}" ;;
+        attach) cat >"{WORK}/${{3#job/}}/stdin" ;;
         logs) cat "{WORK}/${{2#job/}}/log" ;;
         *) command kubectl "$@" ;;
     esac
@@ -72,6 +74,7 @@ class Recipes(unittest.TestCase):
             CERT_MANAGER | MONITORED,
             CUSTOMIZED,
             CUSTOMIZED | RECOVER,
+            CUSTOMIZED | RESTORE,
         ]:
             objects = render(values, "trial").values()
             text = yaml.dump_all(each for each in objects if each["kind"] not in CUSTOM_KINDS)
@@ -85,8 +88,10 @@ class Recipes(unittest.TestCase):
             self.load = Load(self.node, "tls/ca.pem", Path("orders.token").read_text().strip())
             self.restart_and_replace_a_disk()
             self.correct_a_setting()
+            self.upgrade_while_the_first_member_is_down()
             self.resize()
             self.recover()
+            self.back_up_and_restore()
             self.use_the_sidecar()
             self.grow_a_single_node()
         except (AssertionError, subprocess.TimeoutExpired):
@@ -102,6 +107,7 @@ class Recipes(unittest.TestCase):
     def restart_and_replace_a_disk(self):
         with self.load:
             recipe("Upgrade or restart")
+            recipe("Upgrade or restart", 1)
             old = self.node.pods["accede-1"].volumes["data-accede-1"]
             recipe("Replace a disk")
             self.assertNotEqual(self.node.pods["accede-1"].volumes["data-accede-1"], old)
@@ -112,7 +118,32 @@ class Recipes(unittest.TestCase):
             shell(f"{UPGRADE} --set settings.retention=soon")
             log = WORK / "accede-2/log"
             until("the refusal", lambda: log.exists() and "soon" in log.read_text())
-            shell(f"{UPGRADE}; kubectl delete pod accede-2; {ROLLOUT}")
+            with self.assertRaisesRegex(CommandError, "not ready: accede-2\\."):
+                shell(UPGRADE)
+            recipe("Upgrade while a member is down")
+        self.has_voters(3)
+        with self.assertRaisesRegex(CommandError, "set fullnameOverride=accede"):
+            shell(f"{UPGRADE} --set fullnameOverride=other")
+
+    def upgrade_while_the_first_member_is_down(self) -> None:
+        manually = f"{UPGRADE} --set updateStrategy.type=OnDelete"
+        others = [self.node.pods[name] for name in ["accede-1", "accede-2"]]
+        with self.load:
+            shell(f"""
+                {manually} --set settings.retention=soon
+                kubectl delete pod accede-0
+                kubectl wait --for=create pod/accede-0
+            """)
+            with self.assertRaisesRegex(CommandError, "not ready: accede-0\\."):
+                shell(f"{UPGRADE} --set settings.retention=1h")
+            shell(f"""
+                {manually} --set settings.retention=1h
+                kubectl delete pod accede-0
+                kubectl wait --for=create pod/accede-0
+                kubectl wait --for=condition=Ready pod/accede-0 --timeout=2m
+            """)
+            self.assertFalse(any(pod.terminating.is_set() for pod in others))
+            shell(f"{UPGRADE}; {ROLLOUT}")
         self.has_voters(3)
 
     def resize(self):
@@ -134,6 +165,16 @@ class Recipes(unittest.TestCase):
         recipe("Recover from the loss of a majority", 1)
         self.load.commit()
         self.has_voters(3)
+
+    def back_up_and_restore(self) -> None:
+        recipe("Back up and restore")
+        later = self.load.call("Begin", {"name": "later", "timeoutMs": 60000})
+        self.load.call("Commit", later)
+        recipe("Back up and restore", 1)
+        recipe("Back up and restore", 2)
+        self.has_voters(3)
+        _, outcome = self.load.send("GetOutcome", later)
+        self.assertNotEqual(outcome.get("decision"), "DECISION_COMMIT")
 
     def use_the_sidecar(self):
         server = [ROOT / "tests/servers/scripts/database-server", "postgres"]

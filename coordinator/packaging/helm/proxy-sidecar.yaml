@@ -27,6 +27,9 @@ spec:
           image: REGISTRY/accede:0.2.0
           # The kubelet probes the pod's address. The database port stays on loopback.
           args: [proxy, --listen=127.0.0.1:6543, --http-listen=0.0.0.0:6580]
+          # For a PodMonitor. The alerts for the proxy need its /metrics.
+          ports:
+            - { name: proxy-metrics, containerPort: 6580 }
           env:
             - name: PROXY_DATABASE_URL
               valueFrom:

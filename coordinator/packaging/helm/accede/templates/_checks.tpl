@@ -11,15 +11,31 @@
 {{- else if and (not $values.insecure) (ne $sources 1) }}
   {{- fail "set exactly one of tls.secretName and tls.certManager.issuerRef, or insecure=true to run without TLS and authentication" }}
 {{- end }}
+{{- if not (or $values.insecure (eq (toString $values.settings.insecure_compat_ports | lower) "true")) }}
+  {{- range $key := list "seata_listen" "dtm_listen" "dtm_grpc_listen" }}
+    {{- if not (regexMatch `^(127\.|\[::1\]|localhost:|$)` (get $values.settings $key | default "")) }}
+      {{- fail (printf "the port of settings.%s has no TLS or authentication; limit networkPolicy.clients to trusted pods, and set settings.insecure_compat_ports=true" $key) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- range $values.extraEnv }}
+  {{- if regexMatch "^(POD_NAME|ACCEDE_(NAME|MEMBERS|(PEER_)?LISTEN|DATA_DIR|INSECURE|TLS_.*|CLIENTS_FILE|COORDINATOR|CLIENT_(CERTIFICATE|KEY|CA)))$" .name }}
+    {{- fail (printf "the chart manages %s; remove it from extraEnv" .name) }}
+  {{- else if regexMatch "^ACCEDE_(SEATA|DTM|DTM_GRPC)_LISTEN$" .name }}
+    {{- fail (printf "the chart opens only the ports in settings; move %s there from extraEnv" .name) }}
+  {{- else if and (hasPrefix "ACCEDE_" .name) (not (kindIs "invalid" (index $values.settings (trimPrefix "ACCEDE_" .name | lower)))) }}
+    {{- fail (printf "%s is in both extraEnv and settings; remove it from extraEnv, or set the setting to null" .name) }}
+  {{- end }}
+{{- end }}
 {{- if gt $replicas (int $values.members) }}
   {{- fail "replicas is greater than members; set members to choose the size of the cluster" }}
 {{- end }}
 {{- $name := include "accede.members" . | splitList "," | first }}
 {{- if gt (len $name) 128 }}
-  {{- fail (printf "the member name %s is longer than 128 bytes; choose a shorter release name" $name) }}
+  {{- fail (printf "the member name %s is longer than 128 bytes; choose a shorter release name or fullnameOverride" $name) }}
 {{- end }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]*$" (include "accede.name" .)) }}
-  {{- fail "the release name becomes the name of a Service, so it must begin with a letter and have no dots" }}
+  {{- fail "the release name, or fullnameOverride, becomes the name of a Service, so it must begin with a letter and have no dots" }}
 {{- end }}
 {{- if $values.serviceMonitor.enabled }}
   {{- if not (or $values.insecure $values.serviceMonitor.tokenSecret) }}
@@ -37,6 +53,9 @@
     {{- fail "recover.member is not a member; they are numbered from 0" }}
   {{- end }}
 {{- end }}
+{{- if and $values.restore (or $replicas $values.recover) }}
+  {{- fail "restore needs all members stopped, and no recover job; set replicas=0 first" }}
+{{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "accede.name" .) }}
   {{- $before := dig "metadata" "annotations" "accede/members" $values.members . | int }}
   {{- /* New members would wait for the leader to list them, and the update of the leader for them. */}}
@@ -49,6 +68,55 @@
   {{- /* Stopped voters still count toward the quorum, which the rolling update would then lose. */}}
   {{- if gt (dig "status" "readyReplicas" 0 . | int) (int $values.members) }}
     {{- fail "the members that would be stopped still vote; run `accede cluster remove` for each of them first" }}
+  {{- end }}
+  {{- /* A single node has no quorum to lose, and replicas=0 stops all members on purpose. */}}
+  {{- if and $replicas (gt (int .spec.replicas) 1) (eq (include "accede.updateStrategy" $) "RollingUpdate") }}
+    {{- include "accede.checkReady" (list $ .) }}
+  {{- end }}
+{{- else }}
+  {{- if .Release.IsUpgrade }}
+    {{- include "accede.checkName" . }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+With parallel pods, a rolling update stops the last member even if an earlier one is down, and it ignores
+the disruption budget. Takes the context, and the StatefulSet that is running.
+*/}}
+{{- define "accede.checkReady" -}}
+{{- $ := first . }}
+{{- $running := last . }}
+{{- $down := list }}
+{{- range until (min $running.spec.replicas $.Values.members | int) }}
+  {{- $name := printf "%s-%d" (include "accede.name" $) . }}
+  {{- $pod := lookup "v1" "Pod" $.Release.Namespace $name }}
+  {{- $ready := false }}
+  {{- range ($pod.status).conditions }}
+    {{- $ready = or $ready (and (eq .type "Ready") (eq .status "True")) }}
+  {{- end }}
+  {{- if or (not $ready) ($pod.metadata).deletionTimestamp }}
+    {{- $down = append $down $name }}
+  {{- end }}
+{{- end }}
+{{- with $down }}
+  {{- $flags := "--set updateStrategy.type=OnDelete" }}
+  {{- /* Earlier charts left the strategy to a default, which a server-side apply cannot remove. */}}
+  {{- range $running.metadata.managedFields }}
+    {{- if and (eq .manager "helm") (eq .operation "Apply") (not (dig "fieldsV1" "f:spec" "f:updateStrategy" false .)) }}
+      {{- $flags = print $flags " --server-side=false" }}
+    {{- end }}
+  {{- end }}
+  {{- fail (printf "not ready: %s. A rolling update would stop another member, which can lose the quorum. Wait until all are ready. If this upgrade is the cure, add %s, run `kubectl delete pod %s`, and once all are ready upgrade again as usual" (join ", " .) $flags (join " " .)) }}
+{{- end }}
+{{- end }}
+
+{{/* Under a new name, the members would get new volumes and start an empty cluster. */}}
+{{- define "accede.checkName" -}}
+{{- $selector := include "accede.selector" . | fromYaml }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+  {{- if deepEqual .spec.selector.matchLabels $selector }}
+    {{- fail (printf "the release's StatefulSet is named %s, and under another name it would start without its data; set fullnameOverride=%s" .metadata.name .metadata.name) }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,10 @@
+{{/* With --reuse-values, the values that are newer than the release are missing. No template may need them. */}}
+
 {{/* At most 52 characters, because a StatefulSet appends a hash to it in a label of its pods. */}}
 {{- define "accede.name" -}}
-{{- ternary .Release.Name (printf "%s-accede" .Release.Name) (contains "accede" .Release.Name) | trunc 52 | trimSuffix "-" -}}
+{{- $chart := .Values.nameOverride | default "accede" -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 52 | trimSuffix "-" -}}
 {{- end }}
 
 {{- define "accede.serviceHost" -}}
@@ -21,6 +25,16 @@
 {{/* Not `default`, which takes 0 for unset. */}}
 {{- define "accede.replicas" -}}
 {{ ternary .Values.members .Values.replicas (kindIs "invalid" .Values.replicas) | int }}
+{{- end }}
+
+{{- define "accede.updateStrategy" -}}
+{{ (.Values.updateStrategy).type | default "RollingUpdate" }}
+{{- end }}
+
+{{- define "accede.serviceAccount" -}}
+{{- with .Values.serviceAccount -}}
+{{ .name | default (ternary (include "accede.name" $) "" (.create | default false)) }}
+{{- end -}}
 {{- end }}
 
 {{- define "accede.scheme" -}}
@@ -53,40 +67,30 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
-{{/* Takes the context, a suffix for the name, and optionally more labels. */}}
+{{/* Takes the context, the chart's own labels, more labels, and annotations. Adds the common ones. */}}
+{{- define "accede.labelsAndAnnotations" -}}
+{{- $values := (first .).Values -}}
+labels: {{- merge dict (index . 1) (index . 2 | default dict) ($values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- with merge dict (index . 3 | default dict) ($values.commonAnnotations | default dict) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the context, a suffix for the name, and optionally more labels and then annotations. */}}
 {{- define "accede.metadata" -}}
 {{- $ := first . -}}
+{{- $more := concat (slice . 2) (list dict dict) -}}
 name: {{ include "accede.name" $ }}{{ index . 1 }}
 namespace: {{ $.Release.Namespace | quote }}
-labels:
-  {{- merge (include "accede.labels" $ | fromYaml) (slice . 2 | first | default dict) | toYaml | nindent 2 }}
+{{ include "accede.labelsAndAnnotations" (concat (list $ (include "accede.labels" $ | fromYaml)) $more) }}
 {{- end }}
 
-{{/* What the members and the recovery job have in common. */}}
-{{- define "accede.pod" -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ quote . }}
-  {{- end }}
+{{- define "accede.claimSpec" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
 {{- end }}
-{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
-{{- with get $.Values $key }}
-{{ $key }}: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- define "accede.container" -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-terminationMessagePolicy: FallbackToLogsOnError
-resources: {{- toYaml .Values.resources | nindent 2 }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: { drop: [ALL] }
+resources:
+  requests:
+    storage: {{ .Values.storage.size }}
 {{- end }}

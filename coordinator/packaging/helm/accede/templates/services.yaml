@@ -1,12 +1,14 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "accede.metadata" (list . "") | nindent 2 }}
-  {{- with .Values.service.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "accede.metadata" (list . "" .Values.service.labels .Values.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
+  {{- range $key := list "loadBalancerClass" "loadBalancerSourceRanges" "externalTrafficPolicy" }}
+  {{- with get $.Values.service $key }}
+  {{ $key }}: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- end }}
   selector: {{- include "accede.selector" . | nindent 4 }}
   ports:
     {{- range $name, $port := include "accede.clientPorts" . | fromYaml }}

@@ -3,28 +3,31 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "accede.metadata" (list . "") | nindent 2 }}
-  annotations:
-    accede/members: {{ quote .Values.members }}
+  {{- include "accede.metadata" (list . "" dict (dict "accede/members" (toString .Values.members))) | nindent 2 }}
 spec:
   serviceName: {{ include "accede.name" . }}-members
   replicas: {{ include "accede.replicas" . }}
   # No member is ready until it has found the others. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: {{ int .Values.minReadySeconds }}
+  updateStrategy:
+    type: {{ include "accede.updateStrategy" . }}
+    # Explicit, because the API server would keep its own default and then refuse OnDelete.
+    rollingUpdate: {{ eq (include "accede.updateStrategy" .) "OnDelete" | ternary "null" "{ partition: 0 }" }}
   selector:
     matchLabels: {{- include "accede.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "accede.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "accede.labelsAndAnnotations" (list . (include "accede.selector" . | fromYaml) .Values.podLabels .Values.podAnnotations) | nindent 6 }}
     spec:
       {{- include "accede.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ add .Values.drainSeconds 30 }}
       {{- $members := dict "matchLabels" (include "accede.selector" . | fromYaml) | toJson }}
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           {{- if eq .Values.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -38,13 +41,20 @@ spec:
                 topologyKey: {{ . }}
                 labelSelector: {{ $members }}
             {{- end }}
+        {{- end }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{- toYaml . | nindent 8 }}
       {{- end }}
       containers:
         - name: accede
           {{- include "accede.container" . | nindent 10 }}
           args: [serve]
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
@@ -57,6 +67,9 @@ spec:
             {{- end }}
             - { name: ACCEDE_LISTEN, value: "{{ ternary "[::]" "0.0.0.0" .Values.ipv6 }}:7700" }
             - { name: ACCEDE_DATA_DIR, value: /data }
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
             {{- range $key, $value := .Values.settings }}
             {{- if not (kindIs "invalid" $value) }}
             - name: ACCEDE_{{ upper $key }}
@@ -114,6 +127,9 @@ spec:
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+        {{- with .Values.extraContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- if or (not .Values.insecure) .Values.extraVolumes }}
       volumes:
         {{- if not .Values.insecure }}
@@ -133,10 +149,4 @@ spec:
       metadata:
         name: data
       spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.storage.size }}
+        {{- include "accede.claimSpec" . | nindent 8 }}
