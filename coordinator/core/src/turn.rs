@@ -3,7 +3,7 @@
 //!
 //! | branches | commit | rollback |
 //! |---|---|---|
-//! | of an application (Seata) | oldest first; AT waits for none | newest first |
+//! | of an application (Seata) | oldest first; AT waits for none | newest first; XA waits for none |
 //! | called, TCC (DTM) | newest first | newest first |
 //! | called, XA (DTM) | oldest first | oldest first |
 //! | called, of a transaction that is [`in_turn`](crate::Keyed::in_turn) | oldest first | as their mode says |
@@ -22,31 +22,42 @@ pub(crate) enum Turn {
     NewestFirst,
 }
 
+/// The parts of the ordering that depend on the log's level.
+#[derive(Clone, Copy)]
+pub(crate) struct TurnRules {
+    /// Called branches of TCC and XA are finished one at a time.
+    pub(crate) orders_calls: bool,
+    /// An application's XA rollback neither waits for other branches nor holds them back. Its changes
+    /// were never visible, and it keeps its database's locks until it is rolled back.
+    pub(crate) frees_xa_rollbacks: bool,
+}
+
 impl Transaction {
     /// How a branch of this decided transaction takes turns; `None` if it does not.
-    pub(crate) fn turn_of(&self, branch: &Branch, calls_in_turn: bool) -> Option<Turn> {
+    pub(crate) fn turn_of(&self, branch: &Branch, rules: TurnRules) -> Option<Turn> {
         let commits = self.decision() == Some(Decision::Commit);
         if branch.application.is_some() {
             return match commits {
                 true => (branch.mode != Mode::At).then_some(Turn::OldestFirst),
+                false if rules.frees_xa_rollbacks && branch.mode == Mode::Xa => None,
                 false => Some(Turn::NewestFirst),
             };
         }
         let keyed = self.keyed()?;
         if branch.agent != ProcessId(0) || self.is_step(branch.id) {
             None
-        } else if commits && keyed.in_turn || calls_in_turn && branch.mode == Mode::Xa {
+        } else if commits && keyed.in_turn || rules.orders_calls && branch.mode == Mode::Xa {
             Some(Turn::OldestFirst)
         } else {
-            (calls_in_turn && branch.mode == Mode::Tcc).then_some(Turn::NewestFirst)
+            (rules.orders_calls && branch.mode == Mode::Tcc).then_some(Turn::NewestFirst)
         }
     }
 
     /// The unfinished branches whose turn it is: one of each direction at most.
-    pub(crate) fn next_in_turn(&self, calls_in_turn: bool) -> [Option<BranchId>; 2] {
+    pub(crate) fn next_in_turn(&self, rules: TurnRules) -> [Option<BranchId>; 2] {
         let of = |turn| {
             let unfinished = self.unfinished();
-            unfinished.filter(move |b| self.turn_of(b, calls_in_turn) == Some(turn))
+            unfinished.filter(move |b| self.turn_of(b, rules) == Some(turn))
         };
         let (oldest, newest) = (
             of(Turn::OldestFirst).next(),
@@ -56,11 +67,10 @@ impl Transaction {
     }
 
     /// The unfinished branch whose turn comes after that of `over`.
-    pub(crate) fn in_turn_after(&self, over: &Branch, calls_in_turn: bool) -> Option<&Branch> {
-        let turn = self.turn_of(over, calls_in_turn)?;
+    pub(crate) fn in_turn_after(&self, over: &Branch, rules: TurnRules) -> Option<&Branch> {
+        let turn = self.turn_of(over, rules)?;
         let (older, newer) = self.branches.split_at(over.id.0 as usize);
-        let follows =
-            |b: &&Branch| !b.status.is_over() && self.turn_of(b, calls_in_turn) == Some(turn);
+        let follows = |b: &&Branch| !b.status.is_over() && self.turn_of(b, rules) == Some(turn);
         match turn {
             Turn::OldestFirst => newer.iter().find(follows),
             Turn::NewestFirst => older.iter().rfind(follows),

@@ -523,5 +523,5 @@ fn the_level_stands_for_these_formats() {
     };
     let commands = (0..=u8::MAX).filter(is_known).count();
     let snapshot = crate::State::new().to_snapshot()[0];
-    assert_eq!((LEVEL, BATCH_VERSION, snapshot, commands), (8, 1, 12, 44));
+    assert_eq!((LEVEL, BATCH_VERSION, snapshot, commands), (9, 1, 12, 44));
 }

@@ -46,12 +46,12 @@ impl Context<'_> {
             freed.extend(self.take_locks_of(xid, *id));
         }
         for (id, pre_commits) in done {
-            let calls_in_turn = self.state.calls_in_turn();
+            let rules = self.state.turn_rules();
             let transaction = self.indexed(xid);
             let is_step = transaction.is_step(id);
             let in_turn = transaction
                 .branch(id)
-                .is_some_and(|branch| transaction.turn_of(branch, calls_in_turn).is_some());
+                .is_some_and(|branch| transaction.turn_of(branch, rules).is_some());
             match pre_commits {
                 true => self.order_pre_commit(xid, id),
                 // Its effect is already committed.

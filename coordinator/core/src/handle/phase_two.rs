@@ -15,6 +15,7 @@ use crate::{
     saga::Saga,
     status::{BranchEvent, BranchStatus, Event},
     transaction::{Branch, Transaction},
+    turn::TurnRules,
 };
 
 /// Branches that are undone one after the other.
@@ -53,15 +54,15 @@ impl Transaction {
 
     /// The branches of a rollback that were only waiting for `over`. Looking at its successors alone
     /// keeps phase two linear in the number of branches.
-    fn undone_after(&self, over: &Branch, calls_in_turn: bool) -> [Option<BranchId>; 2] {
-        let in_turn = self.in_turn_after(over, calls_in_turn);
+    fn undone_after(&self, over: &Branch, rules: TurnRules) -> [Option<BranchId>; 2] {
+        let in_turn = self.in_turn_after(over, rules);
         let in_line = self.in_line_after(over);
-        let has_turn = |branch: &&Branch| match self.turn_of(branch, calls_in_turn) {
+        let has_turn = |branch: &&Branch| match self.turn_of(branch, rules) {
             None => true,
-            same if same == self.turn_of(over, calls_in_turn) => {
+            same if same == self.turn_of(over, rules) => {
                 in_turn.is_some_and(|next| next.id == branch.id)
             }
-            _ => self.next_in_turn(calls_in_turn).contains(&Some(branch.id)),
+            _ => self.next_in_turn(rules).contains(&Some(branch.id)),
         };
         let is_first = |branch: &&Branch| {
             let is_in_line = in_line.is_some_and(|first| first.id == branch.id);
@@ -145,15 +146,15 @@ impl Context<'_> {
         if planted::any() {
             return self.go_on(xid);
         }
-        let calls_in_turn = self.state.calls_in_turn();
+        let rules = self.state.turn_rules();
         let transaction = self.indexed(xid);
         transaction.skip_finished();
         let next = match (transaction.decision(), transaction.branch(id)) {
             (Some(Decision::RollBack), Some(over)) if transaction.lock.is_none() => {
-                transaction.undone_after(over, calls_in_turn)
+                transaction.undone_after(over, rules)
             }
             (Some(Decision::Commit), Some(over)) => {
-                let next = transaction.in_turn_after(over, calls_in_turn);
+                let next = transaction.in_turn_after(over, rules);
                 let next = next.filter(|branch| branch.status == BranchStatus::Done);
                 [next.map(Branch::id), None]
             }
@@ -171,11 +172,11 @@ impl Context<'_> {
         self.end_if_over(xid);
     }
 
-    fn order_all_that_are_due(&mut self, xid: Xid) {
-        let calls_in_turn = self.state.calls_in_turn();
+    pub(super) fn order_all_that_are_due(&mut self, xid: Xid) {
+        let rules = self.state.turn_rules();
         let transaction = &*self.indexed(xid);
         if transaction.decision() == Some(Decision::RollBack) && transaction.lock.is_none() {
-            let in_turn = transaction.next_in_turn(calls_in_turn);
+            let in_turn = transaction.next_in_turn(rules);
             let mut seen = BTreeSet::new();
             let mut next = Vec::new();
             #[cfg(feature = "planted-bugs")]
@@ -199,7 +200,7 @@ impl Context<'_> {
                     forgotten.push(branch.id);
                     continue;
                 }
-                let has_turn = transaction.turn_of(branch, calls_in_turn).is_none()
+                let has_turn = transaction.turn_of(branch, rules).is_none()
                     || in_turn.contains(&Some(branch.id));
                 if first_in_line && has_turn && waits {
                     next.push(branch.id);
@@ -227,8 +228,8 @@ impl Context<'_> {
     }
 
     pub(super) fn commit_next_in_turn(&mut self, xid: Xid) {
-        let calls_in_turn = self.state.calls_in_turn();
-        let in_turn = self.indexed(xid).next_in_turn(calls_in_turn);
+        let rules = self.state.turn_rules();
+        let in_turn = self.indexed(xid).next_in_turn(rules);
         for id in in_turn.into_iter().flatten() {
             let branch = self.indexed(xid).branch(id);
             if branch.is_some_and(|branch| branch.status == BranchStatus::Done) {

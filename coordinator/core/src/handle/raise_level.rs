@@ -1,10 +1,27 @@
 //! Enables the rules of a newer version. Earlier entries still replay as they were first applied.
 
-use crate::{handle::Context, reply::Reply, state::State};
+use alloc::vec::Vec;
+
+use crate::{
+    handle::Context,
+    reply::{Decision, Reply},
+    state::State,
+    transaction::Transaction,
+    turn::TurnRules,
+};
 
 impl Context<'_> {
     pub(crate) fn raise_level(&mut self, level: u32) -> Reply {
+        let before = self.state.turn_rules();
         self.state.level = self.state.level.max(level);
+        if self.state.turn_rules().frees_xa_rollbacks && !before.frees_xa_rollbacks {
+            // No other branch's end will release the XA rollbacks that are waiting for their turn.
+            let open = self.state.transactions.open();
+            let rolling_back = open.filter(|t| t.decision() == Some(Decision::RollBack));
+            for xid in rolling_back.map(Transaction::xid).collect::<Vec<_>>() {
+                self.order_all_that_are_due(xid);
+            }
+        }
         Reply::Ok
     }
 }
@@ -29,8 +46,10 @@ impl State {
         self.level >= 8
     }
 
-    /// Whether called branches of TCC and XA are finished one at a time.
-    pub(crate) fn calls_in_turn(&self) -> bool {
-        self.level >= 6
+    pub(crate) fn turn_rules(&self) -> TurnRules {
+        TurnRules {
+            orders_calls: self.level >= 6,
+            frees_xa_rollbacks: self.level >= 9,
+        }
     }
 }

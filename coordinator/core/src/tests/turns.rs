@@ -66,8 +66,20 @@ fn branches_of_applications_form_one_line_whatever_their_modes() {
     let xid = w.of_all_modes();
     assert_eq!(
         w.rounds(xid, Decision::RollBack),
-        [vec![4, 5], vec![3], vec![2], vec![1]]
+        [vec![3, 4, 5], vec![2], vec![1]]
     );
+}
+
+#[test]
+fn level_9_orders_the_xa_rollbacks_that_were_waiting_for_their_turn() {
+    let mut w = World::at_level_5();
+    w.apply(Command::RaiseLevel(8));
+    let xid = w.of_all_modes();
+    w.roll_back(xid);
+    let ordered = |w: &World| Vec::from_iter(orders(&w.state.resume()).iter().map(|o| o.1));
+    assert_eq!(ordered(&w), [4, 5]);
+    w.apply(Command::RaiseLevel(9));
+    assert_eq!(ordered(&w), [3, 4, 5]);
 }
 
 #[test]
