@@ -70,7 +70,7 @@ area_agent() {
 area_system() {
     RUST_TEST_THREADS=3 suite tests/system:system --skip bouncer::
     suite tests/system:proxy --skip bouncer::
-    suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python:: --skip on_etcd:: --skip on_rnacos::
+    suite tests/system:compat --skip on_java:: --skip on_go:: --skip on_python:: --skip on_etcd:: --skip on_rnacos:: --skip in_minutes_
 }
 
 area_cluster() {
@@ -91,7 +91,7 @@ area_demo() {
 
 area_compat() {
     suite tests/system:compat on_java:: on_go:: on_python:: on_etcd::
-    if $long; then suite tests/system:compat on_rnacos::; fi
+    if $long; then suite tests/system:compat on_rnacos:: in_minutes_; fi
     demo_run --clients seata
     demo_run --clients dtm
 }

@@ -21,7 +21,7 @@ use crate::{
     access::Access,
     clock::{self, Clock},
     cluster,
-    compat::{dtm::services::Services, registries::Registries, seata::GoApplications},
+    compat::{dtm::services::Services, registries::Registries, seata::GoClients},
     dispatch::{callbacks::Callbacks, orders::Orders},
     pipeline::{
         endings::Endings,
@@ -65,7 +65,7 @@ pub(crate) struct ServerContext {
     pub(crate) orders: Arc<Orders>,
     pub(crate) callbacks: Callbacks,
     pub(crate) endings: Endings,
-    pub(crate) seata_go: GoApplications,
+    pub(crate) seata_go: GoClients,
     pub(crate) dtm_services: Services,
     pub(crate) registries: Registries,
     pub(crate) registry: Arc<Registry>,

@@ -108,13 +108,16 @@ pub const SEATA_END_WAIT: Duration = Duration::from_secs(25);
 pub const SEATA_GO_END_WAIT: Duration = Duration::from_secs(15);
 /// How much earlier than the coordinator a Seata client may have started counting a timeout.
 pub const SEATA_CLOCK_LEAD: Duration = Duration::from_secs(30);
-/// The same for `seata-go`: up to a second of rounding, and a begin that waits for an election. It is
-/// short because that client takes 100 s to see an error.
-pub const SEATA_GO_CLOCK_LEAD: Duration = Duration::from_secs(3);
+/// The same for `seata-go`, which counts from the whole second before the begin. A begin that may have
+/// waited for a connection or a leader adds that wait.
+pub const SEATA_GO_CLOCK_LEAD: Duration = Duration::from_millis(1_300);
+/// How long the response to a rollback waits for an XA branch of `seata-go`, which stays silent if the
+/// branch was never prepared.
+pub const SEATA_GO_XA_WAIT: Duration = Duration::from_secs(1);
 /// How often a response that waits for phase two checks whether an attempt has failed.
 pub const SEATA_END_POLL: Duration = Duration::from_millis(25);
-/// How long a Seata connection may stay open without registering.
-pub const SEATA_HELLO: Duration = Duration::from_secs(3);
+/// How long the first branches of a Seata connection wait for the client to register there.
+pub const SEATA_HELLO: Duration = Duration::from_millis(500);
 /// A Java client is sent a heartbeat after this long without a frame. It disconnects after 15 s.
 pub const SEATA_KEEPALIVE: Duration = Duration::from_secs(5);
 /// Maximum size of a Seata client's frame, in bytes. This is Seata's own limit.

@@ -9,14 +9,14 @@ use hyper::service::service_fn;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tower::BoxError;
 
 use super::{dtm::Requests, seata};
 use crate::api::own_worker::OwnWorker;
 use crate::{
-    Error, MemberName, ServerConfig,
+    Error, MemberName, ServerConfig, clock,
     cluster::route::{Leader, await_leader},
     compat::side_thread,
     config::settings::setting,
@@ -39,6 +39,7 @@ pub(crate) struct Port {
     protocol: Protocol,
     address: SocketAddr,
     listener: TcpListener,
+    bound_at: Instant,
 }
 
 impl Port {
@@ -58,6 +59,7 @@ impl Port {
                 protocol,
                 address,
                 listener: TcpListener::bind(address).await.map_err(failed)?,
+                bound_at: clock::now(),
             });
         }
         Ok(ports)
@@ -86,13 +88,17 @@ impl Port {
     ) {
         let tracked = |stream, peer| {
             let (hub, worker) = (Arc::clone(&hub), Arc::clone(&worker));
-            ending.connections.track_future(serve(
-                hub,
-                worker,
-                dtm.clone(),
-                ending.clone(),
-                (stream, peer),
-            ))
+            let (dtm, ending) = (dtm.clone(), ending.clone());
+            let bound_at = self.bound_at;
+            ending.connections.clone().track_future(async move {
+                let served = match dtm {
+                    Some(dtm) => serve_dtm(&hub, dtm, &ending, stream, peer).await,
+                    None => serve_seata(hub, worker, &ending, stream, peer, bound_at).await,
+                };
+                if let Err(reason) = served {
+                    tracing::warn!(%peer, %reason, "cannot serve a Seata or DTM client");
+                }
+            })
         };
         listen::each_connection(
             Arc::new(self.listener),
@@ -104,24 +110,34 @@ impl Port {
     }
 }
 
-/// Without `dtm`, the client is one of Seata.
-async fn serve(
+async fn serve_seata(
     hub: Arc<ServerContext>,
     worker: Arc<OwnWorker>,
-    dtm: Option<Arc<Requests>>,
-    ending: Ending,
-    (mut stream, peer): (TcpStream, SocketAddr),
-) {
-    // seata-go takes a clean close for final, and reconnects only after a reset.
-    if dtm.is_none() && stream.set_zero_linger().is_err() {
-        return;
+    ending: &Ending,
+    stream: TcpStream,
+    peer: SocketAddr,
+    bound_at: Instant,
+) -> Result<(), BoxError> {
+    let mut socket = seata::Socket::new(stream)?;
+    match route(&hub, socket.stream(), ending).await? {
+        Route::Here => seata::serve(hub, worker, socket, peer, bound_at).await,
+        Route::Leader(name, mut leader) => {
+            relay(&hub, &name, ending, socket.relay(&mut leader)).await;
+        }
+        Route::Close => {}
     }
-    let stays = ending
-        .graceful
-        .run_until_cancelled(stays_here(&hub, &mut stream));
-    match (stays.await, dtm) {
-        (Some(Ok(true)), None) => seata::serve(hub, worker, stream, peer).await,
-        (Some(Ok(true)), Some(dtm)) => {
+    Ok(())
+}
+
+async fn serve_dtm(
+    hub: &ServerContext,
+    dtm: Arc<Requests>,
+    ending: &Ending,
+    mut stream: TcpStream,
+    peer: SocketAddr,
+) -> Result<(), BoxError> {
+    match route(hub, &stream, ending).await? {
+        Route::Here => {
             let service = service_fn(move |request| {
                 Arc::clone(&dtm).answer(request).map(Ok::<_, Infallible>)
             });
@@ -129,60 +145,86 @@ async fn serve(
                 .graceful
                 .run_until_cancelled(Prefaced::read(Box::new(stream)));
             if let Some(stream) = stream.await.flatten() {
-                listen::converse(service, stream, peer, &ending, hub.office_ended()).await;
+                listen::converse(service, stream, peer, ending, hub.office_ended()).await;
             }
         }
-        (Some(Err(reason)), _) => {
-            tracing::warn!(%peer, %reason, "cannot serve a Seata or DTM client")
+        Route::Leader(name, mut leader) => {
+            relay(
+                hub,
+                &name,
+                ending,
+                copy_bidirectional(&mut stream, &mut leader),
+            )
+            .await;
         }
-        (Some(Ok(false)) | None, _) => {}
+        Route::Close => {}
     }
+    Ok(())
 }
 
-/// Whether this daemon is to answer. If not, the connection is over when this returns.
-async fn stays_here(hub: &ServerContext, stream: &mut TcpStream) -> Result<bool, BoxError> {
-    stream.set_nodelay(true)?;
-    if !matches!(timeout(FIRST_BYTES, stream.peek(&mut [0])).await, Ok(Ok(1))) {
-        return Ok(false);
+/// Where a connection is served.
+enum Route {
+    Here,
+    /// The leader's name, and a connection to it.
+    Leader(String, TcpStream),
+    /// The client sent nothing, or the daemon is shutting down.
+    Close,
+}
+
+async fn route(
+    hub: &ServerContext,
+    client: &TcpStream,
+    ending: &Ending,
+) -> Result<Route, BoxError> {
+    let found = ending.graceful.run_until_cancelled(find_route(hub, client));
+    found.await.unwrap_or(Ok(Route::Close))
+}
+
+async fn find_route(hub: &ServerContext, client: &TcpStream) -> Result<Route, BoxError> {
+    client.set_nodelay(true)?;
+    if !matches!(timeout(FIRST_BYTES, client.peek(&mut [0])).await, Ok(Ok(1))) {
+        return Ok(Route::Close);
     }
     let Some(member) = &hub.member else {
         timeout(FIRST_BYTES, hub.office_changes().wait_for(Option::is_some)).await??;
-        return Ok(true);
+        return Ok(Route::Here);
     };
     match await_leader(hub, member).await {
-        Leader::Here => Ok(true),
+        Leader::Here => Ok(Route::Here),
         Leader::Nobody => Err("the cluster has no leader; see `accede cluster status`".into()),
-        Leader::At(leader) => pass_on(member, &leader.name, stream)
-            .await
-            .map(|()| false)
-            .map_err(|error| {
-                format!(
-                    "the leader {} must run on its own host and listen on the same port there: \
-             {error}",
-                    leader.name
-                )
-                .into()
-            }),
+        Leader::At(leader) => match connect(&leader.name, client.local_addr()?).await {
+            Ok(stream) => Ok(Route::Leader(leader.name, stream)),
+            Err(error) => Err(format!(
+                "the leader {} must run on its own host and listen on the same port there: {error}",
+                leader.name
+            )
+            .into()),
+        },
     }
 }
 
-/// Until either side closes, or another member leads.
-async fn pass_on(member: &Member, leader: &str, client: &mut TcpStream) -> Result<(), BoxError> {
-    let own = client.local_addr()?;
-    let place = leader.parse::<MemberName>()?.with_port(own.port());
-    let mut upstream = timeout(CONNECT, TcpStream::connect(&place)).await??;
-    if upstream.peer_addr()?.ip().to_canonical() == own.ip().to_canonical() {
-        return Err(format!("{place} is this member").into());
+async fn connect(leader: &str, own: SocketAddr) -> Result<TcpStream, BoxError> {
+    let address = leader.parse::<MemberName>()?.with_port(own.port());
+    let stream = timeout(CONNECT, TcpStream::connect(&address)).await??;
+    if stream.peer_addr()?.ip().to_canonical() == own.ip().to_canonical() {
+        return Err(format!("{address} is this member").into());
     }
-    upstream.set_nodelay(true)?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Runs `copy` until it ends, another member leads, or the daemon shuts down. The client reconnects in
+/// each case.
+async fn relay(hub: &ServerContext, leader: &str, ending: &Ending, copy: impl Future) {
+    let current = || hub.member.as_ref().and_then(Member::leader);
     let deposed = async {
-        while member.leader().is_some_and(|now| now.name == leader) {
+        while current().is_some_and(|now| now.name == leader) {
             sleep(PASSED_ON_LOOK).await;
         }
     };
     tokio::select! {
-        // The client connects again, however it has ended.
-        _ = copy_bidirectional(client, &mut upstream) => Ok(()),
-        () = deposed => Ok(()),
+        _ = copy => {}
+        () = deposed => {}
+        () = ending.graceful.cancelled() => {}
     }
 }

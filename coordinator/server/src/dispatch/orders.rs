@@ -152,6 +152,14 @@ impl Orders {
         }
     }
 
+    /// An attached agent turns out to belong to this application.
+    pub(crate) fn rename(&self, process: ProcessId, name: &str, application: &Arc<str>) {
+        if let Some(agent) = self.table.lock().agents.get_mut(&process) {
+            name.clone_into(&mut agent.name);
+            agent.application = Some(Arc::clone(application));
+        }
+    }
+
     /// An attached agent serves one more resource.
     pub(crate) fn serve(&self, process: ProcessId, resource: &Resource) {
         let mut table = self.table.lock();
@@ -226,6 +234,13 @@ impl Orders {
         let table = self.table.lock();
         let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
         (open.sent?.to == agent).then(|| Arc::clone(&open.order.resource))
+    }
+
+    /// The agent that has an order, if no other has had it before.
+    pub(crate) fn only_recipient(&self, key: Key) -> Option<ProcessId> {
+        let table = self.table.lock();
+        let open = table.open.get(&key).filter(|open| !open.is_repeat)?;
+        Some(open.sent?.to)
     }
 
     /// The state machine no longer wants this order carried out.
@@ -382,8 +397,9 @@ impl Orders {
                 .into_iter()
                 .flatten();
             let mut serving = serving.filter_map(|agent| table.agents.get(agent));
-            !serving
-                .any(|agent| open.application.is_none() || agent.application == open.application)
+            let qualifies =
+                |agent: &Agent| open.application.is_none() || agent.application == open.application;
+            open.sent.is_none() && !serving.any(qualifies)
         })
     }
 

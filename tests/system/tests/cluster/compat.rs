@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 use axum::{Router, http::StatusCode};
 use serde_json::{Value, json};
 use tokio::{
-    io::AsyncWriteExt as _,
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     time::timeout,
 };
@@ -108,6 +108,63 @@ async fn a_follower_serves_them_before_and_after_the_leader_is_killed() -> Resul
     world.accede(&format!("tx rollback {xid}")).await?;
     let order = timeout(SOON, Frame::read(&mut seata)).await??;
     seata.write_all(&order.answer(8)).await?;
+    world
+        .until_says(&format!("tx why {xid}"), "has rolled back")
+        .await
+}
+
+/// Connects to every member, as `seata-go` does, and registers only on the first connection.
+async fn connect_as_go(world: &World, members: &[u8]) -> Result<Vec<TcpStream>> {
+    eventually("seata-go is connected", SOON, async || {
+        let mut streams = Vec::new();
+        for member in members {
+            streams.push(TcpStream::connect((world.ip(*member), SEATA)).await.ok()?);
+        }
+        let register_tm = frame(2, 0, 101, &[&who("1.1.0")]);
+        streams[0].write_all(&register_tm).await.ok()?;
+        timeout(SOON, Frame::read(&mut streams[0]))
+            .await
+            .ok()?
+            .ok()?;
+        Some(streams)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn seata_go_uses_all_members_and_gets_its_orders_from_the_next_leader() -> Result<()> {
+    const DSN: &str = "ann@tcp(db:3306)/shop";
+    let mut world = World::new()?;
+    world.more_settings = format!("seata_listen = 'IP:{SEATA}'\n");
+    let leader = world.mend().await?;
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    let mut streams = connect_as_go(&world, &[followers[0], followers[1], leader]).await?;
+    ask(&mut streams[0], 103, &[&who("1.5.2"), &long(DSN)]).await?;
+    let begin = [&600_000_u32.to_be_bytes()[..], &text("order")];
+    let xid = ask(&mut streams[2], 1, &begin).await?.xid();
+    let branch = [
+        &text(&xid)[..],
+        &[0],
+        &text(DSN),
+        &long("stock:1"),
+        &long(""),
+    ];
+    ensure!(ask(&mut streams[1], 11, &branch).await?.fields[0] == 1);
+
+    world.kill(leader);
+    for relayed in &mut streams[..2] {
+        let mut last = Vec::new();
+        ensure!(
+            timeout(SOON, relayed.read_to_end(&mut last))
+                .await?
+                .is_err()
+        );
+        ensure!(last == [0], "seata-go could take this for a clean close");
+    }
+    let mut streams = connect_as_go(&world, &followers).await?;
+    world.accede(&format!("tx rollback {xid}")).await?;
+    let order = timeout(SOON, Frame::read(&mut streams[0])).await??;
+    streams[1].write_all(&order.answer(8)).await?;
     world
         .until_says(&format!("tx why {xid}"), "has rolled back")
         .await

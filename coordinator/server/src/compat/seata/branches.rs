@@ -197,7 +197,7 @@ impl Peer {
             tracing::warn!(
                 %xid,
                 branch = branch.0,
-                client = self.name,
+                client = self.name(),
                 "an XA branch was rolled back locally or could not be prepared, and its transaction \
                  can commit without it; set seata_xa_strict to roll back instead"
             );

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use accede_core::{ProcessId, limits::MAX_NAME_BYTES};
+use accede_core::ProcessId;
 use accede_proto::v1::branch_event::Body;
 use accede_seata::{Client, Frames, Hello, Incoming, Outgoing, Reply, Request, Unreadable};
 use futures_util::{
@@ -11,95 +11,67 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use tokio::{
-    net::TcpStream,
-    time::{interval, timeout},
+    sync::SetOnce,
+    time::{Instant, interval, timeout},
 };
 use tokio_util::codec::Framed;
 use tower::BoxError;
 
-use super::{OwnWorker, Peer, library::Library, orders::InHand, resources::application_name};
+use super::{Identity, Opening, OwnWorker, Peer, Socket, orders::InHand};
 use crate::{
     clock,
     context::ServerContext,
     dispatch::sessions::BranchSession,
-    limits::{SEATA_FRAME_BYTES, SEATA_HELLO, SEATA_KEEPALIVE, SEATA_REQUESTS, SEATA_SILENCE},
-    wire::{
-        convert,
-        output::{Output, OutputStream},
-    },
+    limits::{SEATA_FRAME_BYTES, SEATA_KEEPALIVE, SEATA_REQUESTS, SEATA_SILENCE},
+    wire::output::{Output, OutputStream},
 };
 
-type Wire = Framed<TcpStream, Frames>;
-type Frame = (u32, Incoming);
+type Wire = Framed<Socket, Frames>;
 /// An error ends the connection.
 type Answer<'a> = BoxFuture<'a, Result<Option<(u32, Outgoing)>, BoxError>>;
 
 pub(crate) async fn serve(
     hub: Arc<ServerContext>,
     worker: Arc<OwnWorker>,
-    stream: TcpStream,
+    socket: Socket,
     from: SocketAddr,
+    listening_since: Instant,
 ) {
-    let served = async {
-        let mut wire = Framed::new(
-            stream,
-            Frames {
-                most_bytes: SEATA_FRAME_BYTES,
-            },
-        );
-        let greeted = timeout(SEATA_HELLO, until_hello(&mut wire)).await;
-        let Some((id, hello, early)) = greeted.map_err(|_| UNREGISTERED)?? else {
-            return Ok(());
-        };
-        let peer = Peer::new(&hub, worker, &hello, from);
-        tracing::info!(client = peer.name, library = ?hello.client, "a Seata client connected");
-        let first = [(id, Incoming::Hello(hello))].into_iter().chain(early);
-        tokio::select! {
-            ended = peer.converse(&mut wire, first.collect()) => ended,
-            () = hub.office_ended() => Ok(()),
-        }
+    let mut wire = Framed::new(
+        socket,
+        Frames {
+            most_bytes: SEATA_FRAME_BYTES,
+        },
+    );
+    let peer = Arc::new(Peer::new(&hub, worker, from, listening_since));
+    hub.seata_go.add_connection(&peer);
+    let ended = tokio::select! {
+        ended = peer.converse(&mut wire) => ended,
+        () = hub.office_ended() => return,
+        () = hub.end_sessions.cancelled() => return,
     };
-    if let Some(Err(reason)) = hub.end_sessions.run_until_cancelled(served).await {
+    peer.hand_over_resources();
+    if let Err(reason) = ended {
         tracing::warn!(%from, %reason, "closed the connection of a Seata client");
     }
-}
-
-const UNREGISTERED: &str = "it did not register first";
-
-/// Reads up to the registration, and returns the requests that came before it. `seata-go` registers
-/// concurrently with its first heartbeat or request. `None`: the connection is closed.
-async fn until_hello(wire: &mut Wire) -> Result<Option<(u32, Hello, Vec<Frame>)>, BoxError> {
-    const MOST_EARLY: usize = 16;
-    let mut early = Vec::new();
-    while let Some(frame) = wire.next().await {
-        match frame? {
-            (id, Incoming::Hello(hello)) => return Ok(Some((id, hello, early))),
-            (id, Incoming::Heartbeat) => wire.send((id, Outgoing::Heartbeat)).await?,
-            _ if early.len() == MOST_EARLY => return Err(UNREGISTERED.into()),
-            request => early.push(request),
-        }
-    }
-    Ok(None)
 }
 
 impl Peer {
     fn new(
         hub: &Arc<ServerContext>,
         worker: Arc<OwnWorker>,
-        hello: &Hello,
         from: SocketAddr,
+        listening_since: Instant,
     ) -> Self {
         Self {
             hub: Arc::clone(hub),
             worker,
-            library: Library::of(hello),
-            application: hello.application.clone(),
-            group: hello.group.clone(),
-            owner: application_name(&hello.application),
-            name: convert::cut(
-                format!("{}@{}", hello.application, from.ip()),
-                MAX_NAME_BYTES,
-            ),
+            from: from.ip(),
+            opening: Opening::now(hub, listening_since),
+            registered: SetOnce::new(),
+            unknown: Identity::unknown(from.ip()),
+            is_go: Default::default(),
+            last_register_tm: Default::default(),
             session: Arc::new(BranchSession {
                 number: hub.next_session(),
                 agent: ProcessId(rand::random_range(1..=u64::MAX)),
@@ -113,7 +85,7 @@ impl Peer {
         }
     }
 
-    async fn converse(&self, wire: &mut Wire, first: Vec<Frame>) -> Result<(), BoxError> {
+    async fn converse(&self, wire: &mut Wire) -> Result<(), BoxError> {
         let mut answers = FuturesUnordered::new();
         let mut events = OutputStream::new(Arc::clone(&self.session.output));
         let (mut in_hand, mut ticks, mut heard) = (
@@ -121,9 +93,6 @@ impl Peer {
             interval(SEATA_SILENCE / 10),
             clock::now(),
         );
-        for (id, incoming) in first {
-            answers.extend(self.take(id, incoming, &mut in_hand));
-        }
         // Counted in ticks, which saves reading the clock for each frame.
         let mut quiet = Duration::ZERO;
         loop {
@@ -166,7 +135,7 @@ impl Peer {
 
     fn take(&self, id: u32, incoming: Incoming, in_hand: &mut InHand<'_>) -> Vec<Answer<'_>> {
         let alone = |(id, request): (u32, Request)| {
-            self.answer(request)
+            self.answer(id, request)
                 .map(move |reply| Ok(reply.map(|reply| (id, Outgoing::Reply(reply)))))
                 .boxed()
         };
@@ -178,7 +147,10 @@ impl Peer {
                 all.into_iter().map(alone).collect()
             }
             Incoming::Merged(all) => {
-                let replies = join_all(all.into_iter().map(|(_, request)| self.answer(request)));
+                let replies = join_all(
+                    all.into_iter()
+                        .map(|(id, request)| self.answer(id, request)),
+                );
                 let together =
                     move |all| Ok(Option::from_iter(all).map(|all| (id, Outgoing::Merged(all))));
                 vec![replies.map(together).boxed()]
@@ -191,7 +163,7 @@ impl Peer {
     }
 
     fn greet(&self, id: u32, hello: Hello) -> Answer<'_> {
-        self.note_hello(&hello);
+        self.note_hello(id, &hello);
         let Some(resources) = hello.resources else {
             return Box::pin(async move {
                 if hello.client == Client::Go {

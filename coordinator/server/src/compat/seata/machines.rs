@@ -16,14 +16,14 @@ use std::{
 
 use accede_core::{
     Action, AmendKeyed, BeginKeyed, BranchId, Command, FinishBranch, Keyed, OnTrouble, Order,
-    Outcome, Payload, RollBack, RollBackReason, State, StepPlan, Transaction, Xid,
+    Outcome, Payload, Resource, RollBack, RollBackReason, State, StepPlan, Transaction, Xid,
     limits::{MAX_TIMEOUT_MS, NO_TIMEOUT_MS},
 };
 use accede_proto::v1;
-use accede_seata::{self as seata, BranchStatus, BranchType, Finished, GlobalStatus};
+use accede_seata::{self as seata, BranchStatus, BranchType, Finished, GlobalStatus, names};
 use tokio::time::sleep;
 
-use super::{Peer, orders::failed, resources::named, xid, xid_text};
+use super::{Identity, Peer, orders::failed, resources::named, xid, xid_text};
 use crate::{
     clock,
     context::ServerContext,
@@ -151,7 +151,37 @@ pub(super) fn order(state: &State, order: &v1::Order, resource: String) -> Optio
     })
 }
 
+/// The resource id that an application's state machine engine announces.
+pub(super) fn engine(application: &str, group: &str) -> String {
+    format!("{application}#{group}")
+}
+
 impl Peer {
+    /// A connection that has not registered can only belong to an engine that has announced itself.
+    async fn engine_resource(&self) -> Checked<Resource> {
+        if let Some(Identity {
+            application, group, ..
+        }) = self.await_identity().await
+        {
+            return Ok(named(application, &engine(application, group)).name.into());
+        }
+        let is_engine = |name: &str| {
+            let (application, action) = name.strip_prefix(names::PREFIX)?.split_once('/')?;
+            Some(action.starts_with(&engine(application, "")))
+        };
+        let state = self.hub.state.read();
+        let mut engines = state.actions().filter(|name| is_engine(name) == Some(true));
+        match (engines.next(), engines.next()) {
+            (Some(only), None) => Ok(Resource::from(&**only)),
+            _ => Err(refusal::invalid(
+                "seata-go has not registered on this connection, so it is unknown which application \
+                 would resume the state machine; give this service one coordinator address"
+                    .to_owned(),
+            )
+            .into()),
+        }
+    }
+
     pub(super) async fn begin_machine(
         &self,
         name: String,
@@ -163,10 +193,9 @@ impl Peer {
             is_plain,
             timeout_ms,
         };
-        let engine = format!("{}#{}", self.application, self.group);
         let step = StepPlan {
             name: "state machine".into(),
-            resource: named(&self.application, &engine).name.into(),
+            resource: self.engine_resource().await?,
             callback: true,
             input: Payload::default(),
             after: Vec::new(),
@@ -234,7 +263,7 @@ impl Peer {
             GlobalStatus::Committed => vec![finish(Outcome::Ran(Payload::default()))],
             GlobalStatus::Rollbacked | GlobalStatus::Finished => vec![compensated(xid)],
             _ => {
-                let reason = format!("{} reported {status:?}; see its log", self.name);
+                let reason = format!("{} reported {status:?}; see its log", self.name());
                 vec![machine.turned(xid, status), finish(failed(reason))]
             }
         };
@@ -274,6 +303,6 @@ impl Peer {
             }
             _ => "could not finish the state machine; see its log",
         };
-        self.tell(order, failed(format!("{} {next}", self.name)));
+        self.tell(order, failed(format!("{} {next}", self.name())));
     }
 }

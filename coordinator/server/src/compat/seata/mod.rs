@@ -3,24 +3,34 @@
 
 mod branches;
 mod connection;
-mod library;
+mod go;
+mod identity;
 pub(crate) mod machines;
 mod orders;
 mod resources;
+mod socket;
+mod timeout;
 mod transactions;
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, atomic::AtomicU64},
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, AtomicU64},
+    },
 };
 
 use accede_core::{Resource, Xid};
 use accede_seata::{BranchType, Failure, FailureCode, Reply, Request};
 use parking_lot::Mutex;
+use tokio::sync::SetOnce;
 
 pub(crate) use self::connection::serve;
-pub(crate) use self::library::GoApplications;
+pub(crate) use self::go::GoClients;
 pub(crate) use self::resources::bound_application;
+pub(crate) use self::socket::Socket;
+use self::{identity::Identity, timeout::Opening};
 use crate::api::own_worker::OwnWorker;
 use crate::{
     context::ServerContext,
@@ -35,13 +45,15 @@ use crate::{
 struct Peer {
     hub: Arc<ServerContext>,
     worker: Arc<OwnWorker>,
-    library: library::Library,
-    application: String,
-    group: String,
-    /// The same as branches keep it.
-    owner: Arc<str>,
-    /// For operators.
-    name: String,
+    from: IpAddr,
+    opening: Opening,
+    registered: SetOnce<Identity>,
+    /// Applies until it has registered.
+    unknown: Identity,
+    /// Whether a frame has shown that the library is `seata-go`.
+    is_go: AtomicBool,
+    /// The frame id of `seata-go`'s latest RegisterTM here, or 0.
+    last_register_tm: AtomicU32,
     session: Arc<BranchSession>,
     /// What the client calls each resource. That may contain a password, so it is logged only for
     /// `seata-go`, which does not repeat it.
@@ -53,17 +65,18 @@ struct Peer {
 
 impl Drop for Peer {
     fn drop(&mut self) {
+        self.hub.seata_go.remove_connection(self.session.agent);
         self.hub.orders.detach(&self.session);
     }
 }
 
 impl Peer {
     /// `None`: the client must not get an answer.
-    async fn answer(&self, request: Request) -> Option<Reply> {
+    async fn answer(&self, id: u32, request: Request) -> Option<Reply> {
         self.note_request(&request);
         let reply = match request {
             Request::GlobalBegin { timeout_ms, name } => Ok(Reply::GlobalBegin(
-                self.begin(timeout_ms, name).await.map_err(failure),
+                self.begin(id, timeout_ms, name).await.map_err(failure),
             )),
             Request::GlobalCommit(xid) => match self.commit(&xid).await.transpose() {
                 Some(status) => status.map(Reply::GlobalCommit),
@@ -99,7 +112,7 @@ impl Peer {
             |refusal| {
                 // The client will not show the text.
                 tracing::warn!(
-                    client = self.name,
+                    client = self.name(),
                     reason = refusal.message,
                     "refused a request from a Seata client"
                 );

@@ -2,9 +2,13 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use accede_core::{After, Attempt, BranchId, Command, Epoch, FinishBranch, Outcome, Xid};
+use accede_core::{
+    After, Attempt, BranchId, Command, Epoch, FinishBranch, Outcome, Timestamp, Xid,
+};
 use accede_proto::v1::{Action, Mode, Order};
-use accede_seata::{self as seata, BranchStatus, BranchType, Finished, Outgoing, Stored, names};
+use accede_seata::{
+    self as seata, BranchStatus, BranchType, Client, Finished, Outgoing, Stored, names,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -26,8 +30,15 @@ const FIRST_ID: u32 = 1 << 30;
 /// The orders that a connection has not answered, by the ids of their frames.
 pub(super) struct InHand<'a> {
     peer: &'a Peer,
-    sent: HashMap<u32, (Order, Instant)>,
+    sent: HashMap<u32, Sent>,
     last_id: u32,
+}
+
+struct Sent {
+    order: Order,
+    at: Instant,
+    /// Whether no response means that nothing is left to roll back.
+    ends_by_silence: bool,
 }
 
 impl<'a> InHand<'a> {
@@ -71,48 +82,50 @@ impl<'a> InHand<'a> {
             }
         };
         self.last_id = FIRST_ID + (self.last_id + 1) % FIRST_ID;
-        self.sent.insert(self.last_id, (order, clock::now()));
+        let sent = Sent {
+            ends_by_silence: peer.ends_by_silence(&order),
+            order,
+            at: clock::now(),
+        };
+        self.sent.insert(self.last_id, sent);
         Some((self.last_id, Outgoing::Order(frame)))
     }
 
     pub(super) fn finished(&mut self, id: u32, answer: &Finished) {
-        let sent = self.sent.remove(&id);
-        if let Some((order, _)) = sent.as_ref().filter(|(order, _)| order.step.is_some()) {
-            return self.peer.machine_answered(order, answer);
+        let peer = self.peer;
+        let sent = self.sent.remove(&id).map(|sent| sent.order);
+        if let Some(order) = sent.as_ref().filter(|order| order.step.is_some()) {
+            return peer.machine_answered(order, answer);
         }
         // A success counts whenever and wherever it comes, a failure only for its own attempt.
-        if let Some(order) = self
-            .peer
+        if let Some(order) = peer
             .order_of(answer)
             .filter(|order| is_success(order, answer))
         {
-            self.peer.tell(&order, Outcome::Finished);
-        } else if let Some((order, _)) = sent {
-            self.peer.tell(&order, self.peer.failure(&order, answer));
+            if peer.client() == Client::Go {
+                peer.learn_from_success(&order, sent.is_some());
+            }
+            peer.tell(&order, Outcome::Finished);
+        } else if let Some(order) = sent {
+            peer.tell(&order, peer.failure(&order, answer));
         }
     }
 
     /// Go's library says nothing when an order fails.
     pub(super) fn give_up_silent(&mut self) {
-        for (_, (order, _)) in self
-            .sent
-            .extract_if(|_, (_, at)| clock::now() - *at > SEATA_SILENCE)
-        {
-            let reason = format!(
-                "{} did not respond within {SEATA_SILENCE:?}; see its log",
-                self.peer.name
-            );
-            self.peer.tell(&order, failed(reason));
+        let is_overdue = |_: &u32, sent: &mut Sent| clock::now() - sent.at > SEATA_SILENCE;
+        for (_, sent) in self.sent.extract_if(is_overdue) {
+            self.peer.tell(&sent.order, self.peer.silence(&sent));
         }
     }
 
     /// When phase two throws an unchecked exception, Java's 1.x clients send half a frame.
     pub(super) fn give_up_all(&mut self) {
-        for (_, (order, _)) in self.sent.drain() {
+        for (_, Sent { order, .. }) in self.sent.drain() {
             let reason = format!(
                 "{} sent a malformed frame, which happens when phase two throws an exception; \
                  see its log",
-                self.peer.name
+                self.peer.name()
             );
             self.peer.tell(&order, failed(reason));
         }
@@ -149,6 +162,15 @@ fn commits(order: &Order) -> bool {
     matches!(order.action(), Action::Commit | Action::Accept)
 }
 
+fn is_xa_rollback(order: &Order) -> bool {
+    order.mode() == Mode::Xa && !commits(order)
+}
+
+/// Whether the client has reported that the XA branch was not prepared.
+fn has_failed(order: &Order) -> bool {
+    [XA_FAILED, XA_DROPPED].contains(&Stored::read(&order.payload).data)
+}
+
 fn is_success(order: &Order, answer: &Finished) -> bool {
     let wanted = if commits(order) {
         BranchStatus::Committed
@@ -168,27 +190,77 @@ impl Peer {
         ))
     }
 
+    fn learn_from_success(&self, order: &Order, was_sent_here: bool) {
+        let hub = &self.hub;
+        if order.mode() == Mode::Xa {
+            hub.seata_go.note_finished(&order.resource, hub.clock.at());
+        }
+        let key = Xid::new(order.xid).map(|xid| (xid, BranchId(order.branch)));
+        if !was_sent_here && let Some(sender) = key.and_then(|key| hub.orders.only_recipient(key)) {
+            self.share_identity_with(sender);
+        }
+    }
+
+    /// `seata-go` is silent if the database does not know the branch, but also if the database is
+    /// down and the branch is prepared. So the database must have finished another branch, at a
+    /// time when this one could no longer be prepared.
+    fn ends_by_silence(&self, order: &Order) -> bool {
+        let was_up = || {
+            let at = self.hub.seata_go.last_finished(&order.resource)?;
+            self.is_beyond_doubt(order, at)
+        };
+        is_xa_rollback(order)
+            && self.client() == Client::Go
+            && (has_failed(order) || was_up() == Some(true))
+    }
+
+    fn silence(&self, sent: &Sent) -> Outcome {
+        if sent.ends_by_silence {
+            return Outcome::Finished;
+        }
+        let hint = if is_xa_rollback(&sent.order) && self.client() == Client::Go {
+            ". This is normal after a failed statement. The branch counts as rolled back once its \
+             database has finished another branch, over a minute after the timeout"
+        } else {
+            ""
+        };
+        failed(format!(
+            "{} did not respond within {SEATA_SILENCE:?}; see its log{hint}",
+            self.name()
+        ))
+    }
+
+    /// Whether a branch that the database does not know at this time will never appear there.
+    fn is_beyond_doubt(&self, order: &Order, at: Timestamp) -> Option<bool> {
+        let state = self.hub.state.read();
+        let transaction = state.transaction(Xid::new(order.xid)?)?;
+        let since = if commits(order) {
+            transaction.decided()
+        } else {
+            Some(transaction.after(transaction.deadline()))
+        };
+        Some(transaction.after(at).ms() >= since.map_or(0, After::ms) + millis(SEATA_XA_DOUBT))
+    }
+
     fn failure(&self, order: &Order, answer: &Finished) -> Outcome {
-        let data = Stored::read(&order.payload).data;
-        let has_failed =
-            order.mode() == Mode::Xa && [XA_FAILED, XA_DROPPED].contains(&data) && !commits(order);
+        let has_failed = is_xa_rollback(order) && has_failed(order);
         match (answer.status, &answer.failure) {
             (BranchStatus::NotPrepared, _) if has_failed => Outcome::Finished,
             _ if has_failed && !self.client().reports_not_prepared() => Outcome::Finished,
             (_, Some(text)) => {
                 let given = self.resources.lock().get(&*order.resource).cloned();
                 let text = text.replace(given.as_ref().unwrap_or(&order.resource), &order.resource);
-                failed(format!("{} failed: {text}", self.name))
+                failed(format!("{} failed: {text}", self.name()))
             }
             (BranchStatus::NotPrepared, _) => self.not_prepared(order).unwrap_or(Outcome::Finished),
             (BranchStatus::Never, _) => Outcome::Stuck(problem(format!(
                 "{} cannot finish the branch (in AT mode, because another writer changed its \
                  rows); see its log",
-                self.name
+                self.name()
             ))),
             _ => failed(format!(
                 "{} could not finish the branch; see its log",
-                self.name
+                self.name()
             )),
         }
     }
@@ -197,23 +269,14 @@ impl Peer {
     /// also still come, or, in MySQL, a connection of another process may still hold it. `None`: it has
     /// been too long for that.
     fn not_prepared(&self, order: &Order) -> Option<Outcome> {
-        let (state, xid) = (self.hub.state.read(), Xid::new(order.xid)?);
-        let (transaction, branch) = (
-            state.transaction(xid)?,
-            find(&state, xid, names::branch_id(order.xid, order.branch))?,
-        );
-        if commits(order) && order.attempt == 1 && branch.agent() == self.session.agent {
+        let id = names::branch_id(order.xid, order.branch);
+        let agent = find(&self.hub.state.read(), Xid::new(order.xid)?, id)?.agent();
+        if commits(order) && order.attempt == 1 && agent == self.session.agent {
             let reason = "the database never prepared the branch, or has lost it; apply its changes \
              manually, then skip it";
             return Some(Outcome::Stuck(problem(reason.to_owned())));
         }
-        let since = if commits(order) {
-            transaction.decided()
-        } else {
-            Some(transaction.after(transaction.deadline()))
-        };
-        let until = since.map_or(0, After::ms) + millis(SEATA_XA_DOUBT);
-        (transaction.after(self.hub.clock.at()).ms() < until).then(|| {
+        (!self.is_beyond_doubt(order, self.hub.clock.at())?).then(|| {
             Outcome::Unavailable(problem(
                 "the database does not know the branch; it will count as finished if that \
                  does not change"

@@ -12,7 +12,7 @@ use accede_seata::{
     names::{self, ANY_APPLICATION},
 };
 
-use super::Peer;
+use super::{Identity, Peer, machines};
 use crate::{
     limits::SEATA_RESOURCES,
     wire::{convert::Checked, refusal},
@@ -38,13 +38,13 @@ impl Peer {
         let mut announced = self.announced.lock();
         // Beyond the limit, `serve` ends the connection.
         if announced.len() <= SEATA_RESOURCES {
-            announced.insert(named(&self.application, given).name);
+            announced.insert(named(&self.identity().application, given).name);
         }
     }
 
     /// From now on, the orders of this resource may come here.
     pub(super) async fn serve(&self, given: &str) -> Checked<Resource> {
-        let names::Resource { name, database } = named(&self.application, given);
+        let names::Resource { name, database } = named(&self.identity().application, given);
         let (hub, name) = (&self.hub, Resource::from(name));
         match self.resources.lock() {
             known if known.contains_key(&name) => return Ok(name),
@@ -55,8 +55,11 @@ impl Peer {
             _ => {}
         }
         let _names = hub.names.lock().await;
-        crate::api::names::know(hub, (self.session.agent, &self.name), &name, database).await?;
+        crate::api::names::know(hub, (self.session.agent, self.name()), &name, database).await?;
         self.take_orders(&name, given);
+        if let Some(identity) = self.registered.get().filter(|known| known.may_be_go()) {
+            hub.seata_go.add_user(given, &identity.owner);
+        }
         let of_anybody = Resource::from(named(ANY_APPLICATION, given).name);
         if hub.state.read().is_action(&of_anybody) {
             self.take_orders(&of_anybody, given);
@@ -66,13 +69,22 @@ impl Peer {
 
     /// `seata-go` announces nothing after a reconnect. Its unfinished branches tell what it serves.
     pub(super) async fn serve_again(&self) -> Checked<()> {
+        let Identity {
+            application,
+            group,
+            owner,
+            ..
+        } = self.identity();
+        let engine = machines::engine(application, group);
         let kept: BTreeSet<String> = {
             let state = self.hub.state.read();
             let open: Vec<_> = Status::ALL.into_iter().filter(|s| !s.has_ended()).collect();
             let open = state.transactions_in(&open, Walk::Up(None));
+            let has_engine = state.is_action(&named(application, &engine).name.into());
             open.flat_map(|transaction| transaction.unfinished())
-                .filter(|branch| branch.application() == Some(&self.owner))
+                .filter(|branch| branch.application() == Some(owner))
                 .map(|branch| Stored::read(branch.payload()).resource.to_owned())
+                .chain(has_engine.then_some(engine))
                 .collect()
         };
         for given in kept.iter().filter(|given| !given.is_empty()) {
@@ -81,11 +93,11 @@ impl Peer {
         Ok(())
     }
 
-    fn take_orders(&self, name: &Resource, given: &str) {
+    pub(super) fn take_orders(&self, name: &Resource, given: &str) {
         let (orders, mut known) = (&self.hub.orders, self.resources.lock());
         if known.is_empty() {
-            let application = Some(Arc::clone(&self.owner));
-            orders.attach(&self.session, self.name.clone(), application, &[]);
+            let application = Some(Arc::clone(&self.identity().owner));
+            orders.attach(&self.session, self.name().to_owned(), application, &[]);
         }
         if known.insert(Arc::clone(name), given.to_owned()).is_none() {
             orders.serve(self.session.agent, name);
@@ -94,7 +106,10 @@ impl Peer {
 
     /// Who finishes a branch that this connection registers.
     pub(super) async fn owner_of(&self, given: &str) -> Checked<Owner> {
-        let own = named(&self.application, given);
+        let Some(identity) = self.await_identity().await else {
+            return self.infer_owner(given).await;
+        };
+        let own = named(&identity.application, given);
         // Go's library announces nothing after a reconnect.
         let is_own = own.database.is_some()
             || self.client() == Client::Go
@@ -102,15 +117,34 @@ impl Peer {
         if is_own {
             return Ok(Owner {
                 resource: self.serve(given).await?,
-                application: Arc::clone(&self.owner),
+                application: Arc::clone(&identity.owner),
             });
         }
         let application = match self.hub.orders.of_resource(&own.name) {
             (0, _) => self.provider_of(given).await?,
-            _ => self.application.clone(),
+            _ => identity.application.clone(),
         };
         Ok(Owner {
             resource: named(&application, given).name.into(),
+            application: application_name(&application),
+        })
+    }
+
+    /// The same for a connection on which `seata-go` has not registered. It gets the branch's orders
+    /// for as long as it lasts; the application matters only after that.
+    async fn infer_owner(&self, given: &str) -> Checked<Owner> {
+        if named(ANY_APPLICATION, given).database.is_some() {
+            let user = self.hub.seata_go.only_user(given);
+            return Ok(Owner {
+                resource: self.serve(given).await?,
+                application: user.unwrap_or_else(|| ANY_APPLICATION.into()),
+            });
+        }
+        let application = self.provider_of(given).await?;
+        let resource = named(&application, given).name.into();
+        self.take_orders(&resource, given);
+        Ok(Owner {
+            resource,
             application: application_name(&application),
         })
     }
@@ -139,7 +173,7 @@ impl Peer {
             return Ok(provider);
         }
         let name = named(ANY_APPLICATION, given).name.into();
-        crate::api::names::know(hub, (self.session.agent, &self.name), &name, None).await?;
+        crate::api::names::know(hub, (self.session.agent, self.name()), &name, None).await?;
         Ok(ANY_APPLICATION.to_owned())
     }
 }

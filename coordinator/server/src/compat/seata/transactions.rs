@@ -1,19 +1,18 @@
 //! Seata's begin, commit, rollback and status requests.
 
 use accede_core::{
-    Branch, Command, Commit, Decision, Mode, Reply, RollBack, RollBackReason, State, Status, Xid,
+    Action, Branch, Command, Commit, Decision, Mode, Reply, RollBack, RollBackReason, State,
+    Status, Xid,
     limits::{MAX_NAME_BYTES, MAX_TIMEOUT_MS},
 };
 use accede_proto::v1::BeginRequest;
-use accede_seata::{Client, GlobalStatus};
+use accede_seata::{Client, GlobalStatus, Stored};
 use tokio::time::{sleep, timeout};
 
 use super::{Peer, machines, xid, xid_text};
 use crate::{
-    clock::{self, millis},
-    limits::{
-        SEATA_CLOCK_LEAD, SEATA_END_POLL, SEATA_END_WAIT, SEATA_GO_CLOCK_LEAD, SEATA_GO_END_WAIT,
-    },
+    clock,
+    limits::{SEATA_END_POLL, SEATA_END_WAIT, SEATA_GO_END_WAIT, SEATA_GO_XA_WAIT},
     telemetry::metrics::Timed,
     wire::{
         convert::{self, Checked},
@@ -25,7 +24,8 @@ use crate::{
 const DEFAULT_TIMEOUT_MS: u32 = 60_000;
 
 impl Peer {
-    pub(super) async fn begin(&self, timeout_ms: i32, name: String) -> Checked<String> {
+    pub(super) async fn begin(&self, id: u32, timeout_ms: i32, name: String) -> Checked<String> {
+        let received = clock::now();
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| *ms > 0);
         let timeout_ms = timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS);
         // Unless one is given, it is the signature of a method.
@@ -41,6 +41,7 @@ impl Peer {
             };
             self.worker.begin(request).await?
         };
+        self.note_begin(xid, id, received);
         Ok(xid_text(xid.get(), is_plain))
     }
 
@@ -66,19 +67,8 @@ impl Peer {
         }))
         .await?;
         self.await_phase_two(xid).await;
-        let lead = match self.client() {
-            Client::Go => SEATA_GO_CLOCK_LEAD,
-            Client::Java(..) => SEATA_CLOCK_LEAD,
-        };
-        let (state, soon) = (
-            self.hub.state.read(),
-            self.hub.clock.at().plus(millis(lead)),
-        );
-        if self.client().hides_time_outs()
-            && state
-                .transaction(xid)
-                .is_none_or(|known| known.deadline() <= soon)
-        {
+        let state = self.hub.state.read();
+        if self.may_hide_timeout(&state, xid) {
             let reason = format!(
                 "transaction {xid} is rolling back close to its timeout; this Seata client \
                  must receive this as an error"
@@ -113,10 +103,14 @@ impl Peer {
             Client::Go => SEATA_GO_END_WAIT,
             Client::Java(..) => SEATA_END_WAIT,
         };
+        let began = clock::now();
+        let is_stalled = |branch: &Branch| {
+            self.hub.orders.lacks_agent(xid, branch.id())
+                || may_stay_silent(branch) && clock::now() - began > SEATA_GO_XA_WAIT
+        };
         let held_up = async {
             sleep(SEATA_END_POLL).await;
-            while self.is_worth_waiting(xid, |branch| self.hub.orders.lacks_agent(xid, branch.id()))
-            {
+            while self.is_worth_waiting(xid, is_stalled) {
                 sleep(SEATA_END_POLL).await;
             }
         };
@@ -126,19 +120,34 @@ impl Peer {
         }
     }
 
-    fn is_worth_waiting(&self, xid: Xid, lacks_agent: impl Fn(&Branch) -> bool) -> bool {
+    fn is_worth_waiting(&self, xid: Xid, is_stalled: impl Fn(&Branch) -> bool) -> bool {
         let state = self.hub.state.read();
         let Some(transaction) = state.transaction(xid) else {
             return false;
         };
+        let makes_progress = |branch: &Branch| branch.problem().is_none() && !is_stalled(branch);
         let mut unfinished = transaction.unfinished();
-        let next = match transaction.decision() {
+        if transaction.decision() == Some(Decision::Commit) {
             // The rows of AT branches are committed already.
-            Some(Decision::Commit) => unfinished.find(|branch| branch.mode() != Mode::At),
-            _ => unfinished.next_back(),
-        };
-        next.is_some_and(|branch| branch.problem().is_none() && !lacks_agent(branch))
+            return unfinished
+                .find(|branch| branch.mode() != Mode::At)
+                .is_some_and(makes_progress);
+        }
+        // XA rollbacks run beside the others, which go from the newest to the oldest.
+        let next_in_turn = transaction
+            .unfinished()
+            .rfind(|branch| branch.mode() != Mode::Xa);
+        next_in_turn.is_some_and(makes_progress)
+            || unfinished.any(|branch| branch.mode() == Mode::Xa && makes_progress(branch))
     }
+}
+
+/// `seata-go` does not respond to the rollback of an XA branch whose statement has failed. Only its
+/// branches store their resource id.
+fn may_stay_silent(branch: &Branch) -> bool {
+    branch.mode() == Mode::Xa
+        && branch.action() == Action::RollBack
+        && !Stored::read(branch.payload()).resource.is_empty()
 }
 
 fn status(state: &State, xid: Xid) -> GlobalStatus {

@@ -98,11 +98,10 @@ async fn what_cannot_be_served_is_refused_with_its_reason() -> Result<()> {
         (with(3, 255), "at most 8388608"),
         (with(17, 99), "message type 99"),
         (with(18, 99), "damaged"),
-        (with(2, 2), "did not register first"),
     ] {
         let mut stream = TcpStream::connect(&ground.door).await?;
         stream.write_all(&bytes).await?;
-        let ended = timeout(SOON, stream.read(&mut [0])).await?;
+        let ended = timeout(SOON, stream.read_to_end(&mut Vec::new())).await?;
         ensure!(ended.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset));
         accede_tests::eventually(reason, SOON, async || {
             ground.daemon.as_ref()?.output().find(reason)

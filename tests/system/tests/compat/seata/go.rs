@@ -1,12 +1,18 @@
 //! Sends the frames that `seata-go` sends, in the orders that its goroutines allow.
 
-use std::io::ErrorKind;
+use std::{io::ErrorKind, time::Duration};
 
-use accede_tests::seata::{ASK, frame, long, text, who};
+use accede_server::limits::SEATA_GO_END_WAIT;
+use accede_tests::seata::{ASK, frame, long, text, who, who_of};
 use anyhow::{Result, ensure};
-use tokio::io::AsyncReadExt as _;
+use tokio::{
+    io::AsyncReadExt as _,
+    time::{interval, timeout},
+};
 
-use super::wire::{AT, Client, DSN, ONE_WAY, ROLL_BACK, ROLLED_BACK, STATE_MACHINE};
+use super::wire::{
+    AT, COMMIT, COMMITTED, Client, DSN, ONE_WAY, ROLL_BACK, ROLLED_BACK, STATE_MACHINE, TCC, XA,
+};
 use crate::fixture::Fixture;
 
 const PING: [u8; 16] = [0xda, 0xda, 1, 0, 0, 0, 16, 0, 16, 3, 1, 0, 0, 0, 0, 1];
@@ -51,12 +57,150 @@ async fn a_rollback_after_the_timeout_does_not_read_as_a_commit() -> Result<()> 
         .xid();
     gets_no_response(&mut go, &ground, 9, &xid).await?;
     ground.until_logged("close to its timeout", 1).await?;
-    let xid = go
-        .ask(1, &[&20_000_i32.to_be_bytes(), &text("order")])
-        .await?
-        .xid();
-    ensure!(go.ask(9, &[&text(&xid), &text("")]).await?.fields == [1, 0, 11]);
     Ok(())
+}
+
+#[tokio::test]
+async fn only_a_begin_that_waited_for_a_connection_makes_an_early_rollback_fail() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut go = Client::connect(&ground, DSN).await?;
+    go.send(&frame(ONE_WAY, 8, 101, &[&who("1.1.0")])).await?;
+    go.read(102).await?;
+    let begin = |id| frame(ASK, id, 1, &[&50_000_i32.to_be_bytes(), &text("order")]);
+    go.send(&begin(7)).await?;
+    let queued = go.read(2).await?.xid();
+    gets_no_response(&mut go, &ground, 9, &queued).await?;
+    ground.until_logged("close to its timeout", 1).await?;
+
+    go.send(&begin(9)).await?;
+    let prompt = go.read(2).await?.xid();
+    ensure!(go.ask(9, &[&text(&prompt), &text("")]).await?.fields == [1, 0, 11]);
+    Ok(())
+}
+
+/// Connects as this application, and announces a resource unless it is empty.
+async fn registered(ground: &Fixture, application: &str, resource: &'static str) -> Result<Client> {
+    let (mut go, who) = (
+        Client::connect(ground, resource).await?,
+        who_of(application, "1.5.2"),
+    );
+    go.send(&frame(ONE_WAY, 1, 101, &[&who])).await?;
+    go.read(102).await?;
+    go.ask(103, &[&who, &long(resource)]).await?;
+    Ok(go)
+}
+
+#[tokio::test]
+async fn a_branch_of_an_unregistered_connection_goes_to_the_user_of_its_resource() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut other = registered(&ground, "other", "bob:secret@tcp(db:3306)/shop").await?;
+    for (kind, resource, rows) in [(AT, DSN, "stock:1"), (TCC, "hold", "")] {
+        let mut owner = registered(&ground, "stock", resource).await?;
+        let mut unregistered = Client::connect(&ground, resource).await?;
+        unregistered.send(&PING).await?;
+        let xid = unregistered.begin().await?;
+        ensure!(unregistered.register(&xid, kind, rows).await?[0] == 1);
+        ground.accede(&format!("tx rollback {xid}")).await;
+        unregistered.order(ROLL_BACK, ROLLED_BACK).await?;
+        drop(unregistered);
+        owner.answer(ROLL_BACK, ROLLED_BACK).await?;
+        ground.until(&xid, "has rolled back").await?;
+    }
+    // An order would come before this response.
+    other.begin().await.map(drop)
+}
+
+#[tokio::test]
+async fn a_response_on_another_connection_identifies_an_unregistered_one() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut stock = registered(&ground, "stock", "hold").await?;
+    let _namesake = registered(&ground, "other", "hold").await?;
+    let mut unregistered = Client::connect(&ground, "hold").await?;
+    let xid = stock.begin().await?;
+    let refused = unregistered.register(&xid, TCC, "").await?;
+    ensure!(String::from_utf8_lossy(&refused).contains("ambiguous"));
+
+    stock.register(&xid, TCC, "").await?;
+    ground.accede(&format!("tx commit {xid}")).await;
+    unregistered
+        .send(&stock.order(COMMIT, COMMITTED).await?)
+        .await?;
+    ground.until(&xid, "has committed").await?;
+    let xid = stock.begin().await?;
+    ensure!(unregistered.register(&xid, TCC, "").await?[0] == 1);
+    let shown = ground.accede(&format!("tx show {xid}")).await;
+    ensure!(shown.contains("seata:stock/hold"), "{shown}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_idle_connection_takes_over_the_orders_of_a_closed_one() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut closed = registered(&ground, "stock", DSN).await?;
+    let mut idle = registered(&ground, "stock", "").await?;
+    let xid = closed.begin().await?;
+    closed.register(&xid, AT, "stock:1").await?;
+    drop(closed);
+    ground.accede(&format!("tx rollback {xid}")).await;
+    idle.answer(ROLL_BACK, ROLLED_BACK).await?;
+    ground.until(&xid, "has rolled back").await
+}
+
+#[tokio::test]
+async fn a_silent_xa_branch_holds_back_neither_other_branches_nor_the_response() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut prepared = registered(&ground, "stock", DSN).await?;
+    let mut silent = registered(&ground, "account", "ann@tcp(db:3306)/bank").await?;
+    let mut manager = registered(&ground, "front", "").await?;
+    let xid = manager.begin().await?;
+    prepared.register(&xid, XA, "").await?;
+    silent.register(&xid, XA, "").await?;
+    let roll_back = [&text(&xid)[..], &text("")];
+    let response = timeout(SEATA_GO_END_WAIT, manager.ask(9, &roll_back));
+    let (response, answered) = tokio::join!(response, prepared.answer(ROLL_BACK, ROLLED_BACK));
+    answered?;
+    // 4 is "Rollbacking".
+    ensure!(response??.fields == [1, 0, 4]);
+    silent.read(ROLL_BACK).await.map(drop)
+}
+
+/// Takes two minutes of real time, so only `--long` runs it.
+#[tokio::test]
+async fn in_minutes_silence_ends_an_xa_rollback_only_if_its_database_is_up() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut up = registered(&ground, "stock", DSN).await?;
+    let mut down = registered(&ground, "account", "ann@tcp(db:3306)/bank").await?;
+    let mut xids = Vec::new();
+    for go in [&mut up, &mut down] {
+        let xid = go
+            .ask(1, &[&5_000_i32.to_be_bytes(), &text("order")])
+            .await?
+            .xid();
+        go.register(&xid, XA, "").await?;
+        xids.push(xid);
+    }
+    let mut traffic = registered(&ground, "stock", DSN).await?;
+    let mut ticks = interval(Duration::from_secs(5));
+    let ended = timeout(Duration::from_secs(240), async {
+        while !ground
+            .accede(&format!("tx why {}", xids[0]))
+            .await
+            .contains("has rolled back")
+        {
+            ticks.tick().await;
+            up.send(&PING).await?;
+            down.send(&PING).await?;
+            let xid = traffic.begin().await?;
+            traffic.register(&xid, XA, "").await?;
+            ground.accede(&format!("tx commit {xid}")).await;
+            traffic.answer(COMMIT, COMMITTED).await?;
+        }
+        anyhow::Ok(())
+    });
+    ended.await??;
+    ground
+        .until(&xids[1], "normal after a failed statement")
+        .await
 }
 
 #[tokio::test]
@@ -85,7 +229,10 @@ async fn its_connection_ends_with_a_reset_after_a_stop_and_after_a_crash() -> Re
             true => ground.stop().await?,
             false => ground.crash().await?,
         }
-        let ended = go.stream.read_to_end(&mut Vec::new()).await;
+        let mut last = Vec::new();
+        let ended = go.stream.read_to_end(&mut last).await;
+        // A byte that starts no frame is an error even if the reset gets lost.
+        assert_eq!(last, if is_stopped { vec![0] } else { vec![] });
         assert_eq!(
             ended.map_err(|error| error.kind()),
             Err(ErrorKind::ConnectionReset)

@@ -1,0 +1,118 @@
+//! Remembers what `seata-go` says on one connection, because it applies to its others too.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+};
+
+use accede_core::{ProcessId, Timestamp};
+use accede_seata::Client;
+use parking_lot::Mutex;
+
+use super::Peer;
+use crate::limits::SEATA_RESOURCES;
+
+/// Kept in memory only. A new leader learns it again.
+#[derive(Default)]
+pub(crate) struct GoClients {
+    /// The applications that have registered with `seata-go`.
+    applications: Mutex<HashSet<Arc<str>>>,
+    /// The application that uses a resource id, credentials included. `None`: several do.
+    users: Mutex<HashMap<String, Option<Arc<str>>>>,
+    /// All open Seata connections.
+    connections: Mutex<HashMap<ProcessId, Weak<Peer>>>,
+    /// When each database last finished an XA branch, by resource name.
+    last_finished: Mutex<HashMap<String, Timestamp>>,
+    pub(super) delays: super::timeout::BeginDelays,
+}
+
+impl GoClients {
+    pub(super) fn has_application(&self, name: &str) -> bool {
+        self.applications.lock().contains(name)
+    }
+
+    pub(super) fn add_application(&self, name: &Arc<str>) {
+        let mut known = self.applications.lock();
+        if known.len() < SEATA_RESOURCES {
+            known.insert(Arc::clone(name));
+        }
+    }
+
+    pub(super) fn remove_application(&self, name: &str) {
+        self.applications.lock().remove(name);
+    }
+
+    pub(super) fn add_user(&self, given: &str, application: &Arc<str>) {
+        let mut users = self.users.lock();
+        if let Some(user) = users.get_mut(given) {
+            user.take_if(|user| user != application);
+        } else if users.len() < SEATA_RESOURCES {
+            users.insert(given.to_owned(), Some(Arc::clone(application)));
+        }
+    }
+
+    pub(super) fn only_user(&self, given: &str) -> Option<Arc<str>> {
+        self.users.lock().get(given)?.clone()
+    }
+
+    /// Only resources that the state knows get orders, which bounds the map.
+    pub(super) fn note_finished(&self, resource: &str, at: Timestamp) {
+        self.last_finished.lock().insert(resource.to_owned(), at);
+    }
+
+    pub(super) fn last_finished(&self, resource: &str) -> Option<Timestamp> {
+        self.last_finished.lock().get(resource).copied()
+    }
+
+    pub(super) fn add_connection(&self, peer: &Arc<Peer>) {
+        let mut connections = self.connections.lock();
+        connections.insert(peer.session.agent, Arc::downgrade(peer));
+    }
+
+    pub(super) fn remove_connection(&self, agent: ProcessId) {
+        self.connections.lock().remove(&agent);
+    }
+}
+
+impl Peer {
+    /// This connection has carried the response to an order that only `sender` was given, so both
+    /// belong to one process.
+    pub(super) fn share_identity_with(&self, sender: ProcessId) {
+        let sender = self.hub.seata_go.connections.lock().get(&sender).cloned();
+        let Some(sender) = sender.as_ref().and_then(Weak::upgrade) else {
+            return;
+        };
+        for (from, to) in [(self, &*sender), (&*sender, self)] {
+            if let (Some(identity), None) = (from.registered.get(), to.registered.get()) {
+                to.is_go.store(true, Relaxed);
+                to.identify(identity.clone());
+            }
+        }
+    }
+
+    /// Passes the resources of a closed connection on to another one of the same application. The
+    /// client does not announce them again, and cannot reconnect while its member is down.
+    pub(super) fn hand_over_resources(&self) {
+        if self.client() != Client::Go {
+            return;
+        }
+        let go = &self.hub.seata_go;
+        // Copied first, because dropping a peer takes this lock.
+        let others: Vec<_> = go.connections.lock().values().cloned().collect();
+        let others: Vec<_> = others.iter().filter_map(Weak::upgrade).collect();
+        let own = self.registered.get().map(|identity| &identity.owner);
+        let resources = self.resources.lock().clone();
+        for (name, given) in resources {
+            let Some(owner) = own.cloned().or_else(|| go.only_user(&given)) else {
+                continue;
+            };
+            let heirs = others.iter().filter(|other| {
+                other.session.agent != self.session.agent
+                    && other.identity().owner == owner
+                    && other.client() == Client::Go
+                    && !other.resources.lock().contains_key(&name)
+            });
+            heirs.for_each(|heir| heir.take_orders(&name, &given));
+        }
+    }
+}
