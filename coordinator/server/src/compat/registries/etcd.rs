@@ -5,7 +5,7 @@
 //! | go-zero | `NAME/LEASE` | `host:port` |
 //! | Kratos | `/microservices/NAME/ID` | JSON with `"endpoints": ["grpc://host:port"]` |
 
-use std::{collections::HashMap, net::SocketAddr, sync::Arc};
+use std::{collections::HashMap, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{Method, StatusCode};
@@ -16,6 +16,7 @@ use url::Url;
 
 use super::{
     Registry, Result,
+    address::Address,
     remote::{Call, Remote, Response},
 };
 use crate::{
@@ -131,7 +132,7 @@ impl Etcd {
     }
 
     /// Writes the records in the forms of both frameworks, whose keys do not overlap.
-    async fn put_missing(&self, own: SocketAddr, lease: &str, is_new: bool) -> Result {
+    async fn put_missing(&self, own: &Address, lease: &str, is_new: bool) -> Result {
         let name = &self.remote.path;
         let instance = json!({"id": lease, "name": name, "endpoints": [format!("grpc://{own}")]});
         for (name, value) in [
@@ -188,7 +189,7 @@ impl Registry for Etcd {
         &self.remote
     }
 
-    async fn register(&self, own: SocketAddr) -> Result<String> {
+    async fn register(&self, own: &Address) -> Result<String> {
         let seconds = 3 * REGISTRY_HEARTBEAT.as_secs();
         let lease = self.call("lease/grant", json!({"TTL": seconds})).await?;
         let lease = lease["ID"]
@@ -198,7 +199,7 @@ impl Registry for Etcd {
         Ok(lease.to_owned())
     }
 
-    async fn renew(&self, own: SocketAddr, lease: &str) -> Result<bool> {
+    async fn renew(&self, own: &Address, lease: &str) -> Result<bool> {
         let renewed = self.call("lease/keepalive", json!({"ID": lease})).await?;
         if renewed["result"]["TTL"].is_null() {
             return Ok(false);
@@ -207,7 +208,7 @@ impl Registry for Etcd {
         self.put_missing(own, lease, false).await.map(|()| true)
     }
 
-    async fn deregister(&self, _: SocketAddr, lease: &str) -> Result {
+    async fn deregister(&self, _: &Address, lease: &str) -> Result {
         self.call("lease/revoke", json!({"ID": lease}))
             .await
             .map(drop)

@@ -1,7 +1,5 @@
 //! Registers an instance through Eureka's REST API.
 
-use std::net::SocketAddr;
-
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -9,6 +7,7 @@ use serde_json::json;
 
 use super::{
     Registry, Result,
+    address::Address,
     remote::{Call, Remote, Response},
 };
 use crate::limits::REGISTRY_HEARTBEAT;
@@ -57,17 +56,18 @@ impl Registry for Eureka {
         &self.0
     }
 
-    async fn register(&self, own: SocketAddr) -> Result<String> {
-        let (application, ip, port) = (self.application(), own.ip(), own.port());
+    async fn register(&self, own: &Address) -> Result<String> {
+        let (application, host, port) = (self.application(), &own.host, own.port);
         let (id, seconds) = (
-            format!("{ip}:{application}:{port}"),
+            format!("{host}:{application}:{port}"),
             REGISTRY_HEARTBEAT.as_secs(),
         );
         let record = json!({"instance": {
             "instanceId": id,
             "app": application.to_uppercase(),
-            "hostName": ip,
-            "ipAddr": ip,
+            "hostName": host,
+            // Seata's clients dial this field, and resolve a name in it.
+            "ipAddr": host,
             "port": {"$": port, "@enabled": "true"},
             "status": "UP",
             "leaseInfo": {"renewalIntervalInSecs": seconds, "durationInSecs": 6 * seconds},
@@ -82,16 +82,16 @@ impl Registry for Eureka {
         Ok(id)
     }
 
-    async fn renew(&self, _: SocketAddr, id: &str) -> Result<bool> {
+    async fn renew(&self, _: &Address, id: &str) -> Result<bool> {
         let response = self.call(Method::PUT, Some(id), String::new()).await?;
         if response.0 == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        response.json().map(|_| true)
+        response.require(StatusCode::OK, "").map(|()| true)
     }
 
-    async fn deregister(&self, _: SocketAddr, id: &str) -> Result {
+    async fn deregister(&self, _: &Address, id: &str) -> Result {
         let response = self.call(Method::DELETE, Some(id), String::new()).await?;
-        response.json().map(drop)
+        response.require(StatusCode::OK, "")
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! Each registry has its own task, so one that is down delays nothing else.
 
+mod address;
 pub(crate) mod etcd;
 mod eureka;
 mod nacos;
 mod remote;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use tokio::time::{sleep, timeout};
 use tokio_util::{
@@ -16,7 +17,7 @@ use tokio_util::{
 };
 use tower::BoxError;
 
-use self::{etcd::Etcd, eureka::Eureka, nacos::Nacos, remote::Remote};
+use self::{address::Address, etcd::Etcd, eureka::Eureka, nacos::Nacos, remote::Remote};
 use crate::{
     Error, ServerConfig,
     config::settings::setting,
@@ -31,10 +32,10 @@ type Result<T = (), E = BoxError> = std::result::Result<T, E>;
 trait Registry: Send + Sync + 'static {
     fn remote(&self) -> &Remote;
     /// Returns the id of the record.
-    fn register(&self, own: SocketAddr) -> impl Future<Output = Result<String>> + Send;
+    fn register(&self, own: &Address) -> impl Future<Output = Result<String>> + Send;
     /// Returns false if the registry has lost the record.
-    fn renew(&self, own: SocketAddr, id: &str) -> impl Future<Output = Result<bool>> + Send;
-    fn deregister(&self, own: SocketAddr, id: &str) -> impl Future<Output = Result> + Send;
+    fn renew(&self, own: &Address, id: &str) -> impl Future<Output = Result<bool>> + Send;
+    fn deregister(&self, own: &Address, id: &str) -> impl Future<Output = Result> + Send;
 }
 
 /// The settings `seata_registry` and `dtm_registry`.
@@ -69,7 +70,9 @@ impl Registries {
         let seata =
             |parameters| remote(parameters)?.announcing("seata_listen", config.seata_listen);
         match (key, url.split([':', '+']).next().unwrap_or_default()) {
-            ("seata_registry", "nacos") => self.nacos.push(Nacos(seata(nacos::PARAMETERS)?).into()),
+            ("seata_registry", "nacos") => self
+                .nacos
+                .push(Nacos::new(seata(nacos::PARAMETERS)?).into()),
             ("seata_registry", "eureka") => {
                 self.eureka.push(Eureka(seata(eureka::PARAMETERS)?).into());
             }
@@ -158,7 +161,7 @@ async fn stay_registered<R: Registry>(
         leave.run_until_cancelled(sleep(REGISTRY_HEARTBEAT)).await;
     }
     if let Some((own, id)) = record
-        && let Err(error) = registry.deregister(own, &id).await
+        && let Err(error) = registry.deregister(&own, &id).await
     {
         let reason = reason(&*error);
         tracing::warn!(
@@ -169,14 +172,15 @@ async fn stay_registered<R: Registry>(
     }
 }
 
-async fn heartbeat(registry: &impl Registry, record: &mut Option<(SocketAddr, String)>) -> Result {
+async fn heartbeat(registry: &impl Registry, record: &mut Option<(Address, String)>) -> Result {
     if let Some((own, id)) = record
-        && registry.renew(*own, id).await?
+        && registry.renew(own, id).await?
     {
         return Ok(());
     }
     let own = registry.remote().own_address().await?;
-    *record = Some((own, registry.register(own).await?));
+    let id = registry.register(&own).await?;
     tracing::info!(registry = registry.remote().name(), address = %own, "registered");
+    *record = Some((own, id));
     Ok(())
 }

@@ -19,7 +19,7 @@ use tokio::{
 use tower::BoxError;
 use url::form_urlencoded;
 
-use super::Result;
+use super::{Result, address::Address};
 use crate::{
     config::read_text,
     dispatch::callbacks::{Trust, http as client, trust::reason},
@@ -37,7 +37,7 @@ pub(super) struct Remote {
     pub(super) path: String,
     parameters: HashMap<String, String>,
     /// The listener to register, if any.
-    listener: Option<SocketAddr>,
+    listener: Option<Address>,
     client: client::Client,
     /// The host that responded last.
     current: AtomicUsize,
@@ -58,7 +58,7 @@ pub(super) struct Response(pub(super) StatusCode, Bytes);
 
 impl Response {
     /// The body of a successful response, or null if it has none.
-    pub(super) fn json(self) -> Result<Value> {
+    pub(super) fn json(&self) -> Result<Value> {
         match self.success()? {
             [] => Ok(Value::Null),
             body => serde_json::from_slice(body).map_err(|_| self.foreign()),
@@ -80,7 +80,7 @@ impl Response {
         }
     }
 
-    fn foreign(&self) -> BoxError {
+    pub(super) fn foreign(&self) -> BoxError {
         let shown = self.shown();
         format!("this is not the registry's response, so check its port and path; {shown}").into()
     }
@@ -145,25 +145,38 @@ impl Remote {
         key: &str,
         listener: Option<SocketAddr>,
     ) -> Result<Self, String> {
-        let mut listener = listener.ok_or(format!("there is nothing to register; set {key}"))?;
+        let listener = listener.ok_or(format!("there is nothing to register; set {key}"))?;
         let is_local = |host: &String| {
             host.starts_with("localhost:")
                 || host
                     .parse::<SocketAddr>()
                     .is_ok_and(|at| at.ip().is_loopback())
         };
-        if let Some(address) = self.parameters.get("address") {
-            let with_port = |ip: IpAddr| SocketAddr::new(ip, listener.port());
-            let address = address.parse().or_else(|_| address.parse().map(with_port));
-            listener =
-                address.map_err(|_| "address must be an IP address, optionally with a port")?;
-        } else if listener.ip().is_loopback() && !self.hosts.iter().all(is_local) {
-            return Err(format!(
-                "other hosts cannot reach {listener}; change {key}, or add ?address=IP"
-            ));
-        }
-        self.listener = Some(listener);
+        self.listener = Some(match self.parameters.get("address") {
+            Some(address) => Address::parse(self.without_scheme(address)?, listener)?,
+            None if listener.ip().is_loopback() && !self.hosts.iter().all(is_local) => {
+                return Err(format!(
+                    "other hosts cannot reach {listener}; change {key}, or add ?address=HOST"
+                ));
+            }
+            None => listener.into(),
+        });
         Ok(self)
+    }
+
+    /// Kratos writes an address as a URL.
+    fn without_scheme<'a>(&self, address: &'a str) -> Result<&'a str, &'static str> {
+        match (address.split_once("://"), &*self.kind) {
+            (None, _) => Ok(address),
+            (Some(("grpc", rest)), "etcd") => Ok(rest
+                .trim_end_matches("?isSecure=false")
+                .trim_end_matches('/')),
+            (Some(_), "etcd") => Err(
+                "the clients in etcd call the DTM listener by gRPC without TLS; write address as \
+                 HOST:PORT or grpc://HOST:PORT",
+            ),
+            (Some(_), _) => Err("Seata's clients cannot dial a URL; write address as HOST:PORT"),
+        }
     }
 
     pub(super) fn announces(&self) -> bool {
@@ -192,14 +205,14 @@ impl Remote {
     }
 
     /// For a listener on all interfaces, this is the address from which the registry is reached.
-    pub(super) async fn own_address(&self) -> Result<SocketAddr> {
-        let listener = self.listener.ok_or("there is no listener")?;
-        if !listener.ip().is_unspecified() {
-            return Ok(listener);
-        }
+    pub(super) async fn own_address(&self) -> Result<Address> {
+        let listener = self.listener.as_ref().ok_or("there is no listener")?;
+        let Some(all) = listener.ip().filter(IpAddr::is_unspecified) else {
+            return Ok(listener.clone());
+        };
         for host in &self.hosts {
             let found = lookup_host(host).await.into_iter().flatten();
-            for registry in found.filter(|at| at.is_ipv4() || listener.is_ipv6()) {
+            for registry in found.filter(|at| at.is_ipv4() || all.is_ipv6()) {
                 let any: IpAddr = match registry {
                     SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
                     SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -207,7 +220,7 @@ impl Remote {
                 // This only selects a route. Nothing is sent.
                 let socket = UdpSocket::bind((any, 0)).await?;
                 if socket.connect(registry).await.is_ok() {
-                    return Ok(SocketAddr::new(socket.local_addr()?.ip(), listener.port()));
+                    return Ok(SocketAddr::new(socket.local_addr()?.ip(), listener.port).into());
                 }
             }
         }

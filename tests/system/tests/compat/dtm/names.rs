@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::branches::Branches;
-use crate::fixture::free_address;
+use crate::fixture::{Fixture, free_address};
 
 fn saga(gid: &str, name: &str) -> Value {
     let action = format!("{name}/grpc.health.v1.Health/Check");
@@ -54,88 +54,73 @@ async fn fixed_and_mapped_names_are_called_if_all_their_hosts_are_allowed() -> R
     Ok(())
 }
 
+#[tokio::test]
+async fn an_address_that_clients_cannot_dial_is_refused_with_the_reason() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let dtm = "--dtm-listen 127.0.0.1:1 --dtm-registry etcd://127.0.0.1:2/dtmservice";
+    let seata = "--seata-listen 127.0.0.1:1 --seata-registry nacos://127.0.0.1:2";
+    let malformed = [
+        "",
+        "36790",
+        "10.0.0.256",
+        "dtm:0",
+        "dtm:port",
+        "a:1,b:2",
+        "dtm/x",
+    ];
+    let malformed = malformed.map(|address| (dtm, address, "one host name or IP address"));
+    for (flags, address, reason) in malformed.into_iter().chain([
+        (dtm, "grpcs://dtm:1", "without TLS"),
+        (dtm, "http://dtm:1", "by gRPC"),
+        (seata, "grpc://seata:1", "cannot dial a URL"),
+    ]) {
+        let words = format!("check-config {flags}?address={address}");
+        let said = ground.accede(&words).await;
+        assert!(said.contains(reason), "{address}: {said}");
+    }
+    Ok(())
+}
+
 mod on_etcd {
-    use accede_tests::eventually;
     use anyhow::ensure;
-    use tokio::process::{Child, Command};
 
     use super::*;
-    use crate::{SOON, program};
+    use crate::dtm::etcd::Etcd;
 
-    struct Etcd {
-        server: Child,
-        address: String,
-        _data: tempfile::TempDir,
-    }
-
-    impl Etcd {
-        /// Starts an empty one that requires a login.
-        async fn start(address: &str) -> Result<Self> {
-            let data = tempfile::tempdir()?;
-            let [clients, peers] = [address, &free_address()].map(|at| format!("http://{at}"));
-            let mut server = program::server("etcd");
-            server
-                .current_dir(&data)
-                .args([
-                    "--listen-client-urls",
-                    &clients,
-                    "--advertise-client-urls",
-                    &clients,
-                ])
-                .args(["--listen-peer-urls", &peers, "--bcrypt-cost", "4"]);
-            let etcd = Self {
-                server: server.spawn()?,
-                address: address.to_owned(),
-                _data: data,
-            };
-            for words in [
-                "user add root:pw",
-                "user grant-role root root",
-                "auth enable",
-            ] {
-                eventually(words, SOON, async || etcd.run(words, &[]).await.ok()).await?;
-            }
-            Ok(etcd)
-        }
-
-        async fn run(&self, words: &str, flags: &[&str]) -> Result<String> {
-            let output = Command::new(format!(
-                "{}/../etcd/bin/etcdctl",
-                env!("CARGO_TARGET_TMPDIR")
-            ))
-            .args(["--endpoints", &self.address])
-            .args(flags)
-            .args(words.split(' '))
-            .output()
+    #[tokio::test]
+    async fn an_address_is_registered_as_people_type_it() -> Result<()> {
+        let (mut ground, address) = (Fixture::new().await?, free_address());
+        let etcd = Etcd::start(&[&address]).await?;
+        let port = ground.dtm[1].rsplit(':').next().unwrap().to_owned();
+        let cases = [
+            ("localhost:36790", "localhost:36790"),
+            (
+                "shop_dtm-1.example.",
+                &format!("shop_dtm-1.example.:{port}"),
+            ),
+            ("grpc://dtm:36790", "dtm:36790"),
+            ("grpc://dtm:1/?isSecure=false", "dtm:1"),
+            ("grpc://127.0.0.2:2", "127.0.0.2:2"),
+            ("0.0.0.0:3", "127.0.0.1:3"),
+            (":4", "127.0.0.1:4"),
+            ("[::1]:5", "[::1]:5"),
+            ("::1", &format!("[::1]:{port}")),
+        ];
+        let urls = cases.map(|(typed, _)| format!("etcd://{address}/dtmservice?address={typed}"));
+        ground
+            .restart_with(&[["--dtm-registry", &urls.join(" ")]])
             .await?;
-            ensure!(output.status.success(), "{words}: {output:?}");
-            Ok(String::from_utf8(output.stdout)?)
+        for (_, registered) in cases {
+            etcd.until_registered(registered).await?;
         }
-
-        async fn ctl(&self, words: &str) -> Result<String> {
-            self.run(words, &["--user", "root:pw"]).await
-        }
-
-        async fn until_registered(&self, listener: &str) -> Result<()> {
-            eventually("both records are there", SOON, async || {
-                let go_zero = self.ctl("get --prefix dtmservice/").await.ok()?;
-                let kratos = self
-                    .ctl("get --prefix /microservices/dtmservice/")
-                    .await
-                    .ok()?;
-                let endpoint = format!(r#""endpoints":["grpc://{listener}"]"#);
-                (go_zero.ends_with(&format!("\n{listener}\n")) && kratos.contains(&endpoint))
-                    .then_some(())
-            })
-            .await
-        }
+        Ok(())
     }
 
     #[tokio::test]
     async fn the_daemon_registers_and_calls_the_allowed_instances_of_go_zero_and_kratos()
     -> Result<()> {
         let (mut at, address) = (Branches::new().await?, free_address());
-        let mut etcd = Etcd::start(&address).await?;
+        let mut etcd = Etcd::start_with_login(&address).await?;
         let (own, file) = (
             at.ground.url().replace("http://", ""),
             at.ground.folder.path().join("pw"),
@@ -179,7 +164,7 @@ mod on_etcd {
         etcd.server.kill().await?;
         at.ground.until_logged("cannot register", 1).await?;
         commits(&at, "cached", &go_zero).await?;
-        let etcd = Etcd::start(&address).await?;
+        let etcd = Etcd::start_with_login(&address).await?;
         etcd.until_registered(&at.ground.dtm[1]).await?;
         at.ground.stop().await?;
         ensure!(!etcd.ctl("get --prefix dtmservice/").await?.contains("dtm"));

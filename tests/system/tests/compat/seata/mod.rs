@@ -6,6 +6,7 @@ mod go;
 mod java;
 mod large;
 mod machines;
+mod nacos;
 mod on_java;
 mod phase_two;
 mod registries;

@@ -98,8 +98,11 @@ mod on_java {
             let text = response.error_for_status().ok()?.text().await.ok()?;
             Some(text.lines().filter(|line| line.contains("<port")).collect())
         };
-        // The first host is down.
-        let url = format!("eureka://{},{address}?application=east", free_address());
+        // The first host is down, and the client has to resolve the registered name.
+        let url = format!(
+            "eureka://{},{address}?application=east&address=localhost",
+            free_address()
+        );
         let of_client = format!("type = eureka, eureka.serviceUrl = {base:?}");
         story(&url, &of_client, start, lists).await
     }
