@@ -16,7 +16,7 @@ all_areas=(guide packages compat agent system brokers databases browser coordina
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='curl'
     [agent]='postgres mariadb' [system]='postgres mariadb' [demo]='postgres'
-    [compat]='postgres mariadb java go pip etcd'
+    [compat]='postgres mariadb java recent-go pip etcd'
     [packages]='postgres mariadb curl git venv node recent-go java libpq'
     [databases]='postgres mariadb mysql galera pgbouncer'
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'

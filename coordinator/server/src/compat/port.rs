@@ -144,7 +144,7 @@ async fn serve_dtm(
             let stream = ending
                 .graceful
                 .run_until_cancelled(Prefaced::read(Box::new(stream)));
-            if let Some(stream) = stream.await.flatten() {
+            if let Some(stream) = stream.await.flatten().map(Prefaced::with_any_authority) {
                 listen::converse(service, stream, peer, ending, hub.office_ended()).await;
             }
         }

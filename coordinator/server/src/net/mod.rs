@@ -1,5 +1,6 @@
 //! Listeners, and which requests they accept.
 
+mod authority;
 pub(crate) mod body;
 pub(crate) mod descriptors;
 pub(crate) mod guard;

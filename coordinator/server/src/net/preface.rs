@@ -14,6 +14,7 @@ use tokio::{
     time::timeout,
 };
 
+use super::authority::AuthorityFilter;
 use crate::limits::FIRST_BYTES;
 
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -22,6 +23,8 @@ const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(crate) struct Prefaced {
     pub(crate) is_http2: bool,
     first: Bytes,
+    /// If present, it has taken over the first bytes.
+    filter: Option<AuthorityFilter>,
     rest: Box<dyn Connection>,
 }
 
@@ -42,8 +45,18 @@ impl Prefaced {
         Some(Self {
             is_http2: first.starts_with(HTTP2),
             first: first.into(),
+            filter: None,
             rest,
         })
+    }
+
+    /// Lets HTTP/2 requests through whose authority is malformed. Call it before the first read.
+    pub(crate) fn with_any_authority(mut self) -> Self {
+        if self.is_http2 {
+            let first = std::mem::take(&mut self.first);
+            self.filter = Some(AuthorityFilter::new(first.into(), HTTP2.len()));
+        }
+        self
     }
 }
 
@@ -53,6 +66,10 @@ impl AsyncRead for Prefaced {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let Self { filter, rest, .. } = &mut *self;
+        if let Some(filter) = filter {
+            return filter.poll_read(rest, context, buffer);
+        }
         if self.first.is_empty() {
             return Pin::new(&mut self.rest).poll_read(context, buffer);
         }

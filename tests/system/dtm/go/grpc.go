@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
+const servicePath = "/test.Service/"
+
 type overGrpc struct {
 	door, own string
 	server    *grpc.Server
@@ -20,7 +22,7 @@ type overGrpc struct {
 func newGrpc(door, own string) overGrpc {
 	server := grpc.NewServer(grpc.UnknownServiceHandler(handle))
 	workflow.InitGrpc(door, own, server)
-	return overGrpc{door, own + "/test.Service/", server}
+	return overGrpc{door, own + servicePath, server}
 }
 
 // All methods take a text and return nothing, so that no code has to be generated.

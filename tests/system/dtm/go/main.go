@@ -1,4 +1,5 @@
-// The Go version of the service in ../README.md. A fourth argument selects http or grpc.
+// The Go version of the service in ../README.md. A fourth argument selects http, grpc, go-zero or
+// kratos. For a framework, the addresses of etcd follow.
 package main
 
 import (
@@ -147,9 +148,14 @@ func main() {
 	must(0, workflow.Register2("flow", flow))
 
 	var by protocol
-	if os.Args[4] == "grpc" {
+	switch os.Args[4] {
+	case "grpc":
 		by = newGrpc(door, own)
-	} else {
+	case "go-zero":
+		by = newGoZero(door, own, os.Args[5:])
+	case "kratos":
+		by = newKratos(door, os.Args[5:])
+	default:
 		by = newHTTP(door, own)
 	}
 	listener := must(net.Listen("tcp", own))

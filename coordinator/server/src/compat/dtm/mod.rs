@@ -27,6 +27,7 @@ use axum::{
     Router,
     body::Body,
     extract::Request,
+    http::{Method, Version, header::ORIGIN},
     middleware::from_fn,
     response::{IntoResponse as _, Response},
 };
@@ -76,7 +77,9 @@ impl Requests {
     }
 
     pub(crate) async fn answer(self: Arc<Self>, request: Request<Body>) -> Response {
-        if let Some(refusal) = guard::refusal(self.listen, &request) {
+        if !is_from_grpc_client(&request)
+            && let Some(refusal) = guard::refusal(self.listen, &request)
+        {
             return refusal;
         }
         match Verb::of(&request) {
@@ -86,6 +89,17 @@ impl Requests {
                 .into_response(),
         }
     }
+}
+
+/// Such a call may name any host: go-zero and Kratos send the name that they looked up.
+///
+/// The content type alone proves nothing, because a page may send any to its own rebound name. But
+/// no browser speaks HTTP/2 without TLS, and each of its POSTs has an `Origin`.
+fn is_from_grpc_client(request: &Request<Body>) -> bool {
+    request.version() == Version::HTTP_2
+        && request.method() == Method::POST
+        && guard::is_grpc(request.headers())
+        && !request.headers().contains_key(ORIGIN)
 }
 
 impl Door {

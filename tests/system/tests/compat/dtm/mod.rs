@@ -1,5 +1,6 @@
 //! Tests DTM clients.
 
+mod authority;
 mod branches;
 mod etcd;
 mod names;

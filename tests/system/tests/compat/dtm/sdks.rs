@@ -18,15 +18,29 @@ const BARRIER: &str = "(trans_type varchar(45), gid varchar(128), branch_id varc
 enum Sdk {
     GoByHttp,
     GoByGrpc,
+    GoZero,
+    Kratos,
     Java,
     Python,
 }
 
+/// How a service of go-zero or Kratos finds the daemon.
+#[derive(Default)]
+struct Discovery {
+    target: String,
+    etcd: Vec<String>,
+}
+
 impl Sdk {
-    async fn start(self, ground: &Fixture, database: &str) -> Result<Program> {
+    async fn start(
+        self,
+        ground: &Fixture,
+        database: &str,
+        discovery: &Discovery,
+    ) -> Result<Program> {
         let (build, [http, grpc]) = (|name| program::build("dtm", name), &ground.dtm);
         let (mut command, rest) = match self {
-            Self::GoByHttp | Self::GoByGrpc => (
+            Self::GoByHttp | Self::GoByGrpc | Self::GoZero | Self::Kratos => (
                 Command::new(build("go").await? + "/service"),
                 database.to_owned(),
             ),
@@ -39,12 +53,14 @@ impl Sdk {
         if self == Self::Python {
             command.arg(build("python").await? + "/service.py");
         }
-        let (door, protocol) = if self == Self::GoByGrpc {
-            (grpc, "grpc")
-        } else {
-            (http, "http")
+        let (door, protocol) = match self {
+            Self::GoByGrpc => (grpc, "grpc"),
+            Self::GoZero => (&discovery.target, "go-zero"),
+            Self::Kratos => (&discovery.target, "kratos"),
+            Self::GoByHttp | Self::Java | Self::Python => (http, "http"),
         };
-        Program::start(command.args([door, &ground.service, &rest, protocol])).await
+        command.args([door, &ground.service, &rest, protocol]);
+        Program::start(command.args(&discovery.etcd)).await
     }
 }
 
@@ -52,11 +68,17 @@ struct Shop {
     sdk: Sdk,
     ground: Fixture,
     database: String,
+    discovery: Discovery,
     service: Program,
 }
 
 impl Shop {
-    async fn open(sdk: Sdk, database: String) -> Result<Self> {
+    async fn open(
+        sdk: Sdk,
+        database: String,
+        ground: Fixture,
+        discovery: Discovery,
+    ) -> Result<Self> {
         let barrier = match sdk {
             // This SDK knows no other name.
             Sdk::Python => "DATABASE dtm_barrier; CREATE TABLE dtm_barrier.barrier",
@@ -67,12 +89,12 @@ impl Shop {
             &format!("CREATE TABLE note (id serial, what varchar(99)); CREATE {barrier} {BARRIER}"),
         )
         .await?;
-        let ground = Fixture::new().await?;
-        let service = sdk.start(&ground, &database).await?;
+        let service = sdk.start(&ground, &database, &discovery).await?;
         Ok(Self {
             sdk,
             ground,
             database,
+            discovery,
             service,
         })
     }
@@ -116,7 +138,10 @@ impl Shop {
     async fn restart_both(&mut self) -> Result<()> {
         self.service.kill().await?;
         self.ground.crash().await?;
-        self.service = self.sdk.start(&self.ground, &self.database).await?;
+        self.service = self
+            .sdk
+            .start(&self.ground, &self.database, &self.discovery)
+            .await?;
         Ok(())
     }
 
@@ -200,7 +225,7 @@ impl Shop {
 }
 
 async fn stories(sdk: Sdk, database: String) -> Result<()> {
-    let mut shop = Shop::open(sdk, database).await?;
+    let mut shop = Shop::open(sdk, database, Fixture::new().await?, Discovery::default()).await?;
     shop.sagas().await.context("sagas")?;
     shop.tcc().await.context("TCC")?;
     if sdk != Sdk::Java {
@@ -224,6 +249,76 @@ mod on_go {
     #[tokio::test]
     async fn by_grpc_on_postgres() -> Result<()> {
         stories(Sdk::GoByGrpc, postgres::database().await).await
+    }
+}
+
+/// The daemon listens on loopback, and the branches have the service's name in etcd.
+mod on_etcd {
+    use super::*;
+    use crate::{dtm::etcd::Etcd, fixture::free_address};
+
+    /// In the target, `ETCD_1` and `ETCD_2` are etcd's addresses, `DTM` is the daemon's, and nothing
+    /// listens on `DOWN`.
+    async fn transactions_end(sdk: Sdk, target: &str) -> Result<()> {
+        let (mut ground, hosts) = (Fixture::new().await?, [free_address(), free_address()]);
+        let etcd = Etcd::start(&[&hosts[0], &hosts[1]]).await?;
+        let name = ground.dtm[1].replace("127.0.0.1", "localhost");
+        let registry = format!("etcd://{}/dtmservice?address={name}", hosts.join(","));
+        ground
+            .restart_with(&[["--dtm-registry", &registry]])
+            .await?;
+        etcd.until_registered(&name).await?;
+        let target = target
+            .replace("ETCD_1", &hosts[0])
+            .replace("ETCD_2", &hosts[1])
+            .replace("DTM", &ground.dtm[1])
+            .replace("DOWN", &free_address());
+        let discovery = Discovery {
+            target,
+            etcd: hosts.into(),
+        };
+        let mut shop = Shop::open(sdk, postgres::database().await, ground, discovery).await?;
+        let records = if sdk == Sdk::GoZero {
+            "stock.rpc/"
+        } else {
+            "/microservices/stock/"
+        };
+        etcd.until_listed(records, &shop.ground.service).await?;
+
+        shop.service.does(&["saga s1 a b"]).await?;
+        shop.left("s1", "committed", "action a, action b").await?;
+        shop.service.fails("saga s2 a refuse", "").await?;
+        shop.left("s2", "rolled back", "action a, compensate a")
+            .await?;
+        shop.service.does(&["tcc t1 a"]).await?;
+        shop.left("t1", "committed", "confirm a, try a").await?;
+        shop.service.does(&["msg m1 paid a"]).await?;
+        shop.left("m1", "committed", "msg paid, action a").await
+    }
+
+    #[tokio::test]
+    async fn go_zero_finds_the_daemon_by_its_key() -> Result<()> {
+        transactions_end(Sdk::GoZero, "etcd://ETCD_1/dtmservice").await
+    }
+
+    #[tokio::test]
+    async fn go_zero_finds_the_daemon_through_several_etcd_addresses() -> Result<()> {
+        transactions_end(Sdk::GoZero, "etcd:///ETCD_1,ETCD_2?key=dtmservice").await
+    }
+
+    #[tokio::test]
+    async fn go_zero_finds_the_daemon_among_direct_addresses() -> Result<()> {
+        transactions_end(Sdk::GoZero, "direct:///DOWN,DTM").await
+    }
+
+    #[tokio::test]
+    async fn kratos_finds_the_daemon_by_its_name() -> Result<()> {
+        transactions_end(Sdk::Kratos, "discovery:///dtmservice").await
+    }
+
+    #[tokio::test]
+    async fn kratos_finds_the_daemon_among_direct_addresses() -> Result<()> {
+        transactions_end(Sdk::Kratos, "direct:///DOWN,DTM").await
     }
 }
 
