@@ -46,7 +46,7 @@ impl FromStr for Address {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text.contains('/') {
+        if text.contains('/') && !text.contains("://") && !text.ends_with('/') {
             return Ok(Self::Unix(text.into()));
         }
         text.parse().map(Self::Tcp).map_err(|_| {

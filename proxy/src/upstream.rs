@@ -27,9 +27,8 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     pub(crate) fn new(url: &str) -> Result<Self, Error> {
-        // The URL may hold a password, so it is not repeated.
-        let invalid = |error| Error::Setting(format!("the database URL is invalid: {error}"));
-        let options: PgConnectOptions = url.parse().map_err(invalid)?;
+        let options: PgConnectOptions =
+            accede_rm_agent::proxied::read_url(url).map_err(Error::Setting)?;
         let connector = tls::connector(options.get_ssl_mode(), root_file(url).as_deref())?;
         Ok(Self { options, connector })
     }

@@ -5,6 +5,7 @@ use crate::at::{
     postgres::{functions, lexer},
     token::TokenKind,
 };
+pub use crate::store::pool::url::{check as check_url, read as read_url};
 pub use crate::store::postgres::proxied::{
     Connection, Duplicate, Local, Mode, Proxied, Request, Scope,
 };

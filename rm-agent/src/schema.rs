@@ -27,9 +27,10 @@ pub(crate) fn kind(url: &str) -> Result<Kind, Error> {
         "mysql" | "mariadb" => Ok(Kind::MariaDb),
         "sqlite" => Ok(Kind::Sqlite),
         _ => Err(Error::Configuration(format!(
-            "unsupported database scheme {scheme:?}; use \
+            "unsupported database scheme in {:?}; use \
              postgres://user:password@host:port/database, mysql://… or \
-             sqlite:///path/to/file.db"
+             sqlite:///path/to/file.db",
+            accede_proto::secret::redact(url)
         ))),
     }
 }

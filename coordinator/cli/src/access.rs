@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
-use accede_server::{MemberName, access::line_with_token};
+use accede_server::access::line_with_token;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType,
     ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
@@ -11,7 +11,7 @@ use rcgen::{
 use serde_json::json;
 
 use crate::{
-    args::{NewCertificates, NewToken},
+    args::{NewCertificates, NewToken, values::Names},
     clock,
     failure::Failure,
     file::{self, Readers, cannot},
@@ -23,9 +23,10 @@ const AUTHORITY: &str = "ca";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) fn create_certificates(given: &NewCertificates, output: Output) -> Result<(), Failure> {
-    let hosts = |names: &[MemberName]| {
-        names
+    let hosts = |lists: &[Names]| {
+        lists
             .iter()
+            .flat_map(|names| &names.0)
             .map(|name| name.host().to_owned())
             .collect::<BTreeSet<_>>()
     };

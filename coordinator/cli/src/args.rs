@@ -10,6 +10,7 @@ mod relay;
 mod repair;
 mod settings;
 mod subscription;
+pub(crate) mod values;
 
 use std::{path::PathBuf, time::Duration};
 

@@ -37,7 +37,7 @@ pub(crate) struct Target {
     /// For TLS, set ACCEDE_CLIENT_CA, and either ACCEDE_CLIENT_TOKEN_FILE or
     /// ACCEDE_CLIENT_CERTIFICATE and ACCEDE_CLIENT_KEY.
     #[arg(long = "coordinator", global = true, value_name = "URL",
-          env = "ACCEDE_COORDINATOR", default_value = DEFAULT_COORDINATOR)]
+          env = "ACCEDE_COORDINATOR", hide_env_values = true, default_value = DEFAULT_COORDINATOR)]
     pub(crate) addresses: String,
     /// With local, a member responds from its own state, even without a quorum.
     #[arg(long, global = true, value_name = "HOW", default_value = header::LINEARIZABLE,

@@ -39,7 +39,7 @@ use mimalloc::MiMalloc;
 use serde::Serialize;
 
 use crate::{
-    args::{Cli, Lock, Tls, Token, Verb},
+    args::{Cli, Lock, Tls, Token, Verb, values::redact_arguments},
     client::Coordinator,
     failure::Failure,
     output::Output,
@@ -61,7 +61,13 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version are no errors; if nobody reads them there is nobody to tell.
-            let _ = error.print();
+            let text = error.to_string();
+            let redacted = redact_arguments(&text);
+            if redacted == text || !error.use_stderr() {
+                let _ = error.print();
+            } else {
+                let _ = output::write_line(&mut io::stderr().lock(), redacted.trim_end());
+            }
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
@@ -136,7 +142,8 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
 /// The sentence goes to stderr; with `--json` stdout ends with it as well, or stderr if stdout
 /// carries data. If neither can be written, the exit code still tells.
 fn report(failure: &Failure, output: Output, has_data_on_stdout: bool) {
-    let sentence = format!("accede: {failure}");
+    let error = redact_arguments(&failure.to_string());
+    let sentence = format!("accede: {error}");
     let sentence = match failure {
         // It quotes only the user's own input, and may point at a place in a file.
         Failure::Usage(_) => escape::lines(&sentence),
@@ -145,7 +152,7 @@ fn report(failure: &Failure, output: Output, has_data_on_stdout: bool) {
     let _ = output::write_line(&mut io::stderr().lock(), &sentence);
     if output.json && !matches!(failure, Failure::Shown(_)) {
         let failed = Failed {
-            error: failure.to_string(),
+            error,
             exit_code: failure.code(),
         };
         let _ = if has_data_on_stdout {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use accede_log::ClusterId;
-use accede_proto::v1::EffectiveSetting;
+use accede_proto::{secret::redact, v1::EffectiveSetting};
 use config::{File, FileFormat, Source as _, Value, ValueKind};
 use tracing_subscriber::EnvFilter;
 
@@ -92,7 +92,7 @@ pub struct Settings {
     pub log_format: LogFormat,
     /// The filter for the diagnostic log, as `EnvFilter` directives.
     pub log_filter: String,
-    /// Each key with its value and source, in the order of [`SETTINGS`].
+    /// Each key with its value and source, in the order of [`SETTINGS`]. URLs are redacted.
     pub effective: Vec<(&'static str, String, Place)>,
 }
 
@@ -292,7 +292,14 @@ fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {
         .collect()
         .map_err(|error| ConfigError::Syntax {
             path: path.to_path_buf(),
-            reason: error.to_string().trim_end().to_owned(),
+            // It quotes the line.
+            reason: error
+                .to_string()
+                .trim_end()
+                .lines()
+                .map(redact)
+                .collect::<Vec<_>>()
+                .join("\n"),
         })?;
     let mut values: Vec<_> = table
         .into_iter()
@@ -333,7 +340,7 @@ impl Settings {
         let value = value.map_err(|reason| ConfigError::Value {
             place: place.clone(),
             key: setting.key,
-            value: raw.to_string(),
+            value: redact(&raw.to_string()),
             reason,
             allowed: setting.allowed,
         })?;
@@ -342,7 +349,7 @@ impl Settings {
             .iter_mut()
             .filter(|slot| slot.0 == setting.key)
         {
-            (slot.1, slot.2) = (value.clone(), place.clone());
+            (slot.1, slot.2) = (setting.kind.show(setting.key, &value), place.clone());
         }
         Ok(())
     }
@@ -403,7 +410,7 @@ impl Settings {
             "callback_credentials" => server.callback_credentials = given.map(Into::into),
             "console" => server.console = automatic(value)?,
             "trace_endpoint" => server.trace_endpoint = given.map(Into::into),
-            "trace_url" => server.trace_url = given.map(Into::into),
+            "trace_url" => server.trace_url = given.map(value::without_login),
             "worker_threads" => self.worker_threads = number()? as usize,
             "log_format" => {
                 self.log_format = match value {

@@ -83,7 +83,6 @@ impl std::fmt::Debug for Act {
 }
 
 /// Configures an [`RmAgent`]: its name, the coordinator's addresses, and the databases it serves.
-#[derive(Debug)]
 #[must_use = "a builder does nothing until `start`"]
 pub struct RmAgentBuilder {
     name: String,
@@ -97,6 +96,19 @@ pub struct RmAgentBuilder {
     expects_messages: bool,
     limits: AgentLimits,
     session_limits: SessionLimits,
+}
+
+impl std::fmt::Debug for RmAgentBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let coordinators = accede_proto::secret::redact(&self.coordinators.join(","));
+        f.debug_struct("RmAgentBuilder")
+            .field("name", &self.name)
+            .field("coordinators", &coordinators)
+            .field("databases", &self.databases)
+            .field("actions", &self.actions)
+            .field("broker", &self.broker)
+            .finish_non_exhaustive()
+    }
 }
 
 impl RmAgentBuilder {

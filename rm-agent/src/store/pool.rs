@@ -9,7 +9,7 @@ pub(super) mod newest;
 mod plain;
 pub(super) mod start_check;
 pub(super) mod tls;
-pub(super) mod url;
+pub(crate) mod url;
 
 use std::{fmt, sync::Arc, time::Duration};
 

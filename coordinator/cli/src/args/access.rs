@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use accede_server::MemberName;
 use clap::{Args, Subcommand};
+
+use super::values::Names;
 
 /// What to do with certificates.
 #[derive(Debug, Subcommand)]
@@ -25,19 +26,14 @@ pub(crate) struct NewCertificates {
     /// The output directory; created if absent.
     pub(crate) folder: PathBuf,
     /// Host names or IP addresses of coordinators.
-    #[arg(
-        long,
-        value_name = "NAMES",
-        value_delimiter = ',',
-        required_unless_present = "clients"
-    )]
-    pub(crate) members: Vec<MemberName>,
+    #[arg(long, value_name = "NAMES", required_unless_present = "clients")]
+    pub(crate) members: Vec<Names>,
     /// Additional names by which clients reach any coordinator, such as a load balancer's.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    pub(crate) also: Vec<MemberName>,
+    #[arg(long, value_name = "NAMES")]
+    pub(crate) also: Vec<Names>,
     /// Client names, as in the clients file.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    pub(crate) clients: Vec<MemberName>,
+    #[arg(long, value_name = "NAMES")]
+    pub(crate) clients: Vec<Names>,
     /// How many days the certificates are valid.
     #[arg(long, default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     pub(crate) days: u32,

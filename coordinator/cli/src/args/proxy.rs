@@ -5,7 +5,7 @@ use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
 use accede_proxy::{Address, Mode};
 use clap::{Args, ValueEnum};
 
-use super::AgentOf;
+use super::{AgentOf, values::listen_address};
 
 /// `proxy`.
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ pub(crate) struct Proxy {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6543")]
     pub(crate) listen: Address,
     /// Where to serve /healthz, /readyz and /metrics.
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = listen_address)]
     pub(crate) http_listen: Option<SocketAddr>,
     /// How a local transaction ends inside a global one.
     #[arg(long, value_enum, default_value_t = ProxyMode::At)]

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use accede_rm_agent::{limits::PHASE_TWO_CONNECTIONS, message::Broker};
 use clap::Args;
 
+use super::values::listen_address;
+
 /// `relay`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -19,7 +21,7 @@ pub(crate) struct Relay {
     #[arg(env = "RELAY_DATABASE_URL", hide_env_values = true)]
     pub(crate) url: String,
     /// Where to serve /healthz and /readyz.
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = listen_address)]
     pub(crate) http_listen: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) agent: AgentOf,

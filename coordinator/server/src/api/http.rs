@@ -88,7 +88,7 @@ pub(crate) async fn routes(
     set_serving(&health, false).await;
     let grpc = grpc
         .route_layer(from_fn_with_state(route::Router::new(hub), route::route))
-        .route_layer(from_fn(guard::only_grpc))
+        .route_layer(from_fn(guard::only_grpc_or_json))
         .route_layer(from_fn(json::as_grpc));
     let mut all = pages
         .merge(grpc.reset_fallback())

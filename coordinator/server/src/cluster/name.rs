@@ -54,8 +54,9 @@ impl FromStr for MemberName {
         };
         read().ok_or_else(|| {
             format!(
-                "{text:?} is not a host name; use a form such as tc-1.example, 10.0.0.1 or \
-                 tc-1.example:7701"
+                "{:?} is not a host name; use a form such as tc-1.example, 10.0.0.1, [fd00::1] or \
+                 tc-1.example:7701",
+                accede_proto::secret::redact(text)
             )
         })
     }

@@ -10,7 +10,7 @@ use std::{
 use accede_core::{Retention, limits as core_limits};
 
 use accede_log::{ClusterId, LogConfig, SnapshotEvery, fs::Fs};
-use accede_proto::v1::EffectiveSettings;
+use accede_proto::{secret::redact, v1::EffectiveSettings};
 
 use crate::{
     Error,
@@ -31,7 +31,7 @@ pub(crate) const TRACE_ID: &str = "{trace_id}";
 const TRIALS: ClusterId = ClusterId(0xacce_deac_cede_acce_deac_cede_acce_deac);
 
 /// The daemon's configuration. Start from [`ServerConfig::new`] and override fields as needed.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct ServerConfig {
     /// The directory that holds the log; created if absent.
@@ -120,6 +120,17 @@ pub struct ServerConfig {
     pub(crate) ignored: Vec<String>,
     /// For the console.
     pub(crate) effective: EffectiveSettings,
+}
+
+/// Omits the URLs, which may hold secrets.
+impl std::fmt::Debug for ServerConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ServerConfig")
+            .field("data_dir", &self.data_dir)
+            .field("listen", &self.listen)
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
 }
 
 impl ServerConfig {
@@ -300,24 +311,19 @@ impl ServerConfig {
     pub(crate) fn collector(&self) -> Result<Option<(Collector, Trust)>, Error> {
         if let Some(url) = &self.trace_url
             && !(url.contains(TRACE_ID)
+                && url::Url::parse(&url.replace(TRACE_ID, "0")).is_ok()
                 && (url.starts_with("http://") || url.starts_with("https://")))
         {
             return Err(setting(
                 "trace_url",
                 url,
-                format!("it must begin with http:// or https://, and contain {TRACE_ID}"),
+                format!("it must be a URL, begin with http:// or https://, and contain {TRACE_ID}"),
             ));
         }
         let Some(url) = &self.trace_endpoint else {
             return Ok(None);
         };
-        let refuse = |reason| {
-            setting(
-                "trace_endpoint",
-                &url.rsplit('@').next().unwrap_or_default(),
-                reason,
-            )
-        };
+        let refuse = |reason| setting("trace_endpoint", url, reason);
         let collector = Collector::at(url).map_err(|reason| refuse(reason.to_owned()))?;
         let trust = Trust::read(url.contains("s://"), self.saga_callback_ca.as_deref());
         Ok(Some((collector, trust.map_err(refuse)?)))
@@ -388,7 +394,7 @@ fn prefixes(
 pub(crate) fn setting(setting: &'static str, value: &dyn ToString, reason: String) -> Error {
     Error::Setting {
         setting,
-        value: value.to_string(),
+        value: redact(&value.to_string()),
         reason,
     }
 }

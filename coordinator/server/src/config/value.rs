@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use accede_explain::text::parse_duration;
+use accede_proto::secret::redact;
 
 use super::Raw;
 
@@ -37,7 +38,7 @@ impl Kind {
             (Self::Path, Raw::Text(text)) if Path::new(text).exists() => Ok(text.clone()),
             (Self::List, Raw::Text(text)) => self.read_text(text),
             (_, Raw::Text(text)) => self.read_text(bare(text)),
-            (Self::List, Raw::List(items)) => Ok(items.join(" ")),
+            (Self::List, Raw::List(items)) => self.read_text(&items.join(" ")),
             (Self::Switch, Raw::Switch(on)) => Ok(on.to_string()),
             (Self::Number { min, max } | Self::Bytes { min, max }, Raw::Number(number)) => {
                 in_range(*number, *min, *max)
@@ -46,6 +47,17 @@ impl Kind {
             (_, Raw::Switch(_)) => Err("has the wrong type: a boolean".to_owned()),
             (_, Raw::List(_)) => Err("has the wrong type: a list".to_owned()),
             (_, Raw::Other(what)) => Err(format!("has the wrong type: {what}")),
+        }
+    }
+
+    /// A valid value as `check-config` and the console show it.
+    pub(super) fn show(&self, key: &str, value: &str) -> String {
+        match self {
+            // A registry's URL is valid only with known options, none of which is a secret.
+            Self::List if key.ends_with("_registry") => value.to_owned(),
+            Self::List => value.split(' ').map(redact).collect::<Vec<_>>().join(" "),
+            Self::Text if !matches!(key, "name" | "log_filter") => redact(value),
+            _ => value.to_owned(),
         }
     }
 
@@ -60,9 +72,16 @@ impl Kind {
             // With commas between them, or each in quotes.
             Self::List => {
                 let items = text.split_whitespace().flat_map(each_url);
-                let items = items.map(|item| item.trim_matches([',', '"', '\'']));
+                let items = items.map(|item| item.trim_matches([',', ';', '"', '\'']));
                 let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
-                Ok(items.join(" "))
+                // A password may have a separator, and later errors quote single items.
+                match items
+                    .iter()
+                    .any(|item| item.contains('@') && !item.contains("://"))
+                {
+                    true => Err("must not contain a user name or password".to_owned()),
+                    false => Ok(items.join(" ")),
+                }
             }
             Self::Number { min, max } => {
                 let number = text
@@ -87,11 +106,11 @@ impl Kind {
     }
 }
 
-/// Splits before each scheme that follows a comma. Other commas separate the hosts of one URL.
+/// Splits before each scheme that follows a comma or a semicolon. Other commas separate the hosts of one URL.
 fn each_url(text: &str) -> Vec<&str> {
     let is_in_scheme = |c: char| c.is_ascii_alphanumeric() || "+\"'".contains(c);
     let (mut urls, mut start) = (Vec::new(), 0);
-    for (comma, _) in text.match_indices(',') {
+    for (comma, _) in text.match_indices([',', ';']) {
         if text[comma + 1..]
             .trim_start_matches(is_in_scheme)
             .starts_with("://")
@@ -102,6 +121,16 @@ fn each_url(text: &str) -> Vec<&str> {
     }
     urls.push(&text[start..]);
     urls
+}
+
+/// For a link that every viewer of the console gets. Their browsers ask for the login instead.
+pub(super) fn without_login(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return url.to_owned();
+    };
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let host = authority.rfind('@').map_or(0, |at| at + 1);
+    format!("{scheme}://{}", &rest[host..])
 }
 
 /// A value without what shells, files of variables and Windows leave around it: one pair of quotes,

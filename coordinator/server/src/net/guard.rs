@@ -48,10 +48,21 @@ pub(crate) fn refusal(listen: IpAddr, request: &Request) -> Option<Response> {
 
 /// Goes before gRPC's routes.
 pub(crate) async fn only_grpc(request: Request, next: Next) -> Response {
+    let text = "this path accepts only gRPC: the Content-Type header must be application/grpc\n";
+    require_grpc(request, next, text).await
+}
+
+/// The same where JSON has been translated to gRPC before.
+pub(crate) async fn only_grpc_or_json(request: Request, next: Next) -> Response {
+    let text = "the Content-Type header must be application/json or application/grpc; with curl, add \
+                -H 'Content-Type: application/json'\n";
+    require_grpc(request, next, text).await
+}
+
+async fn require_grpc(request: Request, next: Next, text: &str) -> Response {
     if is_grpc(request.headers()) {
         return next.run(request).await;
     }
-    let text = "this path accepts only gRPC: the Content-Type header must be application/grpc\n";
     refuse(
         &request,
         (StatusCode::UNSUPPORTED_MEDIA_TYPE, text.to_owned()),

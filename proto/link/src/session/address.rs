@@ -1,5 +1,7 @@
 //! Validates and normalizes coordinator addresses.
 
+use accede_proto::secret::redact;
+
 use super::{SessionError, limits};
 
 /// Validates and normalizes a coordinator address: `host:port` becomes `http://host:port`.
@@ -7,37 +9,57 @@ use super::{SessionError, limits};
 /// # Errors
 /// [`SessionError::InvalidAddress`], which names the problem.
 pub fn normalize_address(address: &str) -> Result<String, SessionError> {
-    let invalid = |reason: &str| SessionError::InvalidAddress {
-        address: address.to_owned(),
-        reason: reason.to_owned(),
-    };
+    refuse_secrets(address)?;
+    let invalid = |reason: &str| invalid(address, reason);
     let text = if address.contains("://") {
         address.to_owned()
     } else {
         format!("http://{address}")
     };
     let uri: tonic::transport::Uri = text.parse().map_err(|_| invalid("it is not a URL"))?;
-    if !matches!(uri.scheme_str(), Some("http" | "https")) {
+    let Some(scheme @ ("http" | "https")) = uri.scheme_str() else {
         return Err(invalid("only http:// and https:// are supported"));
-    }
+    };
     if uri.host().is_none_or(str::is_empty) || uri.port_u16().is_none() {
         return Err(invalid("it must have a host and a port"));
     }
     if !matches!(uri.path(), "" | "/") {
         return Err(invalid("it must not have a path"));
     }
-    Ok(text.trim_end_matches('/').to_owned())
+    // The scheme is in lowercase, because it decides about TLS.
+    let rest = text[scheme.len()..].trim_end_matches('/');
+    Ok(format!("{scheme}{rest}"))
 }
 
-/// Validates and normalizes a comma-separated list of addresses.
+fn refuse_secrets(text: &str) -> Result<(), SessionError> {
+    let reason =
+        "it must not have a login or a query; set ACCEDE_CLIENT_TOKEN_FILE to authenticate";
+    match text.contains(['@', '?', '#']) {
+        true => Err(invalid(text, reason)),
+        false => Ok(()),
+    }
+}
+
+fn invalid(address: &str, reason: &str) -> SessionError {
+    SessionError::InvalidAddress {
+        address: redact(address),
+        reason: reason.to_owned(),
+    }
+}
+
+/// Validates and normalizes a list of addresses, separated by commas or spaces.
 ///
 /// # Errors
 /// See [`normalize_address`].
 pub fn normalize_addresses(list: &str) -> Result<Vec<String>, SessionError> {
-    list.split(',')
-        .map(str::trim)
-        .map(normalize_address)
-        .collect()
+    // Before the list is split, because a password may have a comma.
+    refuse_secrets(list)?;
+    let items = list.split(',').flat_map(str::split_whitespace);
+    let all: Vec<String> = items.map(normalize_address).collect::<Result<_, _>>()?;
+    match all.is_empty() {
+        true => Err(invalid(list, "it is not a URL")),
+        false => Ok(all),
+    }
 }
 
 /// The addresses that a session goes through: those it was given, then those it was told of.

@@ -18,7 +18,7 @@ use crate::clock;
 const FAREWELL: Duration = Duration::from_millis(500);
 
 /// The addresses and limits of a session.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct SessionOptions {
     /// Addresses of coordinators, like `http://127.0.0.1:7700`; at least one.
     pub addresses: Vec<String>,
@@ -26,6 +26,17 @@ pub struct SessionOptions {
     pub cluster: Option<ClusterId>,
     /// Limits and timeouts.
     pub limits: SessionLimits,
+}
+
+impl std::fmt::Debug for SessionOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let addresses = accede_proto::secret::redact(&self.addresses.join(","));
+        f.debug_struct("SessionOptions")
+            .field("addresses", &addresses)
+            .field("cluster", &self.cluster)
+            .field("limits", &self.limits)
+            .finish()
+    }
 }
 
 /// Options for one call.

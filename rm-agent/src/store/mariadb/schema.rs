@@ -34,7 +34,7 @@ const SQL: &str = concat!(
 async fn connect(url: &str) -> Result<MySqlPool, Error> {
     let options: MySqlConnectOptions = url::read(url).map_err(Error::Configuration)?;
     tls::prepare_mariadb(&options);
-    let pool = url::connect(url, options).await?;
+    let pool = url::connect(options).await?;
     // The pool has a single connection.
     let set = sqlx::raw_sql(sqlx::AssertSqlSafe(format!("SET SESSION {NEUTRAL}")));
     let set = set.execute(&pool).await;

@@ -17,7 +17,6 @@ use crate::store::{
 use crate::{at::escrow::Bounds, error::Error, limits, registrar::Registrar};
 
 /// Builder for an [`AtPool`]. The defaults are in [`limits`].
-#[derive(Debug)]
 #[must_use = "a builder does nothing until `build` or `connect`"]
 pub struct AtPoolBuilder<DB: Dialect> {
     options: Result<Options<DB>, String>,
@@ -25,6 +24,16 @@ pub struct AtPoolBuilder<DB: Dialect> {
     lock_wait: Duration,
     manner: PoolSettings,
     pub(in crate::store) settings: Settings<DB>,
+}
+
+/// Omits the connection options, whose own `Debug` shows the password.
+impl<DB: Dialect> std::fmt::Debug for AtPoolBuilder<DB> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AtPoolBuilder")
+            .field("resource", &self.resource)
+            .field("lock_wait", &self.lock_wait)
+            .finish_non_exhaustive()
+    }
 }
 
 /// What its connections are made with.

@@ -2,41 +2,64 @@
 
 use std::str::FromStr;
 
+use accede_proto::secret::{HOW_TO_ENCODE, is_ambiguous, is_password};
 #[cfg(feature = "schema")]
 use {
     crate::{error::Error, limits},
     sqlx::{Connection, Database, Pool, pool::PoolOptions},
 };
 
-/// What a password must not hold as it is.
-const ADVICE: &str = "in a password, encode % @ : / ? # as %25 %40 %3A %2F %3F %23";
-
-/// Reads the URL of a database server. It may hold a password, so neither errors nor the log repeat
+/// Parses the URL of a database server. It may hold a password, so neither errors nor the log repeat
 /// it.
-pub(in crate::store) fn read<O: FromStr<Err = sqlx::Error>>(url: &str) -> Result<O, String> {
-    if let Some(doubt) = doubt(url) {
-        tracing::warn!("{doubt}");
-    }
-    let options = url.parse();
-    options.map_err(|error| format!("the database URL is invalid: {error}; {ADVICE}"))
+///
+/// # Errors
+/// What is wrong with the URL, and what to do.
+pub fn read<O: FromStr<Err = sqlx::Error>>(url: &str) -> Result<O, String> {
+    let url = url.trim();
+    check(url)?;
+    let (place, query) = url.split_once('?').unwrap_or((url, ""));
+    let options: Vec<String> = query.split('&').filter_map(for_sqlx).collect();
+    let options = format!("{place}?{}", options.join("&")).parse();
+    options.map_err(|error| format!("the database URL is invalid: {error}; {HOW_TO_ENCODE}"))
 }
 
-/// A connection could not be made; says what may be wrong with the URL.
-#[cfg(any(test, feature = "schema"))]
-fn explain(url: &str, error: sqlx::Error) -> sqlx::Error {
-    match (error, doubt(url)) {
-        (sqlx::Error::Io(error), Some(doubt)) => {
-            let text = format!("{error}; {doubt}");
-            sqlx::Error::Io(std::io::Error::new(error.kind(), text))
+/// Refuses a URL that sqlx would misread.
+///
+/// # Errors
+/// What is wrong with the URL, and what to do.
+pub fn check(url: &str) -> Result<(), String> {
+    let place = url.split('?').next().unwrap_or_default();
+    let authority = place.split('/').nth(2).unwrap_or_default();
+    let hosts = authority.rsplit('@').next().unwrap_or_default();
+    let why = if !url.contains("://") && place.contains(['@', '=']) {
+        "it must begin with postgres:// or mysql://".to_owned()
+    } else if is_ambiguous(url) {
+        format!("it has a #, or an @ or & in an unexpected place; {HOW_TO_ENCODE}")
+    } else if hosts.contains(',') {
+        "it lists several hosts; give one that leads to the primary".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(format!("the database URL is invalid: {why}"))
+}
+
+/// An option of the URL as sqlx should see it, if at all.
+fn for_sqlx(option: &str) -> Option<String> {
+    match option.split_once('=') {
+        // sqlx would read a plus as a space, unlike libpq.
+        Some(("password", _)) => Some(option.replace('+', "%2B")),
+        // sqlx would log the value of an option that it does not know.
+        Some((name, _)) if is_password(name) => {
+            tracing::warn!(name, "ignoring an unsupported option in the database URL");
+            None
         }
-        (error, _) => error,
+        _ => Some(option.to_owned()),
     }
 }
 
-/// Connects to the database of this URL for `accede schema`, once.
+/// Connects to a database for `accede schema`, once.
 #[cfg(feature = "schema")]
 pub(in crate::store) async fn connect<DB: Database>(
-    url: &str,
     options: <DB::Connection as Connection>::Options,
 ) -> Result<Pool<DB>, Error> {
     // A pool tries until its time is up and then only says so; one connection says why.
@@ -47,7 +70,6 @@ pub(in crate::store) async fn connect<DB: Database>(
     first
         .await
         .unwrap_or(Err(sqlx::Error::PoolTimedOut))
-        .map_err(|error| explain(url, error))
         .map_err(Error::database("connecting to the database"))?
         .close()
         .await
@@ -60,18 +82,6 @@ pub(in crate::store) async fn connect<DB: Database>(
         .map_err(Error::database("connecting to the database"))
 }
 
-/// A slash in a password ends the host's part, and what was the password's end is the host.
-fn doubt(url: &str) -> Option<String> {
-    let (_, rest) = url.split_once("://")?;
-    let (authority, behind) = rest.split_at(rest.find(['/', '?', '#'])?);
-    (authority.contains('@') && behind.contains('@')).then(|| {
-        format!(
-            "the database URL has an @ after its host, so part of the password may be \
-             mistaken for the host; {ADVICE}"
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use sqlx::postgres::PgConnectOptions;
@@ -79,32 +89,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_that_is_not_encoded_is_suspected() {
-        for (url, suspected) in [
-            ("postgres://u:p%40ss%2Fw@host/db", false),
-            ("postgres://u:p@ss@host/db", false),
-            ("postgres://host/db", false),
-            ("postgres://host", false),
-            ("postgres://u:p@ss/w@host/db", true),
-            ("mysql://u:p@ss?w@host:3306/db", true),
-        ] {
-            assert_eq!(doubt(url).is_some(), suspected, "{url}");
-        }
-    }
-
-    #[test]
-    fn no_error_repeats_the_password() {
-        let read = |url| read::<PgConnectOptions>(url);
-        let error = read("postgres://u:sec/ret@host/db").expect_err("a port of letters");
-        assert!(error.contains("%2F") && !error.contains("sec"), "{error}");
-        let url = "postgres://u:p@sec/ret@host/db";
-        assert!(read(url).is_ok());
-        let lookup = sqlx::Error::Io(std::io::Error::other("no such host"));
-        let error = explain(url, lookup).to_string();
-        assert!(
-            error.contains("no such host") && error.contains("%2F"),
-            "{error}"
-        );
-        assert!(!error.contains("sec"), "{error}");
+    fn a_plus_in_the_password_option_stays_a_plus() {
+        let options: PgConnectOptions = read("postgres://u@host/db?password=a+b").expect("valid");
+        assert!(format!("{options:?}").contains("\"a+b\""));
     }
 }

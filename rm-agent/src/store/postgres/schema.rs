@@ -48,7 +48,7 @@ async fn connect(url: &str) -> Result<PgPool, Error> {
     tls::prepare_postgres(&options);
     // Poolers refuse the setting, and may know nothing of prepared statements.
     let options = options.extra_float_digits(None).statement_cache_capacity(0);
-    url::connect(url, options).await
+    url::connect(options).await
 }
 
 /// Creates this library's tables where they are missing, and repairs the others. Safe to repeat.

@@ -31,3 +31,4 @@ mod step_connections;
 mod stock;
 mod tcc;
 mod three_phase;
+mod typed_urls;

@@ -36,7 +36,8 @@ impl Services {
             match prefix.contains("://") && hosts.split(',').all(has_port) {
                 true => Ok((prefix.trim_end_matches('/').to_owned(), hosts.to_owned())),
                 false => Err(format!(
-                    "{text:?} is not of the form SCHEME://NAME=HOST:PORT,HOST:PORT"
+                    "{:?} is not of the form SCHEME://NAME=HOST:PORT,HOST:PORT",
+                    accede_proto::secret::redact(text)
                 )),
             }
         };

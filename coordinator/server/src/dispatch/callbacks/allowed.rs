@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use accede_proto::secret::redact;
 use http::Uri;
 use ipnet::IpNet;
 use url::Url;
@@ -105,7 +106,7 @@ impl Allowed {
 
     /// Whether a URL is below a prefix; if not, why, to follow the name of its step.
     pub(crate) fn check(&self, text: &str) -> Result<Url, String> {
-        let (parsed, text) = (parse(text), without_secrets(text));
+        let (parsed, text) = (parse(text), redact(text));
         let url = parsed.map_err(|why| format!("has the callback {text:?}, which {why}"))?;
         if self.covers(&url) {
             return Ok(url);
@@ -123,24 +124,19 @@ impl Allowed {
     }
 }
 
-/// A URL that may be malformed, without its query and login.
-fn without_secrets(text: &str) -> String {
-    let text = text.split('?').next().unwrap_or_default();
-    match text.split_once("://").zip(text.rsplit_once('@')) {
-        Some(((scheme, _), (_, rest))) => format!("{scheme}://…@{rest}"),
-        None => text.to_owned(),
-    }
-}
-
 fn prefix(text: &str) -> Result<Url, String> {
-    let (parsed, text) = (parse(text), without_secrets(text));
+    let (parsed, text) = (parse(text), redact(text));
     let url = parsed.map_err(|why| format!("{text:?} {why}"))?;
-    match url.query() {
-        Some(_) => Err(format!(
-            "{text:?} has a query, which is not allowed in a prefix"
-        )),
-        None => Ok(url),
-    }
+    let why = if url.query().is_some() {
+        "has a query, which is not allowed in a prefix"
+    } else if url.authority().contains([',', ';']) || url.path().contains("/,") {
+        "is a list; begin each prefix with its scheme"
+    } else if url.authority().contains('*') || url.path().ends_with('*') {
+        "has a wildcard; list each host, and end a path where the wildcard would begin"
+    } else {
+        return Ok(url);
+    };
+    Err(format!("{text:?} {why}"))
 }
 
 fn parse(text: &str) -> Result<Url, String> {

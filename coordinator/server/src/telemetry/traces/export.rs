@@ -50,6 +50,7 @@ impl Collector {
                 "it cannot contain a user or a password; authenticate through a local \
                  collector instead",
             ),
+            _ if url.authority().contains([',', ';']) => Err("it must name one collector"),
             ("http" | "https", Some(4317)) | ("grpc" | "grpcs", Some(4318) | None) => Err(wrong),
             ("grpc" | "grpcs", _) => Ok(Self::Grpc(
                 callbacks::grpc::endpoint(&url).map_err(|_| wrong)?.into(),

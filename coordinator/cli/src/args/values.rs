@@ -1,0 +1,54 @@
+//! Parses the addresses and lists that several commands take, and redacts arguments in errors.
+
+use std::{cmp::Reverse, net::SocketAddr, str::FromStr};
+
+use accede_proto::secret::redact;
+use accede_server::MemberName;
+
+/// An address to listen on.
+pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+    text.parse()
+        .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:6580 or [::]:6580")
+}
+
+/// Host names, separated by commas or spaces.
+#[derive(Clone, Debug)]
+pub(crate) struct Names(pub(crate) Vec<MemberName>);
+
+impl FromStr for Names {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // Before the list is split, because a password may have a comma.
+        if text.contains('@') {
+            return Err("a name must not contain an @".to_owned());
+        }
+        let names = text.split(',').flat_map(str::split_whitespace);
+        let names: Vec<MemberName> = names.map(str::parse).collect::<Result<_, _>>()?;
+        match names.is_empty() {
+            true => Err("expected at least one name".to_owned()),
+            false => Ok(Self(names)),
+        }
+    }
+}
+
+/// Redacts each URL of the command line that an error quotes. A URL in the wrong place is quoted as
+/// an unexpected argument, or as the name of something that does not exist.
+pub(crate) fn redact_arguments(error: &str) -> String {
+    let mut values: Vec<String> = Vec::new();
+    for argument in std::env::args_os().skip(1) {
+        let argument = argument.to_string_lossy();
+        let value = match argument.split_once('=') {
+            Some((flag, value)) if flag.starts_with("--") => value,
+            _ => &*argument,
+        };
+        // Names may have an @ or a # too.
+        if value.contains([':', '=']) {
+            values.extend([value.to_owned(), value.escape_debug().to_string()]);
+        }
+    }
+    values.sort_by_key(|value| Reverse(value.len()));
+    values.iter().fold(error.to_owned(), |text, value| {
+        text.replace(value, &redact(value))
+    })
+}
