@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use accede_proto::{cloud_event::Binding, v1::MessageDelivery};
+use accede_proto::{cloud_event::Binding, secret::HOW_TO_ENCODE, v1::MessageDelivery};
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use rdkafka::{
@@ -100,6 +100,12 @@ fn client<T: FromClientConfig + Send>(
         .map(|client| Client(Some(client)))
         .map_err(|error| {
             let why = match error {
+                // Its name may be the rest of a password that has an ampersand.
+                KafkaError::ClientConfig(_, why, name, _)
+                    if why.contains("No such") && !name.contains('.') =>
+                {
+                    format!("one of them is unknown; {HOW_TO_ENCODE}")
+                }
                 // Without the value, which may be a password.
                 KafkaError::ClientConfig(_, why, ..) => why,
                 other => other.to_string(),

@@ -3,6 +3,7 @@
 //! A broker only stores messages and delivers them in order. The agent deals with duplicates,
 //! failed handlers and per-key ordering after a failure, so these work the same with every broker.
 
+mod address;
 #[cfg(feature = "kafka")]
 mod kafka;
 pub mod limits;
@@ -15,11 +16,20 @@ mod redis;
 #[doc(hidden)]
 pub mod tls;
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
-use accede_proto::v1::MessageDelivery;
+use accede_proto::{secret::redact, v1::MessageDelivery};
 use async_trait::async_trait;
 use url::Url;
+
+use self::address::Address;
 
 /// Why a broker cannot be used. Discard a [`Sender`] or [`Receiver`] that has returned an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -118,46 +128,6 @@ trait Kind: Sync {
     ) -> Result<Box<dyn Receiver>, Error>;
 }
 
-/// A broker's URL, and the option in it that is not meant for the broker's client.
-#[derive(Clone)]
-struct Address {
-    url: Url,
-    /// The operator vouches that what the broker has acknowledged survives its crash, so its settings
-    /// for that are not checked. Hosted brokers hide or ignore them.
-    #[cfg_attr(
-        not(any(feature = "kafka", feature = "nats", feature = "redis")),
-        expect(dead_code)
-    )]
-    is_durable: bool,
-}
-
-impl Address {
-    fn new(mut url: Url) -> Result<Self, Error> {
-        // Only web forms mean a space by it, whereas many Base64 secrets have one.
-        let query = url.query().map(|query| query.replace('+', "%2B"));
-        url.set_query(query.as_deref());
-        let (own, others): (Vec<_>, Vec<_>) = url
-            .query_pairs()
-            .into_owned()
-            .partition(|(name, _)| name == "durable");
-        if own.iter().any(|(_, value)| value != "true") {
-            let text =
-                "the option durable in the broker's URL can only be true; otherwise, omit it";
-            return Err(Error::Unfit(text.to_owned()));
-        }
-        if !own.is_empty() {
-            url.set_query(None);
-            if !others.is_empty() {
-                url.query_pairs_mut().extend_pairs(others);
-            }
-        }
-        Ok(Self {
-            url,
-            is_durable: !own.is_empty(),
-        })
-    }
-}
-
 /// The schemes of URLs, and the brokers of this build.
 const KINDS: &[(&[&str], &dyn Kind)] = &[
     #[cfg(feature = "nats")]
@@ -173,13 +143,17 @@ const KINDS: &[(&[&str], &dyn Kind)] = &[
 /// A broker's address. Its `Debug` output omits the password.
 #[derive(Clone)]
 pub struct Broker {
-    address: Address,
+    /// At least one.
+    addresses: Vec<Address>,
+    /// Which of them to try first.
+    current: Arc<AtomicUsize>,
     kind: &'static dyn Kind,
 }
 
 impl Broker {
     /// Parses `nats://host:4222/STREAM`, `amqp://user:password@host:5672`, `kafka://host:9092` or
-    /// `redis://host:6379`. Does not connect.
+    /// `redis://host:6379`. Does not connect. Except for Redis, the URL may list several servers of
+    /// one cluster, as in `kafka://a:9092,b:9092`.
     ///
     /// With the option `durable=true`, the settings that make the broker survive a crash are not checked.
     ///
@@ -192,22 +166,22 @@ impl Broker {
                  the feature nats, rabbitmq, kafka or redis"
             ))
         };
-        let url = Url::parse(url)
-            .map_err(|error| wrong(format!("the broker address is not a URL: {error}")))?;
+        let (scheme, rest) = url.trim().split_once("://").unwrap_or_default();
+        let scheme = scheme.to_ascii_lowercase();
         let known = KINDS
             .iter()
-            .find(|(schemes, _)| schemes.contains(&url.scheme()));
-        match known {
-            Some((_, kind)) if url.has_host() => Ok(Self {
-                address: Address::new(url)?,
-                kind: *kind,
-            }),
-            Some(_) => Err(wrong("the broker address has no host".to_owned())),
-            None => Err(wrong(format!(
-                "this build has no broker for the scheme {:?}",
-                url.scheme()
-            ))),
-        }
+            .find(|(schemes, _)| schemes.contains(&scheme.as_str()));
+        let Some((_, kind)) = known else {
+            let url = redact(url);
+            return Err(wrong(format!(
+                "this build has no broker for the scheme of {url:?}"
+            )));
+        };
+        Ok(Self {
+            addresses: Address::list(&scheme, rest)?,
+            current: Arc::default(),
+            kind: *kind,
+        })
     }
 
     /// The URL schemes of the brokers in this build.
@@ -222,7 +196,8 @@ impl Broker {
     /// # Errors
     /// If the broker is unreachable or would lose messages.
     pub async fn sender(&self) -> Result<Box<dyn Sender>, Error> {
-        in_time(self.kind.sender(&self.address)).await
+        self.connect(|at| self.kind.sender(&self.addresses[at]))
+            .await
     }
 
     /// Opens a connection for receiving, and creates the subscription if it does not exist.
@@ -230,17 +205,41 @@ impl Broker {
     /// # Errors
     /// If the broker is unreachable, does not store the topic, or would lose messages.
     pub async fn receiver(&self, topic: &str, name: &str) -> Result<Box<dyn Receiver>, Error> {
-        in_time(self.kind.receiver(&self.address, topic, name)).await
+        self.connect(|at| self.kind.receiver(&self.addresses[at], topic, name))
+            .await
+    }
+
+    /// Tries each server in turn. A connection never moves to another server by itself, so a failover
+    /// is handled like any lost connection.
+    async fn connect<T, F>(&self, open: impl Fn(usize) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (count, first) = (self.addresses.len(), self.current.load(Ordering::Relaxed));
+        let patience = (limits::ANSWER / count as u32).max(limits::REQUEST);
+        let mut reasons = Vec::new();
+        for at in (first..count).chain(0..first) {
+            self.current.store(at, Ordering::Relaxed);
+            match within(patience, open(at)).await {
+                Err(Error::Unavailable(why)) if count > 1 => {
+                    reasons.push(format!("{}: {why}", host_and_port(&self.addresses[at].url)));
+                }
+                other => return other,
+            }
+        }
+        Err(unavailable(reasons.join("; ")))
     }
 }
 
 impl fmt::Debug for Broker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let urls = self.addresses.iter().map(|address| &address.url);
+        let hosts: Vec<&str> = urls.map(host_and_port).collect();
         write!(
             f,
             "{}://{}",
-            self.address.url.scheme(),
-            host_and_port(&self.address.url)
+            self.addresses[0].url.scheme(),
+            hosts.join(",")
         )
     }
 }
@@ -254,23 +253,13 @@ fn host_and_port(url: &Url) -> &str {
 /// # Errors
 /// The error of `work`, or [`Error::Unavailable`] on timeout.
 pub async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = |_| unavailable(format!("no response within {:?}", limits::ANSWER));
-    tokio::time::timeout(limits::ANSWER, work)
-        .await
-        .map_err(late)?
+    within(limits::ANSWER, work).await
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_plus_in_an_option_stays_a_plus() {
-        for more in ["", "&durable=true"] {
-            let url = format!("kafka://h:9092?sasl.password=a+b%20c{more}");
-            let address = Address::new(url.parse().expect("a URL")).expect("it is valid");
-            let options: Vec<_> = address.url.query_pairs().collect();
-            assert_eq!(options, [("sasl.password".into(), "a+b c".into())]);
-        }
-    }
+async fn within<T>(
+    patience: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let late = |_| unavailable(format!("no response within {patience:.0?}"));
+    tokio::time::timeout(patience, work).await.map_err(late)?
 }

@@ -18,6 +18,10 @@ use crate::{Address, Error, Kind, Receiver, Refused, Sender, limits, tls, unavai
 /// The field of an entry that holds the message's body.
 const BODY: &str = "data";
 
+/// For a user who may not run a command. Without `INFO`, which `-@dangerous` removes, a failover that
+/// has lost messages would go unnoticed.
+const GRANT: &str = "grant +info +xadd +xread +xgroup +xinfo and the topics' keys with ACL SETUSER";
+
 pub(crate) struct Redis;
 
 #[async_trait]
@@ -43,8 +47,10 @@ impl Kind for Redis {
             Some("BUSYGROUP") => Ok(()),
             _ => Err(sort(&error)),
         })?;
-        let all: StreamInfoGroupsReply =
-            connection.xinfo_groups(topic).await.map_err(unavailable)?;
+        let all: StreamInfoGroupsReply = connection
+            .xinfo_groups(topic)
+            .await
+            .map_err(|error| sort(&error))?;
         let group = all.groups.into_iter().find(|group| group.name == name);
         let group = group.ok_or_else(|| unavailable(format!("the group {name:?} was removed")))?;
         Ok(Box::new(Reader {
@@ -95,8 +101,11 @@ async fn history(connection: &mut MultiplexedConnection) -> Result<[Option<Strin
 
 fn sort(error: &RedisError) -> Error {
     match (error.kind(), error.code()) {
+        (_, Some("NOPERM")) => Error::Unfit(format!(
+            "the Redis user lacks a permission: {error}; {GRANT}"
+        )),
         (ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig, _)
-        | (_, Some("NOAUTH" | "NOPERM")) => Error::Unfit(format!(
+        | (_, Some("NOAUTH")) => Error::Unfit(format!(
             "cannot use Redis with this URL: {error}; correct the URL"
         )),
         (_, Some("WRONGTYPE")) => Error::Unfit(
@@ -132,6 +141,9 @@ impl Sender for Writer {
             Ok(_) => Ok(Ok(())),
             // After a switch-over only a new connection finds the primary.
             Err(error) if error.code() == Some("READONLY") => Err(unavailable(error)),
+            Err(error) if error.code() == Some("NOPERM") => {
+                Ok(Err(Refused::ForNow(sort(&error).to_string())))
+            }
             Err(error) => Ok(Err(Refused::ForNow(format!(
                 "Redis refused the message: {error}"
             )))),
@@ -189,7 +201,7 @@ impl Receiver for Reader {
             .connection
             .xread_options(&[&self.topic], &[&self.last], &options)
             .await;
-        let streams = read.map_err(unavailable)?.unwrap_or_default().keys;
+        let streams = read.map_err(|error| sort(&error))?.unwrap_or_default().keys;
         let entries = streams.into_iter().flat_map(|stream| stream.ids);
         Ok(entries.map(|entry| self.read(entry)).collect())
     }
@@ -198,6 +210,6 @@ impl Receiver for Reader {
         self.connection
             .xgroup_setid(&self.topic, &self.group, &self.last)
             .await
-            .map_err(unavailable)
+            .map_err(|error| sort(&error))
     }
 }

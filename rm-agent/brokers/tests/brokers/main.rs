@@ -244,6 +244,29 @@ fn note(topic: &str, id: u8, bytes: usize) -> MessageDelivery {
     }
 }
 
+/// An address that accepts connections and closes them, as a load balancer does for a dead server.
+async fn dead_server() -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?.to_string();
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    Ok(address)
+}
+
+#[test]
+fn an_address_that_cannot_work_is_refused_with_the_remedy() {
+    for (url, remedy) in [
+        ("redis://a:6379,b:6379", "leads to the primary"),
+        ("kafka://ann:pw@a:9092", "sasl.username"),
+        ("kafka://a:9092?sasl.password=p#w", "%23"),
+        ("nats://a:1/S,b:2/S", "list all hosts first"),
+        ("nats://a:1/S,nats://b:2/T", "must be the same"),
+        ("nats://,/S", "has no host"),
+    ] {
+        let error = Broker::new(url).expect_err(url).to_string();
+        assert!(error.contains(remedy), "{url}: {error}");
+    }
+}
+
 #[test]
 fn an_address_is_shown_without_its_password() {
     for url in [
@@ -251,6 +274,10 @@ fn an_address_is_shown_without_its_password() {
         "mqtt://ann:secret@host",
         "amqp://ann:secret@host:x",
         "kafka://host?sasl.password=secret",
+        "kafka://host?sasl.password=secret&secret",
+        "amqp://ann:p@secret/secret@host",
+        "nats://ann:secret,secret@a:1,b:2/S",
+        "secret:secret@host",
     ] {
         assert!(
             !format!("{:?}", Broker::new(url)).contains("secret"),

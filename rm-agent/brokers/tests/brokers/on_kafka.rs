@@ -13,7 +13,8 @@ type Admin = AdminClient<DefaultClientContext>;
 #[tokio::test]
 async fn promises_are_kept_and_topics_that_lose_are_refused() -> Result<()> {
     let mut server = Server::new("kafka").await?;
-    let shop = Shop::new(&format!("kafka://{}", server.address())).await?;
+    let list = format!("kafka://{},{}", dead_server().await?, server.address());
+    let shop = Shop::new(&list).await?;
     shop.is_refused("does not exist").await?;
     let admin = admin(&server)?;
     let topic = |name| NewTopic::new(name, 3, TopicReplication::Fixed(1));

@@ -16,7 +16,12 @@ pub(super) fn stream() -> Config {
 
 async fn start() -> Result<(Server, Shop, Context)> {
     let server = Server::new("nats").await?;
-    let shop = Shop::new(&format!("nats://{}/SHOP", server.address())).await?;
+    let list = format!(
+        "nats://{}, nats://{}/SHOP",
+        dead_server().await?,
+        server.address()
+    );
+    let shop = Shop::new(&list).await?;
     let context = jetstream::new(async_nats::connect(server.address()).await?);
     Ok((server, shop, context))
 }

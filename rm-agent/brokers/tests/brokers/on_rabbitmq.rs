@@ -7,7 +7,8 @@ use super::*;
 async fn promises_are_kept_and_queues_that_lose_are_refused() -> Result<()> {
     let mut server = Server::new("rabbitmq").await?;
     let url = format!("amqp://{}", server.address());
-    let shop = Shop::new(&format!("{url}/")).await?;
+    let list = format!("amqp://{},{}/", dead_server().await?, server.address());
+    let shop = Shop::new(&list).await?;
     let connection =
         until(async || Ok(Connection::connect(&url, Default::default()).await?)).await?;
     let channel = connection.create_channel().await?;

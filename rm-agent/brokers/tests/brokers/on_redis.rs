@@ -45,6 +45,25 @@ async fn a_server_that_loses_is_refused() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_user_with_few_rights_is_told_which_to_grant() -> Result<()> {
+    let (server, _, url) = start().await?;
+    say(&url, "ACL SETUSER app on >p+w@d ~order.* +@all -@dangerous").await?;
+    let shop = Shop::new(&format!("redis://app:p+w@d@{}", server.address())).await?;
+    shop.is_refused("grant +info").await?;
+    say(
+        &url,
+        "ACL SETUSER app -@all +info +xadd +xread +xgroup +xinfo",
+    )
+    .await?;
+    let _agent = shop.agent().await?;
+    shop.place(1..=3).await?;
+    shop.until("SELECT min(version) = 3 FROM heard").await?;
+    // Only after an acknowledgment does the reader go on.
+    shop.place(4..=4).await?;
+    shop.until("SELECT min(version) = 4 FROM heard").await
+}
+
+#[tokio::test]
 async fn messages_are_sent_again_when_a_replica_without_them_takes_over() -> Result<()> {
     let ((_server, shop, url), (replica, _, of_replica)) = (start().await?, start().await?);
     let has_entries = async |count: u32| {
