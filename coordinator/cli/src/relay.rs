@@ -2,10 +2,13 @@
 
 mod probes;
 
+use std::time::Duration;
+
 use accede_proto::v1::ListMessagesRequest;
 use accede_rm_agent::{
     AtPool, AtPoolBuilder, RmAgent, RmAgentBuilder, mariadb,
     message::{Broker, waiting},
+    proxied::check_url,
     sqlite,
 };
 use accede_server::config::LogFormat;
@@ -18,10 +21,16 @@ use crate::{
     serve::{Signals, log_to_stderr},
 };
 
+/// How often the command looks whether its relay has stopped.
+const LOOK: Duration = Duration::from_millis(250);
+/// How many looks in a row must find it stopped. During a switchover, a database is briefly read-only.
+const LOOKS_BEFORE_EXIT: u32 = 20;
+
 /// Sends messages until a signal ends it.
 ///
 /// # Errors
-/// When the database is not prepared, its name is another's, or the broker would lose messages.
+/// When the database is not prepared, its name is another's, or the broker would lose messages. Also
+/// when the database does not let it delete what it has sent.
 pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Result<(), Failure> {
     let url = &given.url;
     let (agent, name) = agent_of(&given.agent, url, "relay", coordinator, output)?;
@@ -44,9 +53,26 @@ pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Res
         http = http.map(tracing::field::display),
         "sending messages"
     );
-    signals.next().await;
+    let ended = tokio::select! {
+        _ = signals.next() => Ok(()),
+        reason = stopped(&agent, name) => Err(Failure::failed(reason)),
+    };
     agent.shutdown().await;
+    ended?;
     output.write(&serde_json::json!({"stopped": name}), "Stopped cleanly.")
+}
+
+/// Waits until the relay has been stopped for a while, and returns why.
+async fn stopped(agent: &RmAgent, database: &str) -> String {
+    let mut looks = 0;
+    loop {
+        tokio::time::sleep(LOOK).await;
+        match agent.relay_stopped(database) {
+            Some(reason) if looks == LOOKS_BEFORE_EXIT => return reason,
+            Some(_) => looks += 1,
+            None => looks = 0,
+        }
+    }
 }
 
 fn with_database(
@@ -88,7 +114,7 @@ pub(crate) fn postgres_pool(given: &AgentOf, url: &str) -> AtPoolBuilder {
 /// Starts the log, and returns an agent that has no database yet, with the name for the one at `url`.
 ///
 /// # Errors
-/// When the broker's URL is invalid, or the database has no name.
+/// When a URL is invalid, or the database has no name.
 pub(crate) fn agent_of<'a>(
     given: &'a AgentOf,
     url: &'a str,
@@ -104,6 +130,10 @@ pub(crate) fn agent_of<'a>(
     let mut agent = RmAgent::builder(service).coordinator(coordinator);
     if let Some(broker) = &given.to {
         agent = agent.broker(Broker::new(broker).map_err(Failure::usage)?);
+    }
+    // Before the name is taken from it, which could be a part of the password.
+    if !url.starts_with("sqlite:") {
+        check_url(url).map_err(Failure::usage)?;
     }
     let name = given.name.as_deref().or_else(|| last_word(url));
     let name = name.ok_or_else(|| {

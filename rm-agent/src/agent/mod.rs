@@ -165,7 +165,16 @@ impl RmAgent {
     /// worked. A refused topic or an unsendable row does not count, because other messages still flow.
     #[must_use]
     pub fn relay_problem(&self, resource: &str) -> Option<String> {
-        self.inner.running.relay_problem(resource)
+        Some(self.inner.running.relay_problem(resource)?.reason)
+    }
+
+    /// Returns the [`relay_problem`](Self::relay_problem) if it needs a person: the database does not
+    /// let the agent delete sent messages, for example for lack of a privilege. The agent sends none
+    /// until that is fixed, and then resumes. Its other work is not affected.
+    #[must_use]
+    pub fn relay_stopped(&self, resource: &str) -> Option<String> {
+        let problem = self.inner.running.relay_problem(resource)?;
+        problem.is_stopped.then_some(problem.reason)
     }
 
     /// Stops accepting orders, waits up to [`AgentLimits::shutdown`] for open branches and orders

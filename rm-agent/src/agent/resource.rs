@@ -74,12 +74,20 @@ pub(super) struct Resource {
     /// Prepared transactions that are decided and that this agent is to end.
     pub(super) behind: watch::Sender<usize>,
     /// Why the last attempt to send the database's messages failed.
-    pub(super) relay_problem: Mutex<Option<String>>,
+    pub(super) relay_problem: Mutex<Option<RelayProblem>>,
     /// The database sends messages, so the coordinator should notice if no agent serves it.
     pub(super) needs_relay: AtomicBool,
     state: watch::Sender<ResourceState>,
     identity: Mutex<Option<Identity>>,
     verdict: watch::Sender<Verdict>,
+}
+
+/// Why a database's messages are not being sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RelayProblem {
+    pub(super) reason: String,
+    /// The database refuses the relay's writes, and will until a person changes that.
+    pub(super) is_stopped: bool,
 }
 
 /// What happened on a resource since the agent started.

@@ -234,7 +234,7 @@ impl Running {
         messaging.start(name, &self.tracker, &self.stop);
     }
 
-    pub(super) fn relay_problem(&self, name: &str) -> Option<String> {
+    pub(super) fn relay_problem(&self, name: &str) -> Option<super::resource::RelayProblem> {
         let mut resources = self.orders.iter().map(|orders| orders.resource());
         resources
             .find(|resource| &*resource.name == name)?

@@ -24,6 +24,9 @@ pub(super) struct ToBroker {
     /// Taken out while it is used, and put back only if all went well.
     connection: Option<Connection>,
     settle_at: Instant,
+    /// Sent messages that could not be written to `accede_unsettled`. Nothing is sent until they are,
+    /// because their rows stay in the outbox and would be sent on every pass.
+    unkept: Option<Publish>,
 }
 
 struct Connection {
@@ -39,7 +42,16 @@ impl ToBroker {
             tables,
             connection: None,
             settle_at: clock::now(),
+            unkept: None,
         }
+    }
+
+    async fn keep_unsettled(&mut self) -> Result<(), Trouble> {
+        if let Some(messages) = &self.unkept {
+            self.tables.keep_unsettled(messages).await?;
+            self.unkept = None;
+        }
+        Ok(())
     }
 
     /// A new connection first sends again what is unsettled, so that no later message overtakes a lost one.
@@ -72,6 +84,7 @@ impl ToBroker {
 #[async_trait]
 impl Transport for ToBroker {
     async fn ready(&mut self, lease: &mut Lease) -> Result<(), Trouble> {
+        self.keep_unsettled().await?;
         if clock::now() < self.settle_at {
             return Ok(());
         }
@@ -103,7 +116,8 @@ impl Transport for ToBroker {
                 .zip(&outcomes)
                 .filter(|(_, outcome)| outcome.is_ok());
             let messages = confirmed.map(|(message, _)| message).collect();
-            self.tables.keep_unsettled(&Publish { messages }).await?;
+            self.unkept = Some(Publish { messages });
+            self.keep_unsettled().await?;
         }
         Ok(outcomes)
     }

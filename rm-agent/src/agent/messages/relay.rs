@@ -3,6 +3,8 @@
 //! A row in the outbox is either unsent or in an unknown state, and accepted messages are deleted.
 //! Nothing depends on in-memory state. An agent that takes over after a crash may resend some
 //! messages, and subscribers discard the duplicates.
+//!
+//! An agent that cannot delete accepted messages sends nothing more until it has deleted them.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -23,13 +25,15 @@ use crate::{
         RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_LEAVING, RELAY_NO_TABLE, RELAY_PAUSE,
         RELAY_QUICK_LOOK, RELAY_THOROUGH,
     },
-    agent::resource::Resource,
+    agent::resource::{RelayProblem, Resource},
     clock,
+    store::phase_two::finish::PhaseTwoError,
     store::tables::messages::{
         MessageTables, RowKey,
         lease::Applicant,
         no_table,
         outbox::{Fate, Waiting},
+        refusal::WriteError,
     },
 };
 
@@ -65,6 +69,10 @@ pub(super) struct Relay {
     /// Rows of earlier passes that are not deleted yet. One DELETE for many passes costs far less.
     leaving: Vec<RowKey>,
     deleted_at: Instant,
+    /// The database has passed the check for deletes, and has not failed since.
+    can_delete: bool,
+    /// The database has refused a read, so the check is due even if no message was ever seen.
+    was_refused: bool,
 }
 
 /// What one pass through the table came to.
@@ -104,6 +112,8 @@ impl Relay {
             thorough_until: clock::now(),
             leaving: Vec::new(),
             deleted_at: clock::now(),
+            can_delete: false,
+            was_refused: false,
         }
     }
 
@@ -118,23 +128,26 @@ impl Relay {
     async fn keep_sending(&mut self) {
         // People make the table when they need it.
         loop {
-            let problem = match self.tables.has("accede_outbox").await {
+            let reason = match self.tables.has("accede_outbox").await {
                 Ok(true) => break,
                 Ok(false) => no_table("accede_outbox").to_string(),
                 Err(error) => error.to_string(),
             };
-            *self.database.relay_problem.lock() = Some(problem);
+            *self.database.relay_problem.lock() = Some(RelayProblem {
+                reason,
+                is_stopped: false,
+            });
             sleep(RELAY_NO_TABLE).await;
         }
         let mut pause = RELAY_IDLE_FIRST;
         loop {
-            let ready = self.transport.ready(&mut self.lease).await;
+            let ready = self.ready().await;
             let begun = clock::now();
             let passed = match ready {
                 Ok(()) => self.look(pause == RELAY_IDLE_LONGEST).await,
                 Err(reason) => Err(reason),
             };
-            *self.database.relay_problem.lock() = passed.as_ref().err().map(ToString::to_string);
+            self.report(passed.as_ref().err());
             match passed {
                 Ok(Passed::Moved) => pause = RELAY_IDLE_FIRST,
                 Ok(Passed::NotMine) => sleep(RELAY_IDLE_LONGEST).await,
@@ -150,12 +163,60 @@ impl Relay {
                     };
                 }
                 Err(reason) => {
-                    tracing::warn!(resource = %self.database.name, %reason, "could not send messages; will retry");
+                    if reason.is::<WriteError>() || reason.is::<PhaseTwoError>() {
+                        self.can_delete = false;
+                    }
+                    let failure = reason.downcast_ref::<PhaseTwoError>();
+                    self.was_refused |= matches!(failure, Some(PhaseTwoError::Stuck { .. }));
                     // The trouble may be this agent's alone.
                     self.lease.hand_over().await;
                     sleep(RELAY_PAUSE).await;
                 }
             }
+        }
+    }
+
+    async fn ready(&mut self) -> Result<(), Trouble> {
+        self.check_delete().await?;
+        self.transport.ready(&mut self.lease).await
+    }
+
+    /// Comes before anything is sent. The role of a service that sends no messages needs no privileges.
+    async fn check_delete(&mut self) -> Result<(), Trouble> {
+        let is_due = self.was_refused || self.database.needs_relay.load(Ordering::Relaxed);
+        if is_due && !self.can_delete {
+            self.delete_leaving().await?;
+            self.tables.check_delete().await?;
+            self.can_delete = true;
+        }
+        Ok(())
+    }
+
+    /// Publishes the result of an attempt for probes, and logs it. A stop is logged only once.
+    fn report(&self, trouble: Option<&Trouble>) {
+        let problem = trouble.map(|trouble| RelayProblem {
+            reason: trouble.to_string(),
+            is_stopped: matches!(
+                trouble.downcast_ref::<WriteError>(),
+                Some(WriteError::Refused(_))
+            ),
+        });
+        let before = std::mem::replace(&mut *self.database.relay_problem.lock(), problem.clone());
+        let resource = &*self.database.name;
+        match &problem {
+            Some(RelayProblem {
+                reason,
+                is_stopped: false,
+            }) => {
+                tracing::warn!(%resource, %reason, "could not send messages; will retry");
+            }
+            Some(RelayProblem { reason, .. }) if before != problem => {
+                tracing::error!(%resource, %reason, "stopped sending messages until this is fixed");
+            }
+            None if before.is_some_and(|before| before.is_stopped) => {
+                tracing::info!(%resource, "resumed sending messages");
+            }
+            _ => {}
         }
     }
 
@@ -185,13 +246,16 @@ impl Relay {
         let mut page = self.first_page(&pass.closed).await?;
         let end = page.first().and_then(|first| first.newest.clone());
         let mut passed = Passed::Nothing;
+        // The rows of the previous page, which are also the last ones in `leaving`.
+        let mut gone: Vec<RowKey> = Vec::new();
         while let Some(last) = page.last().map(|last| last.row.id) {
             self.database.needs_relay.store(true, Ordering::Relaxed);
+            self.check_delete().await?;
             if !self.lease.is_mine().await? {
                 passed = Passed::NotMine;
                 break;
             }
-            let (gone, closed) = (std::mem::take(&mut pass.gone), pass.closed.clone());
+            let closed = pass.closed.clone();
             let more = end
                 .as_ref()
                 .filter(|end| page.len() == RELAY_BATCH && last < end.id);
@@ -203,14 +267,19 @@ impl Relay {
             };
             let (sent, next, deleted) =
                 tokio::join!(self.send_page(page, &mut pass), next, tables.delete(&gone));
+            if deleted.is_ok() {
+                self.leaving.truncate(self.leaving.len() - gone.len());
+            }
+            // Whatever has failed, these rows must not be sent again.
+            gone = std::mem::take(&mut pass.gone);
+            self.leaving.extend_from_slice(&gone);
             deleted?;
             sent?;
             page = next?;
-            if !pass.gone.is_empty() {
+            if !gone.is_empty() {
                 passed = Passed::Moved;
             }
         }
-        self.leaving.extend(pass.gone);
         let is_due = self.leaving.len() >= RELAY_LEAVING
             || clock::now() - self.deleted_at >= RELAY_DELETE_AFTER;
         if is_due || passed == Passed::NotMine {
@@ -236,10 +305,9 @@ impl Relay {
 
     async fn delete_leaving(&mut self) -> Result<(), Trouble> {
         self.deleted_at = clock::now();
-        Ok(self
-            .tables
-            .delete(&std::mem::take(&mut self.leaving))
-            .await?)
+        self.tables.delete(&self.leaving).await?;
+        self.leaving.clear();
+        Ok(())
     }
 
     /// Sends what can be sent, in requests of a sensible size.
@@ -276,6 +344,7 @@ impl Relay {
         }
         let messages = request.iter().map(|waiting| waiting.message.clone());
         let outcomes = self.transport.send(messages.collect()).await?;
+        let mut impossible = Vec::new();
         for (Waiting { row, message, .. }, outcome) in request.into_iter().zip(outcomes) {
             let Err(refused) = outcome else {
                 self.closed.remove(&message.topic);
@@ -284,7 +353,7 @@ impl Relay {
             };
             pass.held.extend(line(&message));
             match refused.code() {
-                Code::NeverPossible => self.set_aside(&row, &refused.reason).await?,
+                Code::NeverPossible => impossible.push((row, refused.reason)),
                 Code::BehindAnother => {}
                 _ if pass.closed.contains(&message.topic) => {}
                 Code::NobodyListens | Code::TooMuchWaiting | Code::Unspecified => {
@@ -292,6 +361,10 @@ impl Relay {
                     pass.closed.push(message.topic);
                 }
             }
+        }
+        // Last, so that a failure does not lose track of the accepted ones.
+        for (row, reason) in impossible {
+            self.set_aside(&row, &reason).await?;
         }
         Ok(())
     }

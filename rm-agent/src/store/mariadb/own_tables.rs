@@ -11,6 +11,7 @@ use super::{
     branch::{in_time, not_committed, send_commit},
     codes::{self, error_number},
     connection::PooledConnection,
+    failure::{fails_alone, was_cut_short},
     phase_two::{self, failure, waited_in_vain},
     session::{self, BEFORE_COMMIT, Session},
 };
@@ -22,7 +23,7 @@ use crate::{
         phase_two::finish::{BranchKey, PhaseTwoError},
         tables::{
             messages::RowKey,
-            own_tables::{Begun, Opened, OwnTables, hex, look_remotely},
+            own_tables::{Begun, Opened, OwnTables, Refusal, hex, look_remotely},
         },
         transaction::outcome::NotCommitted,
     },
@@ -41,6 +42,9 @@ pub(super) fn enter(insert: &str, table: &str, key: BranchKey, columns: &str) ->
 
 impl OwnTables for MySql {
     type Begun = Session;
+
+    /// Not if someone has changed its engine to MyISAM.
+    const ALWAYS_ROLLS_BACK: bool = false;
 
     const NOW: &'static str = "SYSDATE(6)";
     const AS_LOCKED: &'static str = " LIMIT 1 FOR UPDATE";
@@ -169,6 +173,21 @@ impl OwnTables for MySql {
 
     fn is_no_table(error: &sqlx::Error) -> bool {
         error_number(error) == Some(codes::NO_SUCH_TABLE)
+    }
+
+    fn refusal(error: &sqlx::Error) -> Option<Refusal> {
+        let is_outage = matches!(failure(error), PhaseTwoError::Unavailable { .. });
+        match error_number(error)? {
+            codes::TABLEACCESS_DENIED | codes::COLUMNACCESS_DENIED => Some(Refusal::Privilege {
+                find_grantee: "SELECT CONCAT(QUOTE(LEFT(name, CHAR_LENGTH(name) - CHAR_LENGTH(host) - 1)), '@', QUOTE(host)) \
+                    FROM (SELECT CURRENT_USER() AS name, SUBSTRING_INDEX(CURRENT_USER(), '@', -1) AS host) account",
+            }),
+            codes::OPTION_PREVENTS_STATEMENT
+            | codes::CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
+            | codes::READ_ONLY_MODE => Some(Refusal::ReadOnly),
+            _ if is_outage || was_cut_short(error) || !fails_alone(error) => None,
+            _ => Some(Refusal::Other),
+        }
     }
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {

@@ -25,7 +25,7 @@ use crate::{
         phase_two::finish::{BranchKey, PhaseTwoError},
         tables::{
             messages::{RowKey, outbox::NewRow},
-            own_tables::{Begun, Opened, OwnTables, answered, hex, look_remotely},
+            own_tables::{Begun, Opened, OwnTables, Refusal, answered, hex, look_remotely},
         },
         transaction::outcome::NotCommitted,
     },
@@ -166,6 +166,25 @@ impl OwnTables for Postgres {
 
     fn is_no_table(error: &sqlx::Error) -> bool {
         sql_state(error).as_deref() == Some(codes::UNDEFINED_TABLE)
+    }
+
+    fn refusal(error: &sqlx::Error) -> Option<Refusal> {
+        let is_outage = matches!(Self::failure(error), PhaseTwoError::Unavailable { .. });
+        // The message depends on the server's locale, and the code is that of a missing privilege.
+        let said = error.as_database_error()?;
+        let said = said.try_downcast_ref::<sqlx::postgres::PgDatabaseError>()?;
+        match sql_state(error)?.as_str() {
+            _ if said.routine() == Some("check_enable_rls") => Some(Refusal::RowSecurity),
+            codes::INSUFFICIENT_PRIVILEGE => Some(Refusal::Privilege {
+                find_grantee: "SELECT quote_ident(current_user)",
+            }),
+            codes::READ_ONLY_SQL_TRANSACTION => Some(Refusal::ReadOnly),
+            codes::DEADLOCK_DETECTED
+            | codes::LOCK_NOT_AVAILABLE
+            | codes::QUERY_CANCELED
+            | codes::SERIALIZATION_FAILURE => None,
+            _ => (!is_outage).then_some(Refusal::Other),
+        }
     }
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {

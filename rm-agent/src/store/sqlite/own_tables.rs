@@ -18,7 +18,7 @@ use crate::{
     error::Error,
     store::{
         phase_two::finish::{BranchKey, PhaseTwoError},
-        tables::own_tables::{Begun, Opened, OwnTables, hex},
+        tables::own_tables::{Begun, Opened, OwnTables, Refusal, hex},
         transaction::outcome::NotCommitted,
     },
 };
@@ -109,6 +109,10 @@ impl OwnTables for Sqlite {
 
     fn is_no_table(error: &sqlx::Error) -> bool {
         error.to_string().contains("no such table")
+    }
+
+    fn refusal(error: &sqlx::Error) -> Option<Refusal> {
+        matches!(failure(error), PhaseTwoError::Stuck { .. }).then_some(Refusal::Other)
     }
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {

@@ -74,6 +74,20 @@ pub(in crate::store) struct Begun<DB: OwnTables> {
 pub(in crate::store) type Opened<DB> =
     Result<(PooledConnection<DB>, Vec<<DB as Database>::Row>), PhaseTwoError>;
 
+/// Why a database refuses a write, and will go on refusing it.
+pub(in crate::store) enum Refusal {
+    /// The user lacks a privilege.
+    Privilege {
+        /// A statement that returns the user's name as `GRANT` takes it.
+        find_grantee: &'static str,
+    },
+    ReadOnly,
+    /// The agent turns row-level security off, so that a policy fails a statement instead of hiding rows.
+    RowSecurity,
+    /// A trigger or a constraint, for example.
+    Other,
+}
+
 /// How a database is told about these tables.
 pub(in crate::store) trait OwnTables: Dialect {
     /// What a local transaction remembers of its beginning.
@@ -88,6 +102,9 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// Precedes the statements that commit a handler's transaction, and fails if the database has rolled
     /// that back, after a deadlock that the handler ignored for example.
     const STILL_OPEN: &'static str = "";
+
+    /// Whether a rollback restores a table, however it was created or altered.
+    const ALWAYS_ROLLS_BACK: bool = true;
 
     /// A table's name in a statement of an application's connection, which may have gone elsewhere.
     fn table(pool: &AtPool<Self>, name: &str) -> String;
@@ -217,6 +234,9 @@ pub(in crate::store) trait OwnTables: Dialect {
 
     /// Whether the error says that there is no such table.
     fn is_no_table(error: &sqlx::Error) -> bool;
+
+    /// `None` if the statement may work when it is simply repeated.
+    fn refusal(error: &sqlx::Error) -> Option<Refusal>;
 
     /// Opens a local transaction on a connection that finishes branches, and runs a text in it.
     fn open(pool: &AtPool<Self>, text: String) -> BoxFuture<'_, Opened<Self>>;

@@ -8,6 +8,7 @@ mod half;
 mod operators;
 mod outages;
 mod receiver;
+mod refused_deletes;
 mod relay;
 mod signatures;
 mod urls;

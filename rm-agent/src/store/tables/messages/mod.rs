@@ -1,5 +1,6 @@
 //! The message tables in the application's database, one file per table.
 
+mod delete;
 pub(crate) mod inbox;
 pub(crate) mod lease;
 #[cfg(feature = "schema")]
@@ -8,6 +9,7 @@ pub(crate) mod outbox;
 pub(crate) mod parked;
 pub(crate) mod position;
 mod publish;
+pub(crate) mod refusal;
 mod row;
 pub(crate) mod unsettled;
 
@@ -132,7 +134,7 @@ async fn select<DB: OwnTables, T>(
 ) -> Done<Vec<T>> {
     let rows = DB::look(pool.phase_two(), ask).await;
     let found = rows.and_then(|rows| rows.iter().map(read).collect());
-    found.map_err(|error| DB::failure(&error))
+    found.map_err(|error| refusal::of_read::<DB>(&error))
 }
 
 /// Whether a statement finds a row.

@@ -4,7 +4,8 @@ use accede_proto::{Xid, v1::OutgoingMessage};
 use async_trait::async_trait;
 
 use super::{
-    Done, RowKey, finds, missing,
+    Done, RowKey, delete, finds, missing,
+    refusal::WriteError,
     row::{self, COLUMNS},
     select, text, words,
 };
@@ -85,7 +86,10 @@ pub(crate) trait Outbox: Send + Sync + 'static {
     ) -> Done<Vec<Waiting>>;
 
     /// Deletes messages that were sent or dropped.
-    async fn delete(&self, rows: &[RowKey]) -> Done;
+    async fn delete(&self, rows: &[RowKey]) -> Result<(), WriteError>;
+
+    /// Fails if the database would not let the relay delete what it sends.
+    async fn check_delete(&self) -> Result<(), WriteError>;
 
     /// Notes why a message can never be sent as it is.
     async fn set_aside(&self, row: &RowKey, problem: &str) -> Done;
@@ -225,11 +229,15 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
         page(self, (fate, None), &rows, limit, closed).await
     }
 
-    async fn delete(&self, rows: &[RowKey]) -> Done {
+    async fn delete(&self, rows: &[RowKey]) -> Result<(), WriteError> {
         if rows.is_empty() {
             return Ok(());
         }
-        DB::finish(self, DB::delete_messages("accede_outbox", rows)).await
+        delete::run(self, rows).await
+    }
+
+    async fn check_delete(&self) -> Result<(), WriteError> {
+        delete::check(self).await
     }
 
     async fn set_aside(&self, row: &RowKey, problem: &str) -> Done {

@@ -8,16 +8,25 @@ use accede_proto::v1::Publish;
 use async_trait::async_trait;
 use prost::Message as _;
 
-use super::{Done, decoded, finds, select};
+use super::{
+    Done, decoded, finds,
+    refusal::{Write, WriteError},
+    select,
+};
 use crate::{
     limits::UNSETTLED_BATCH,
     store::{pool::AtPool, tables::own_tables::OwnTables},
 };
 
+const KEEP: Write = Write {
+    purpose: "keep sent messages in accede_unsettled",
+    privileges: "SELECT, INSERT, DELETE ON accede_unsettled",
+};
+
 #[async_trait]
 pub(crate) trait Unsettled {
     /// Keeps messages, durably.
-    async fn keep_unsettled(&self, messages: &Publish) -> Done;
+    async fn keep_unsettled(&self, messages: &Publish) -> Result<(), WriteError>;
 
     /// Whether any are kept.
     async fn has_unsettled(&self) -> Done<bool>;
@@ -31,13 +40,10 @@ pub(crate) trait Unsettled {
 
 #[async_trait]
 impl<DB: OwnTables> Unsettled for AtPool<DB> {
-    async fn keep_unsettled(&self, messages: &Publish) -> Done {
+    async fn keep_unsettled(&self, messages: &Publish) -> Result<(), WriteError> {
         let messages = DB::bytes(&messages.encode_to_vec());
-        DB::finish(
-            self,
-            format!("INSERT INTO accede_unsettled (messages) VALUES ({messages})"),
-        )
-        .await
+        let text = format!("INSERT INTO accede_unsettled (messages) VALUES ({messages})");
+        KEEP.run(self, text).await.map(drop)
     }
 
     async fn has_unsettled(&self) -> Done<bool> {
