@@ -1,6 +1,7 @@
 //! The write-ahead log: segment files, a single writer and recovery. It stores terms and indexes
 //! but knows nothing about consensus.
 
+mod damaged;
 pub(crate) mod format;
 pub(crate) mod memory;
 mod places;

@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +19,7 @@ use super::synced::SyncedFile;
 use super::tail::{Copies, Finding, Tail};
 use super::writer::{Current, Marks, Older, Writer};
 use super::{Failure, Shared, Vote};
-use crate::config::LogConfig;
+use crate::config::{LogConfig, MAX_ENTRY_BYTES};
 use crate::error::OpenError;
 use crate::fs::{self, Fs, FsFile, Mode};
 use crate::identity::{self, Identity};
@@ -325,17 +326,29 @@ impl<'a> Reading<'a> {
         let is_marked = END_MARK.starts_with(&tail.content[mark.clone()]);
         // Older versions wrote no mark, so a recycled segment goes on with its former records.
         let may_lack_mark = known.is_none() && self.memory.purged.is_some();
+        let finding = match known {
+            Some(known) if known.end > (tail.generation, scan.end as u32) => Finding::Damaged,
+            _ if later.is_none() && (is_marked || may_lack_mark) => Finding::Clean,
+            _ => Finding::Incomplete,
+        };
+        let stale =
+            scan.end..later.map_or(if is_marked { scan.end } else { mark.end }, |(_, end)| end);
+        let synced_end = known.filter(|known| known.end.0 == tail.generation);
+        let known_end = stale
+            .end
+            .max(synced_end.map_or(0, |known| known.end.1 as usize));
         let end = Tail {
-            finding: match known {
-                Some(known) if known.end > (tail.generation, scan.end as u32) => Finding::Damaged,
-                _ if later.is_none() && (is_marked || may_lack_mark) => Finding::Clean,
-                _ => Finding::Incomplete,
-            },
+            finding,
+            fs: Arc::clone(&self.maker.fs),
+            dir: self.maker.dir.clone(),
             path: tail.path,
             file: Arc::clone(&tail.file),
             generation: tail.generation,
-            stale: scan.end
-                ..later.map_or(if is_marked { scan.end } else { mark.end }, |(_, end)| end),
+            remains: match finding {
+                Finding::Clean => Vec::new(),
+                _ => remains(&tail.content, scan.end..known_end).to_vec(),
+            },
+            stale,
             synced,
         };
         let logged = self.memory.vote.map(|vote| (vote.term, vote.node));
@@ -385,6 +398,15 @@ impl<'a> Reading<'a> {
             _ => Ok(()),
         }
     }
+}
+
+/// The bytes of a write that covers at least `known`, without the zeros behind it. A record whose header
+/// is unreadable may be of any length, so the largest one is assumed to follow.
+fn remains(content: &[u8], known: Range<usize>) -> &[u8] {
+    let end = content.len().min(known.end + MAX_ENTRY_BYTES);
+    let bytes = content.get(known.start..end).unwrap_or_default();
+    let last = bytes.iter().rposition(|byte| *byte != 0);
+    &bytes[..last.map_or(0, |last| last + 1)]
 }
 
 /// Fsyncs what was read. A killed process may have left records that no fsync covers yet;

@@ -1,14 +1,15 @@
 //! Handles the bytes after the log's last valid record at startup.
 
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::Shared;
 use super::synced::{self, Synced, SyncedFile};
+use super::{Shared, damaged};
 use crate::error::OpenError;
-use crate::fs::{self, FsFile};
+use crate::fs::{self, Fs, FsFile};
 
 /// What they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +37,15 @@ pub(crate) enum Copies {
 #[must_use]
 pub(crate) struct Tail {
     pub(super) finding: Finding,
+    pub(super) fs: Arc<dyn Fs>,
+    pub(super) dir: PathBuf,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn FsFile>,
     pub(super) generation: u64,
     /// What has to become zeros: whole records of a cut write must not come back behind a new one.
     pub(super) stale: Range<usize>,
+    /// What is left of the unreadable write, from the start of `stale`.
+    pub(super) remains: Vec<u8>,
     pub(super) synced: SyncedFile,
 }
 
@@ -48,21 +53,25 @@ impl Tail {
     /// Cuts what cannot be read, unless that would lose what was acknowledged.
     pub(crate) fn settle(self, shared: &Shared, copies: Copies) -> Result<(), OpenError> {
         let (file, offset) = (self.path.display(), self.stale.start);
-        match (self.finding, copies) {
-            (Finding::Clean, _) => {}
-            (Finding::Damaged, Copies::None) => {
-                return Err(OpenError::DamagedEnd {
-                    file: self.path,
-                    offset: offset as u64,
-                });
-            }
-            (Finding::Damaged, _) => tracing::error!(
-                %file, offset,
+        if (self.finding, copies) == (Finding::Damaged, Copies::None) {
+            return Err(OpenError::DamagedEnd {
+                file: self.path,
+                offset: offset as u64,
+            });
+        }
+        let saved = self.save()?;
+        let saved_to = saved
+            .as_ref()
+            .map(|path| tracing::field::display(path.display()));
+        match self.finding {
+            Finding::Clean => {}
+            Finding::Damaged => tracing::error!(
+                %file, offset, saved_to,
                 "removing a damaged write from the end of the log; it may have been \
                  acknowledged and is lost unless another member has it. Check the disk"
             ),
-            (Finding::Incomplete, _) => tracing::warn!(
-                %file, offset,
+            Finding::Incomplete => tracing::warn!(
+                %file, offset, saved_to,
                 "removing an incomplete write from the end of the log. This is expected after \
                  a power failure, but disk damage can look the same"
             ),
@@ -91,5 +100,28 @@ impl Tail {
             .map_err(OpenError::io("write", &self.path))?;
         }
         Ok(())
+    }
+
+    /// Copies the remains of the write to a file, if there are any. After an error the log is as it was.
+    fn save(&self) -> Result<Option<PathBuf>, OpenError> {
+        if self.remains.is_empty() {
+            return Ok(None);
+        }
+        let place = (self.generation, self.stale.start);
+        match damaged::save(self.fs.as_ref(), &self.dir, place, &self.remains) {
+            Ok(path) => Ok(Some(path)),
+            // An ordinary power failure must not keep a node down whose segments are preallocated.
+            Err(error)
+                if self.finding == Finding::Incomplete
+                    && matches!(error.kind(), StorageFull | QuotaExceeded) =>
+            {
+                tracing::warn!(%error, "cannot save the incomplete write; free some disk space");
+                Ok(None)
+            }
+            Err(error) => Err(OpenError::io(
+                "save the log's unreadable last write in",
+                &self.dir,
+            )(error)),
+        }
     }
 }

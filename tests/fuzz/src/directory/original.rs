@@ -88,9 +88,10 @@ fn entry(random: &mut Random) -> Vec<u8> {
     random.bytes(NEW.len() + 1 + length)
 }
 
-/// All files of a disk.
+/// All files of a disk that the log reads.
 fn read(fs: &SimFs) -> Files {
-    let names = fs.list(DIR.as_ref()).expect("the disk works");
+    let mut names = fs.list(DIR.as_ref()).expect("the disk works");
+    names.retain(|name| !name.starts_with("damaged-"));
     let content = |name: &String| {
         let file = fs.open(&path(name), Mode::Read).expect("it was listed");
         let size = file.size().expect("the disk works") as usize;

@@ -165,7 +165,11 @@ impl Coordinator {
         let files = self
             .disk
             .list(Path::new("/data"))
-            .map_or(0, |names| names.len());
+            .unwrap_or_default()
+            .iter()
+            // The copies of torn writes have a bound of their own.
+            .filter(|name| !name.starts_with("damaged-"))
+            .count();
         out.note(ME, None, || format!("writes a snapshot; {files} files"));
         out.tell(&News::Snapshot { files });
         true

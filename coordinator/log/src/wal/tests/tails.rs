@@ -106,3 +106,80 @@ fn the_former_records_of_a_recycled_segment_are_no_cut_write() {
         fs = fs.crash_losing_all();
     }
 }
+
+/// The contents of the saved writes, the oldest first.
+fn saved(fs: &SimFs) -> Vec<Vec<u8>> {
+    let dir = Path::new("/data");
+    let names = fs.list(dir).unwrap().into_iter();
+    let names = names.filter(|name| name.starts_with("damaged-") && name.ends_with(".bin"));
+    names
+        .map(|name| fs::read_file(fs, &dir.join(name)).unwrap())
+        .collect()
+}
+
+/// Flips a bit of the last write, and returns that write.
+fn damage_the_last_write(fs: &SimFs) -> Vec<u8> {
+    let write = last_write(4);
+    fs.damage(&segment(1), |content| content[write.start] ^= 1)
+        .unwrap();
+    fs::read_file(fs, &segment(1)).unwrap()[write].to_vec()
+}
+
+fn settle_as_member(fs: &SimFs) -> Result<(), OpenError> {
+    let (opened, tail) = recover::read(&config(fs), Drive::Inline)?;
+    tail.settle(&opened.writer.shared, Copies::Elsewhere)
+}
+
+#[test]
+fn a_damaged_write_is_saved_whole_wherever_the_power_fails() {
+    for operations in 0.. {
+        let (fs, _) = filled(operations, 4, 24);
+        let write = damage_the_last_write(&fs);
+        fs.set_faults(Faults {
+            power_off_at: Some(fs.operations() + operations),
+            ..Faults::default()
+        });
+        let is_through = settle_as_member(&fs).is_ok();
+        let fs = fs.crash();
+        fs.set_faults(Faults::default());
+        assert!(is_cut(&open_as_member(&fs)));
+        let copies = saved(&fs.crash_losing_all());
+        assert!(copies[0].starts_with(&write), "operation {operations}");
+        if is_through {
+            assert_eq!(copies.len(), 1);
+            break;
+        }
+    }
+}
+
+#[test]
+fn only_the_newest_damaged_writes_are_kept() {
+    let (mut fs, _) = filled(1, 4, 24);
+    for round in 1..=12 {
+        fs.damage(&segment(1), |content| content[last_write(4).end] = round)
+            .unwrap();
+        settle_as_member(&fs).unwrap();
+        fs = fs.crash_losing_all();
+    }
+    let rounds: Vec<u8> = saved(&fs).iter().map(|copy| copy[0]).collect();
+    assert_eq!(rounds, [5, 6, 7, 8, 9, 10, 11, 12]);
+}
+
+#[test]
+fn on_a_full_disk_only_a_write_that_may_be_torn_is_erased_without_a_copy() {
+    for ((fs, _), starts) in [
+        (filled(1, 4, 24), false),
+        (filled_and_cut_off(1, 4, 24), true),
+    ] {
+        damage_the_last_write(&fs);
+        let before = fs::read_file(&fs, &segment(1)).unwrap();
+        let used = u64::MAX - fs.available_bytes(Path::new("/data")).unwrap();
+        fs.set_faults(Faults {
+            capacity: Some(used),
+            ..Faults::default()
+        });
+        assert_eq!(settle_as_member(&fs).is_ok(), starts);
+        assert_eq!(fs::read_file(&fs, &segment(1)).unwrap() == before, !starts);
+        assert!(saved(&fs).is_empty());
+    }
+}
