@@ -32,9 +32,9 @@ pub(crate) async fn run(what: Cluster, target: &Target, output: Output) -> Resul
             let view =
                 MembersView::from(answer.map_err(|status| at.failure(&status))?.into_inner());
             output.write(&view, &view.to_text(output))?;
-            match view.lacks_quorum() {
-                true => Err(Failure::Shown("the cluster has no quorum".to_owned())),
-                false => Ok(()),
+            match view.failure() {
+                Some(why) => Err(Failure::Shown(why.to_owned())),
+                None => Ok(()),
             }
         }
         Cluster::Transfer { name } => {

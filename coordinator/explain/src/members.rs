@@ -1,7 +1,21 @@
-//! Summarizes whether a cluster has a quorum.
+//! Summarizes whether a cluster has a leader or can elect one.
 
 use accede_proto::v1::{ClusterMembers, cluster_member::Role};
 use serde::Serialize;
+
+use crate::{escape, text};
+
+/// Starts the `problem` of a member that an election waits for. The daemon decides this by the rule of
+/// its elections. It is part of the text so that older clients show it too, and must not be reworded.
+const NEEDED: &str = "it is needed to elect a leader";
+
+/// Returns the `problem` to report for a member that an election waits for.
+pub fn needed(problem: Option<&str>) -> String {
+    problem.map_or_else(
+        || NEEDED.to_owned(),
+        |problem| format!("{NEEDED}: {problem}"),
+    )
+}
 
 /// The cluster's voters as seen by one member.
 #[derive(Debug, Serialize)]
@@ -11,6 +25,9 @@ pub struct Majority {
     voters: usize,
     voters_present: usize,
     needs_recovery: bool,
+    /// The members that an election waits for.
+    needs_start: Vec<String>,
+    needs_upgrade: Vec<String>,
 }
 
 impl Majority {
@@ -28,7 +45,15 @@ impl Majority {
             .filter(|one| matches!(one.role(), Role::Leader | Role::Follower));
         let present = voters.clone().filter(|one| one.present);
         let leader = present.clone().find(|one| one.role() == Role::Leader);
+        let needed = |is_present: bool| -> Vec<String> {
+            let needed = members
+                .iter()
+                .filter(|one| one.present == is_present && one.problem().starts_with(NEEDED));
+            needed.map(|one| one.name.clone()).collect()
+        };
         Self {
+            needs_start: needed(false),
+            needs_upgrade: needed(true),
             seen_by: seen_by.clone(),
             leader: leader.map(|one| one.name.clone()),
             voters: voters.count(),
@@ -42,6 +67,28 @@ impl Majority {
         self.voters_present > self.voters / 2
     }
 
+    /// Returns whether no member can be elected until an operator acts.
+    pub fn is_blocked(&self) -> bool {
+        self.needs_recovery
+            || !self.has_quorum()
+            || !self.needs_start.is_empty()
+            || !self.needs_upgrade.is_empty()
+    }
+
+    /// Says how to unblock the election.
+    fn remedy(&self) -> String {
+        let first = match (&self.needs_start[..], &self.needs_upgrade[..]) {
+            ([], []) => "Start the missing members with their data".to_owned(),
+            ([], older) => format!("Upgrade {}", text::list(older)),
+            ([one], _) => format!("{one} is needed: start it with its data"),
+            (down, _) => format!("Start {} with their data", text::list(down)),
+        };
+        format!(
+            "{}. If that is impossible, see `accede cluster recover --help`.",
+            escape::line(&first)
+        )
+    }
+
     /// Describes how many voters are reachable and what that means for the cluster.
     pub fn verdict(&self) -> String {
         let Self {
@@ -52,9 +99,9 @@ impl Majority {
         } = self;
         let outlook = match (present.checked_sub(voters / 2 + 1), &self.leader) {
             _ if self.needs_recovery => {
-                return "Most voters have lost their data, so no leader can be elected. Unless their \
-                        disks come back, only `accede cluster recover` helps: stop all members, and \
-                        run it on the one with the highest APPLIED."
+                return "Too many voters have lost their data or the end of their log, so no leader can \
+                        be elected. Unless the lost disks come back, only `accede cluster recover` \
+                        helps: stop all members, and run it on the one with the highest APPLIED."
                     .to_owned();
             }
             _ if *voters == 0 => {
@@ -63,10 +110,11 @@ impl Majority {
                      members setting includes this name."
                 );
             }
-            (None, _) => {
-                "There is no quorum: nothing can be decided here until more are reachable."
-                    .to_owned()
-            }
+            (None, _) => format!(
+                "There is no quorum: nothing can be decided here until more are reachable. {}",
+                self.remedy()
+            ),
+            _ if self.is_blocked() => format!("None of them can be elected. {}", self.remedy()),
             (_, None) => "A leader election is in progress.".to_owned(),
             (Some(0), _) => "One more failure will stop the cluster.".to_owned(),
             (Some(spare), _) => format!("The cluster can tolerate losing {spare} of them."),

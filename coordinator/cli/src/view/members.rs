@@ -53,8 +53,13 @@ impl From<ClusterMember> for MemberView {
 }
 
 impl MembersView {
-    pub(crate) fn lacks_quorum(&self) -> bool {
-        !self.members.is_empty() && !self.majority.has_quorum()
+    /// Why the cluster cannot decide anything until an operator acts, if that is so.
+    pub(crate) fn failure(&self) -> Option<&'static str> {
+        let is_blocked = !self.members.is_empty() && self.majority.is_blocked();
+        is_blocked.then(|| match self.majority.has_quorum() {
+            true => "the cluster cannot elect a leader",
+            false => "the cluster has no quorum",
+        })
     }
 
     pub(crate) fn to_text(&self, output: Output) -> String {

@@ -30,10 +30,15 @@ pub(super) async fn page(visit: &Visit) -> Made {
     ]);
     let alone = "This coordinator is a single node. List three nodes in the members setting to \
          tolerate one failure.";
+    let majority = Majority::of(&all);
+    let is_alarming = all
+        .members
+        .iter()
+        .any(|member| !member.present || majority.is_blocked());
     let body = html! {
         h1 #title { "Cluster" }
-        section #members.alarm[all.members.iter().any(|member| !member.present)] {
-            @if !all.members.is_empty() { h2 { (Majority::of(&all).verdict()) } }
+        section #members.alarm[is_alarming] {
+            @if !all.members.is_empty() { h2 { (majority.verdict()) } }
             (table(["Member", "Role", "Client address", "Version", "#Applied", "#Behind"], rows, alone))
         }
     };

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::Member;
 use super::limits::{BEFORE_ELECTION, DISK_HANGS, ELECTION_DOUBLINGS, HEARTBEAT, LOOK, ROLL_CALL};
 use super::probe::Present;
+use super::prospect::Prospect;
 use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
@@ -43,7 +44,7 @@ pub(super) fn leader_in<'a>(view: &View, present: &'a Present) -> Option<&'a Hel
 }
 
 /// Whether a quorum would vote for this member now.
-fn can_win(candidate: &Hello, view: &View, present: &Present) -> bool {
+pub(super) fn can_win(candidate: &Hello, view: &View, present: &Present) -> bool {
     // The condition under which a member that has truncated its log votes.
     let has_everything = view.voters.iter().flatten().all(|id| {
         present
@@ -102,7 +103,7 @@ impl Member {
                     && self.0.resigned.load(Relaxed) < view.term
                     && view.is_majority(|id| present.contains_key(&id)),
                 is_leaderless: leader_in(&view, &present).is_none(),
-                needs_recovery: self.has_lost_quorum(&view),
+                needs_recovery: self.prospect(&view, &present) == Prospect::Recovery,
             };
             *self.0.outlook.lock() = outlook;
             let has_none = |id| present.get(&id).is_some_and(|hello| hello.is_leaderless);

@@ -14,6 +14,7 @@ mod membership;
 mod operator;
 pub(crate) mod peer_connection;
 mod probe;
+mod prospect;
 mod status;
 pub(crate) mod view;
 pub(crate) mod wire;

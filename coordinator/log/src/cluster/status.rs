@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Member;
 use super::cut::ABSTAINS;
 use super::election::leader_in;
+use super::prospect::Prospect;
 use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
@@ -44,6 +45,9 @@ pub struct MemberStatus {
     pub behind: Option<Duration>,
     /// A problem that needs an operator's attention.
     pub problem: Option<String>,
+    /// No member can be elected, and the election waits for this one: to be started, or to be upgraded
+    /// if it is present.
+    pub is_needed: bool,
 }
 
 /// Another member, which leads.
@@ -139,25 +143,12 @@ impl Member {
         }
     }
 
-    /// Returns whether so many voters have lost their data that no leader can ever be elected.
+    /// Returns whether so many voters have lost all or part of their log that no leader can ever be elected.
     #[must_use]
     pub fn needs_recovery(&self) -> bool {
         let own = self.hello();
         let says_so = |hello: &Hello| hello.needs_recovery && (!own.has_log || hello.is_with(&own));
         own.needs_recovery || self.heard().iter().any(says_so)
-    }
-
-    pub(super) fn has_lost_quorum(&self, view: &View) -> bool {
-        let (own, heard) = (self.hello(), self.heard());
-        let is_lost = |id| {
-            let name = view.nodes.get(&id).map(|node| &node.name);
-            let mut all = heard.iter().chain([&own]);
-            all.any(|hello| {
-                let is_new = hello.cluster.is_empty() || hello.is_with(&own) && hello.node != id;
-                Some(&hello.name) == name && is_new
-            })
-        };
-        !view.voters.is_empty() && !view.is_majority(|id| !is_lost(id))
     }
 
     /// Sets what the status of every member shows about this one, besides the log's own problems.
@@ -174,6 +165,8 @@ impl Member {
         // The probes may not have shown a new leader yet. One that has given up says so itself.
         let is_unprobed = |id: &u64| present.get(id).is_none_or(|hello| hello.term < view.term);
         let leader = leader.or(view.leader.filter(is_unprobed));
+        let prospect = self.prospect(&view, &present);
+        let is_needed = |id| matches!(&prospect, Prospect::Needs(voters) if voters.contains(&id));
         let mut all = Vec::new();
         for name in self.names() {
             let heard = match roll.get(&name) {
@@ -199,6 +192,7 @@ impl Member {
                     applied: hello.applied,
                     behind: hello.behind_ms.map(Duration::from_millis),
                     problem: problem.map(str::to_owned),
+                    is_needed: can_replace && node.is_some_and(is_needed),
                 });
             }
         }

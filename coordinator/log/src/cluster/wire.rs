@@ -66,7 +66,7 @@ pub(crate) struct Hello {
     /// It reaches no leader, and would vote for one immediately.
     #[prost(bool, tag = "19")]
     pub(crate) is_leaderless: bool,
-    /// Too many voters have lost their data for any election.
+    /// Too many voters have lost all or part of their log for any election.
     #[prost(bool, tag = "20")]
     pub(crate) needs_recovery: bool,
     #[prost(bool, tag = "21")]

@@ -68,7 +68,22 @@ fn on_wire(member: MemberStatus) -> ClusterMember {
         version: member.version,
         applied_index: member.applied,
         behind_ms: member.behind.map(millis),
-        problem: member.problem,
+        problem: match member.is_needed {
+            true => Some(accede_explain::members::needed(member.problem.as_deref())),
+            false => member.problem,
+        },
+    }
+}
+
+/// The members as this daemon sees them.
+pub(super) fn members(hub: &ServerContext) -> ClusterMembers {
+    let member = hub.member.as_ref();
+    let all = member.into_iter().flat_map(Member::status);
+    ClusterMembers {
+        requests_sent: member.map_or(0, Member::requests_sent),
+        needs_recovery: member.is_some_and(Member::needs_recovery),
+        seen_by: member.map_or(&*hub.config.name, Member::name).to_owned(),
+        members: all.map(on_wire).collect(),
     }
 }
 
@@ -77,18 +92,7 @@ impl Cluster for ClusterDoor {
     type BackupStream = BoxStream<'static, Result<BackupPiece, Status>>;
 
     async fn list_members(&self, _: Request<Empty>) -> Result<Response<ClusterMembers>, Status> {
-        let members = self.0.member.iter().flat_map(Member::status);
-        Ok(Response::new(ClusterMembers {
-            requests_sent: self.0.member.as_ref().map_or(0, Member::requests_sent),
-            needs_recovery: self.0.member.as_ref().is_some_and(Member::needs_recovery),
-            seen_by: self
-                .0
-                .member
-                .as_ref()
-                .map_or(&*self.0.config.name, Member::name)
-                .to_owned(),
-            members: members.map(on_wire).collect(),
-        }))
+        Ok(Response::new(members(&self.0)))
     }
 
     async fn transfer(

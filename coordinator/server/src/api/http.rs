@@ -3,6 +3,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use accede_explain::members::Majority;
 use accede_log::cluster::Member;
 use accede_proto::v1::{
     FILE_DESCRIPTORS, branches_server::BranchesServer, cluster_server::ClusterServer,
@@ -150,7 +151,14 @@ async fn ready(State(hub): State<Arc<ServerContext>>) -> (StatusCode, String) {
         None if member.leader().is_none() => Some("it has no leader"),
         None => (!is_current).then_some("it is catching up"),
     };
-    probe(&hub, member.lacks_vote().or(obstacle))
+    let Some(why) = member.lacks_vote().or(obstacle) else {
+        return probe(&hub, None);
+    };
+    let majority = Majority::of(&super::cluster::members(&hub));
+    match majority.is_blocked() {
+        true => probe(&hub, Some(&format!("{why}. {}", majority.verdict()))),
+        false => probe(&hub, Some(why)),
+    }
 }
 
 async fn leads(State(hub): State<Arc<ServerContext>>) -> (StatusCode, String) {

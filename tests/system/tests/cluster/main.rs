@@ -11,4 +11,5 @@ mod locks;
 mod members;
 mod routine;
 mod slow;
+mod torn;
 mod world;

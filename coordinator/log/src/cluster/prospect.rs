@@ -1,0 +1,139 @@
+//! Explains why a cluster has no leader, by applying the election's own rule to what could be.
+
+use std::collections::BTreeSet;
+
+use super::Member;
+use super::election::{can_win, leader_in};
+use super::probe::Present;
+use super::view::View;
+use super::wire::Hello;
+
+/// Whether a cluster will have a leader.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Prospect {
+    /// It has one, or a reachable member can be elected.
+    Leader,
+    /// Not before some of these voters are started, or upgraded if they are running.
+    Needs(BTreeSet<u64>),
+    /// Not even if every voter that still has its data returns.
+    Recovery,
+}
+
+impl Member {
+    pub(super) fn prospect(&self, view: &View, present: &Present) -> Prospect {
+        if view.voters.is_empty() || leader_in(view, present).is_some() {
+            return Prospect::Leader;
+        }
+        let (own, heard) = (self.hello(), self.heard());
+        // The new node that responds under a voter's name.
+        let successor = |id: u64| {
+            let name = &view.nodes.get(&id)?.name;
+            heard.iter().chain([&own]).find(|hello| {
+                let is_new = hello.cluster.is_empty() || hello.is_with(&own) && hello.node != id;
+                hello.name == *name && is_new
+            })
+        };
+        // A successor with a longer log may have become a voter since. It tells for itself.
+        let is_lost = |id| successor(id).is_some_and(|new| new.last <= own.last);
+        let mut prospect = judge(view, present, is_lost);
+        if let Prospect::Needs(voters) = &mut prospect {
+            voters.retain(|id| successor(*id).is_none());
+        }
+        prospect
+    }
+}
+
+fn judge(view: &View, present: &Present, is_lost: impl Fn(u64) -> bool) -> Prospect {
+    let elects = |all: &Present| all.values().any(|one| can_win(one, view, all));
+    let longest = present.values().filter_map(|hello| hello.last).max();
+    let newest = present.values().map(|hello| hello.level).max().unwrap_or(0);
+    let mut assumed = present.clone();
+    for hello in assumed.values_mut() {
+        // Each notices soon that the leader is gone.
+        hello.is_leaderless = true;
+        // Versions of level 5 do not report the end of their log.
+        hello.last = hello.last.or(longest.filter(|_| hello.has_log));
+    }
+    if elects(&assumed) {
+        return Prospect::Leader;
+    }
+    let mut needed = BTreeSet::new();
+    for hello in assumed.values_mut().filter(|hello| hello.level < newest) {
+        hello.level = newest;
+        needed.extend(view.votes(hello.node).then_some(hello.node));
+    }
+    if elects(&assumed) {
+        return Prospect::Needs(needed);
+    }
+    let voters = view.voters.iter().flatten().copied();
+    let down: BTreeSet<u64> = voters
+        .filter(|id| !present.contains_key(id) && !is_lost(*id))
+        .collect();
+    for &node in &down {
+        let returned = Hello {
+            node,
+            last: longest,
+            level: newest,
+            is_leaderless: true,
+            ..Hello::default()
+        };
+        assumed.insert(node, returned);
+    }
+    match elects(&assumed) {
+        true => Prospect::Needs(down),
+        false => Prospect::Recovery,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::wire::Mark;
+
+    /// One letter a voter: intact, truncated, down, lost, older and behind, or of level 5.
+    fn prospect_of(voters: &str) -> Prospect {
+        let states = || (0_u64..).zip(voters.chars());
+        let view = View {
+            voters: vec![states().map(|(id, _)| id).collect()],
+            ..View::default()
+        };
+        let running = states().filter(|(_, state)| !"dl".contains(*state));
+        let present = running.map(|(node, state)| {
+            let index = if state == 'i' { 9 } else { 8 };
+            let hello = Hello {
+                node,
+                has_log: true,
+                is_cut: state == 't',
+                level: if "o5".contains(state) { 5 } else { 7 },
+                last: (state != '5').then_some(Mark { term: 1, index }),
+                ..Hello::default()
+            };
+            (node, hello)
+        });
+        let is_lost = |id| states().any(|state| state == (id, 'l'));
+        judge(&view, &present.collect(), is_lost)
+    }
+
+    #[test]
+    fn the_prospect_follows_the_rule_of_elections() {
+        let needs = |ids: &[u64]| Prospect::Needs(ids.iter().copied().collect());
+        for (voters, expected) in [
+            ("iid", Prospect::Leader),
+            ("iil", Prospect::Leader),
+            ("ttt", Prospect::Leader),
+            ("i5d", Prospect::Leader),
+            ("iiitl", Prospect::Leader),
+            ("itd", needs(&[2])),
+            ("idl", needs(&[1])),
+            ("idd", needs(&[1, 2])),
+            ("iol", needs(&[1])),
+            ("iitdl", needs(&[3])),
+            ("itl", Prospect::Recovery),
+            ("dtl", Prospect::Recovery),
+            ("ill", Prospect::Recovery),
+            ("iittl", Prospect::Recovery),
+        ] {
+            assert_eq!(prospect_of(voters), expected, "{voters}");
+        }
+    }
+}
