@@ -53,13 +53,15 @@ pub(super) fn is_called(branch: &BranchDetail) -> bool {
 
 /// An attempt is under way. Those that ran a step or prepared a branch count too, but are over.
 fn has_order(branch: &BranchDetail) -> bool {
-    branch.attempt > 0 && (branch.status == "finishing" || branch.direction == "run")
+    branch.attempt > 0
+        && (matches!(&*branch.status, "finishing" | "kept open") || branch.direction == "run")
 }
 
 fn attempt(branch: &BranchDetail) -> String {
     let doing = match branch.direction.as_str() {
         "run" => "is running",
         "compensate" => "is being compensated",
+        _ if branch.status == "kept open" => "is being prepared",
         _ => "is being finished",
     };
     let how = match branch.agent.as_str() {
@@ -88,6 +90,39 @@ fn step_in_line(step: &BranchDetail, all: &[BranchDetail]) -> String {
 }
 
 impl Why {
+    /// An XA branch of an undecided transaction that is not prepared yet.
+    pub(super) fn kept_open(
+        &mut self,
+        summary: &TransactionSummary,
+        branch: &BranchDetail,
+        all: &[BranchDetail],
+    ) {
+        let name = name(branch);
+        if branch.attempt > 0 {
+            self.say(format!(
+                "It is waiting for the database to prepare {name}, which was kept open until \
+                 another branch joined."
+            ));
+            self.branch(summary, branch, all);
+        } else {
+            self.say(format!(
+                "Its {name} is kept open: it is not prepared, and holds a database connection \
+                 and its locks until the transaction ends."
+            ));
+        }
+        if branch.waiting_for_agent {
+            self.say(format!(
+                "The agent that kept branch {} open is not attached. If its process has ended, \
+                 the database has discarded the branch's work, and the transaction cannot commit.",
+                branch.branch
+            ));
+            self.offer(
+                format!("accede tx rollback {}", self.xid),
+                "Rolls the transaction back without waiting for its timeout.",
+            );
+        }
+    }
+
     /// One unfinished branch of a decided transaction, or a step that runs.
     pub(super) fn branch(
         &mut self,

@@ -135,16 +135,10 @@ impl Why {
             let effect = "Revokes the lock and rolls back the holder's undecided work under it.";
             return self.offer(format!("accede tx rollback {}", self.xid), effect);
         }
-        let votes: Vec<String> = of_status(detail, "kept open")
-            .filter(|branch| branch.attempt > 0)
-            .map(branch::name)
-            .collect();
-        if !votes.is_empty() {
-            self.say(format!(
-                "It is waiting for the database to prepare {}, which was kept open until \
-                 another branch joined.",
-                text::list(&votes)
-            ));
+        let mut votes: Vec<String> = Vec::new();
+        for kept in of_status(detail, "kept open") {
+            self.kept_open(summary, kept, &detail.branches);
+            votes.extend((kept.attempt > 0).then(|| branch::name(kept)));
         }
         let (steps, open): (Vec<_>, Vec<_>) =
             of_status(detail, "registered").partition(|branch| branch.direction == "run");
@@ -170,8 +164,11 @@ impl Why {
                 "A commit was requested. The coordinator is waiting for {who} to report {what}, \
                  and will roll the transaction back if no report arrives in time."
             ));
-        } else if detail.waiting.is_empty() {
+        } else if detail.waiting.is_empty() && (votes.is_empty() || !open.is_empty()) {
             self.say(match open.as_slice() {
+                [] if of_status(detail, "kept open").next().is_some() => {
+                    "It is up to the application to continue, commit or roll back.".to_owned()
+                }
                 [] => "Nothing is pending at the coordinator. It is up to the application to \
                  continue, commit or roll back."
                     .to_owned(),

@@ -153,6 +153,27 @@ fn a_vote_that_is_waited_for_is_named() {
 }
 
 #[test]
+fn a_kept_open_branch_is_named_with_its_missing_agent() {
+    for (attempt, is_missing, part) in [
+        (0, false, "branch 1 (XA) on stock-db is kept open"),
+        (0, true, "The agent that kept branch 1 open is not attached"),
+        (
+            1,
+            false,
+            "is being prepared: attempt 1 was sent to stock@host-3",
+        ),
+        (1, true, "no process that serves stock-db is attached"),
+    ] {
+        let mut kept = branch(1, "stock-db", "kept open");
+        kept.mode = Mode::Xa.into();
+        (kept.attempt, kept.waiting_for_agent) = (attempt, is_missing);
+        let answer = why(&transaction(Status::Active, vec![kept]));
+        assert_parts(&answer, &[part]);
+        assert!(!answer.to_text().contains("Nothing is pending"));
+    }
+}
+
+#[test]
 fn a_wait_names_who_is_ahead() {
     let mut detail = transaction(Status::Active, Vec::new());
     detail.waiting = vec![WaitingRequest {

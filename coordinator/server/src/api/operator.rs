@@ -234,6 +234,10 @@ impl OperatorDoor {
         let xid = of.xid();
         let step = of.saga().and_then(|saga| saga.step_of(branch.id()));
         let (agent, waits) = self.agent_of(xid, branch);
+        // Such a branch depends on its agent before it has an order. Only the leader knows the agents.
+        let is_abandoned = branch.status() == core::BranchStatus::KeptOpen
+            && self.hub.office().is_some()
+            && self.hub.orders.of_resource(branch.resource()).0 == 0;
         BranchDetail {
             branch: branch.id().0,
             resource: shown(branch.resource()).to_owned(),
@@ -249,7 +253,7 @@ impl OperatorDoor {
                 difference: problem.difference.clone(),
                 repair_statement: problem.repair_statement.clone(),
             }),
-            waiting_for_agent: waits,
+            waiting_for_agent: waits || is_abandoned,
             agent,
             payload_bytes: u32::try_from(branch.payload().len()).unwrap_or(u32::MAX),
             step: step.map_or_else(String::new, |step| step.name().to_owned()),

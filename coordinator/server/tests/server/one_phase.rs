@@ -103,6 +103,38 @@ async fn another_branch_has_it_prepared_and_the_commit_waits_for_the_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_explanation_names_a_kept_open_branch_and_its_missing_agent() {
+    let daemon = Daemon::start().await;
+    let mut tm = Tm::connect(&daemon).await;
+    let mut rm = Rm::connect(&daemon, &["stock"]).await;
+    let xid = tm.begun(60_000).await;
+    let until_it_says = async |words: &str| {
+        let mut operator = daemon.operator().await;
+        loop {
+            let detail = operator.get_transaction(v1::GetTransactionRequest { xid });
+            let text = accede_explain::why::why(detail.await.expect("known").get_ref()).to_text();
+            assert!(
+                text.contains("is active") && !text.contains("Nothing is pending"),
+                "{text}"
+            );
+            if text.contains(words) {
+                return;
+            }
+        }
+    };
+    assert!(open(&mut rm, xid).await.keep_open);
+    until_it_says("branch 1 (XA) on stock is kept open").await;
+    drop(rm);
+    until_it_says("The agent that kept branch 1 open is not attached").await;
+
+    let mut other = Rm::connect(&daemon, &["money"]).await;
+    let second = other.registration(xid, "money", &[]);
+    other.call(RmBody::Register(second)).await;
+    until_it_says("no process that serves stock is attached").await;
+    daemon.server.shutdown().await.expect("it ends");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restart_the_order_waits_a_little_for_the_agent_that_keeps_it_open() {
     let daemon = Daemon::start().await;
     let me = process();
