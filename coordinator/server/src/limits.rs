@@ -205,12 +205,18 @@ pub const WORKER_THREADS: usize = 1;
 pub const MOST_WORKER_THREADS: u64 = 64;
 
 /// Maximum number of client connections, on all listeners together. It is lower if the process may
-/// open fewer than 17,000 files.
+/// open fewer than 18,000 files.
 pub const CONNECTIONS: usize = 8192;
 /// Maximum number of connections from other members.
 pub const PEER_CONNECTIONS: usize = 256;
-/// File descriptors that clients cannot use up. They are for the log and the other members.
+/// File descriptors that neither clients nor callbacks can use up. They are for the log and the other
+/// members. A process that may open fewer than 2,048 files reserves fewer.
 pub const RESERVED_FILES: usize = 512;
+/// File descriptors that clients leave for callbacks and deliveries, or a third of the unreserved ones if
+/// that is less. Callbacks and deliveries also get what clients cannot use, up to 16 times this number.
+pub const CALLBACK_FILES: usize = 1024;
+/// Maximum number of host names of services that are resolved at once. Each lookup takes a thread.
+pub const LOOKUPS_AT_ONCE: usize = 64;
 /// How long a request may take to send its body, unless it is a session.
 pub const WHOLE_BODY: Duration = Duration::from_secs(15);
 /// How long a client may leave a response unread or unacknowledged before its connection is closed.
@@ -283,9 +289,9 @@ pub const MIN_ARCHIVE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Maximum number of URL prefixes in the allowlist for saga callbacks.
 pub const CALLBACK_PREFIXES: usize = 256;
-/// Maximum number of concurrent callbacks. Further ones wait, and the wait counts toward their
-/// attempt's timeout.
-pub const CALLBACKS_AT_ONCE: usize = 256;
+/// Maximum number of concurrent callbacks; fewer under a low limit on open files. Further ones wait. A
+/// saga step that has waited for half of its attempt's timeout is rescheduled without using up an attempt.
+pub const CALLBACKS_AT_ONCE: usize = 1024;
 /// Maximum number of concurrent callbacks to one host, so that a slow host cannot starve the
 /// others.
 pub const CALLBACKS_PER_HOST: usize = 64;
@@ -297,6 +303,10 @@ pub const CALLBACK_UNDER_WAY: Duration = Duration::from_secs(300);
 pub const CALLBACK_CONNECT: Duration = Duration::from_secs(5);
 /// Maximum number of idle connections that are kept to one host for callbacks.
 pub const CALLBACK_IDLE_PER_HOST: usize = 64;
+/// How long such a connection is kept.
+pub const CALLBACK_IDLE: Duration = Duration::from_secs(90);
+/// Maximum number of idle connections to one host of a registry, or to the trace collector.
+pub const REGISTRY_IDLE_PER_HOST: usize = 2;
 /// Delay before the daemon retries logging the outcome of a callback.
 pub const TELL_AGAIN: Duration = Duration::from_millis(200);
 

@@ -188,7 +188,7 @@ impl Access {
 
     /// Connects to another member. Its name is looked up each time.
     pub(crate) async fn connect(&self, to: &MemberName) -> io::Result<Box<dyn Connection>> {
-        let stream = TcpStream::connect((to.host(), to.port)).await?;
+        let stream = crate::net::resolve::connect(to.host(), to.port).await?;
         stream.set_nodelay(true)?;
         let tls = self.tls.read().clone();
         match tls {

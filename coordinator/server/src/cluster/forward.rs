@@ -9,6 +9,7 @@ use accede_log::{
     cluster::{Leader, limits::CONNECT},
 };
 use axum::{body::Body, extract::Request, response::Response};
+use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
@@ -17,6 +18,7 @@ use tower::{BoxError, ServiceExt as _, service_fn};
 use crate::{
     MemberName,
     access::{Access, Caller, FORWARDED_FOR},
+    net::descriptors::FORWARDED,
     wire::{refusal, submit_error::SubmitError},
 };
 
@@ -42,7 +44,17 @@ impl Forwarder {
 
     /// On a connection of its own, so that a client that stops reading delays nobody else.
     pub(super) async fn forward_session(&self, request: Request, leader: &Leader) -> Response {
-        Self::send(request, leader, self.channel(leader)).await
+        // One connection of a client can carry any number of sessions.
+        let Some(permit) = FORWARDED.admit(&leader.name) else {
+            return refusal::status(&refusal::of_trouble(&SubmitError::Overloaded)).into_http();
+        };
+        let response = Self::send(request, leader, self.channel(leader)).await;
+        response.map(|body| {
+            Body::new(body.map_frame(move |frame| {
+                let _held_until_the_end = &permit;
+                frame
+            }))
+        })
     }
 
     async fn send(

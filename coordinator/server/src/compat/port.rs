@@ -9,6 +9,7 @@ use hyper::service::service_fn;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
+    sync::SemaphorePermit,
     time::{Instant, sleep, timeout},
 };
 use tower::BoxError;
@@ -23,9 +24,10 @@ use crate::{
     context::ServerContext,
     limits::{FIRST_BYTES, PASSED_ON_LOOK},
     net::{
-        descriptors::CLIENTS,
+        descriptors::{CLIENTS, FORWARDED},
         listen::{self, Ending},
         preface::Prefaced,
+        resolve,
     },
 };
 
@@ -121,7 +123,7 @@ async fn serve_seata(
     let mut socket = seata::Socket::new(stream)?;
     match route(&hub, socket.stream(), ending).await? {
         Route::Here => seata::serve(hub, worker, socket, peer, bound_at).await,
-        Route::Leader(name, mut leader) => {
+        Route::Leader(name, mut leader, _permit) => {
             relay(&hub, &name, ending, socket.relay(&mut leader)).await;
         }
         Route::Close => {}
@@ -148,7 +150,7 @@ async fn serve_dtm(
                 listen::converse(service, stream, peer, ending, hub.office_ended()).await;
             }
         }
-        Route::Leader(name, mut leader) => {
+        Route::Leader(name, mut leader, _permit) => {
             relay(
                 hub,
                 &name,
@@ -165,9 +167,9 @@ async fn serve_dtm(
 /// Where a connection is served.
 enum Route {
     Here,
-    /// The leader's name, and a connection to it.
-    Leader(String, TcpStream),
-    /// The client sent nothing, or the daemon is shutting down.
+    /// The leader's name, a connection to it, and the permit for that connection.
+    Leader(String, TcpStream, SemaphorePermit<'static>),
+    /// The client sent nothing, too many are forwarded already, or the daemon is shutting down.
     Close,
 }
 
@@ -192,20 +194,26 @@ async fn find_route(hub: &ServerContext, client: &TcpStream) -> Result<Route, Bo
     match await_leader(hub, member).await {
         Leader::Here => Ok(Route::Here),
         Leader::Nobody => Err("the cluster has no leader; see `accede cluster status`".into()),
-        Leader::At(leader) => match connect(&leader.name, client.local_addr()?).await {
-            Ok(stream) => Ok(Route::Leader(leader.name, stream)),
+        Leader::At(leader) => {
+            let Some(permit) = FORWARDED.admit(client.peer_addr()?) else {
+                return Ok(Route::Close);
+            };
+            match connect(&leader.name, client.local_addr()?).await {
+            Ok(stream) => Ok(Route::Leader(leader.name, stream, permit)),
             Err(error) => Err(format!(
                 "the leader {} must run on its own host and listen on the same port there: {error}",
                 leader.name
             )
             .into()),
-        },
+        }
+        }
     }
 }
 
 async fn connect(leader: &str, own: SocketAddr) -> Result<TcpStream, BoxError> {
-    let address = leader.parse::<MemberName>()?.with_port(own.port());
-    let stream = timeout(CONNECT, TcpStream::connect(&address)).await??;
+    let name = leader.parse::<MemberName>()?;
+    let address = name.with_port(own.port());
+    let stream = timeout(CONNECT, resolve::connect(name.host(), own.port())).await??;
     if stream.peer_addr()?.ip().to_canonical() == own.ip().to_canonical() {
         return Err(format!("{address} is this member").into());
     }

@@ -8,4 +8,5 @@ pub(crate) mod listen;
 pub(crate) mod lists;
 pub(crate) mod method;
 pub(crate) mod preface;
+pub(crate) mod resolve;
 pub(crate) mod throttle;

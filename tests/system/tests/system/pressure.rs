@@ -1,5 +1,7 @@
 //! Clients cannot end the daemon, by their number, their silence or their lists.
 
+mod services;
+
 use std::{net::SocketAddr, process::Command, time::Duration};
 
 use accede_proto::v1::{
@@ -17,6 +19,10 @@ use tokio::{
 const SOON: Duration = Duration::from_secs(60);
 
 async fn limited(home: &TempDir, limit: &str) -> Result<Daemon> {
+    limited_with(home, limit, &[]).await
+}
+
+async fn limited_with(home: &TempDir, limit: &str, more: &[&str]) -> Result<Daemon> {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut command = Command::new("prlimit");
     command.arg(limit).arg(binary());
@@ -31,7 +37,8 @@ async fn limited(home: &TempDir, limit: &str) -> Result<Daemon> {
     command
         .arg(address.to_string())
         .arg("--data-dir")
-        .arg(home.path().join("data"));
+        .arg(home.path().join("data"))
+        .args(more);
     Daemon::run(command, address, home.path().join("log"))?
         .serving(SOON)
         .await

@@ -11,7 +11,7 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request,
     header::{CONTENT_TYPE, USER_AGENT},
 };
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use prost::Message as _;
 use rand::seq::SliceRandom as _;
 use tokio::time::{sleep, timeout};
@@ -199,7 +199,10 @@ impl Callbacks {
         let mut instances = match place {
             Place::One(url) => return self.ask_instance(call, target, &url).await,
             Place::Several(instances) => instances,
-            Place::Registered(lookup) => Box::pin(hub.instances_of(lookup)).await?,
+            Place::Registered(lookup) => {
+                let _turn = self.registry_turn().await;
+                Box::pin(hub.instances_of(lookup)).await?
+            }
         };
         instances.shuffle(&mut rand::rng());
         let mut answer = Err("the service has no address".into());
@@ -272,8 +275,8 @@ impl Callbacks {
             .uri(String::from(url))
             .body(Full::new(payload))?;
         *request.headers_mut() = headers;
-        let (head, body) = self.http.request(request).await?.into_parts();
-        let body = Limited::new(body, DTM_BYTES).collect().await?.to_bytes();
+        let (head, body) = self.http.send(request, DTM_BYTES).await?.into_parts();
+        let body = body?;
         let words = String::from_utf8_lossy(&body);
         let verdict = Verdict::of_http(head.status, &words);
         if matches!(verdict, Verdict::Success) {

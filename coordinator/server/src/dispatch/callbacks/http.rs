@@ -9,7 +9,7 @@ use http::{
     HeaderMap, Request, Response, StatusCode,
     header::{CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT},
 };
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use http_body_util::{Full, LengthLimitError};
 use httpdate::parse_http_date;
 use hyper_util::{
     client::legacy,
@@ -17,16 +17,18 @@ use hyper_util::{
 };
 use serde_json::Value;
 use tokio::time::timeout;
+use tower::BoxError;
 
 use super::{
     Call, Came,
     earlier::is_under_way,
+    pool::{Pool, Unanswered},
     problem,
     trust::{Connector, reason},
 };
-use crate::{clock, limits::CALLBACK_IDLE_PER_HOST};
+use crate::{clock, limits::REGISTRY_IDLE_PER_HOST};
 
-/// Keeps connections, and follows no redirect: what a service redirects to is below no prefix.
+/// For registries and the trace collector, whose few hosts are in the settings. It follows no redirect.
 pub(crate) type Client = legacy::Client<Connector, Full<Bytes>>;
 
 pub(crate) fn client(connector: Connector) -> Client {
@@ -34,11 +36,11 @@ pub(crate) fn client(connector: Connector) -> Client {
         // Calls are small: a copy costs less than a vectored write.
         .http1_writev(false)
         .pool_timer(TokioTimer::new())
-        .pool_max_idle_per_host(CALLBACK_IDLE_PER_HOST)
+        .pool_max_idle_per_host(REGISTRY_IDLE_PER_HOST)
         .build(connector)
 }
 
-pub(super) async fn call(client: &Client, call: &Call<'_>) -> Came {
+pub(super) async fn call(pool: &Pool, call: &Call<'_>) -> Came {
     let (key, body) = (call.idempotency_key(), body(call));
     let headers = call.headers(&body);
     let request = Request::post(call.url.as_str())
@@ -59,9 +61,9 @@ pub(super) async fn call(client: &Client, call: &Call<'_>) -> Came {
     };
     request.headers_mut().extend(headers);
     let answered = async {
-        match client.request(request).await {
-            Ok(response) => read(call, response).await,
-            Err(error) if error.is_connect() => call.unreachable(&reason(&error)),
+        match pool.send(request, core_limits::MAX_STEP_RESULT_BYTES).await {
+            Ok(response) => read(call, response),
+            Err(Unanswered::Unreachable(error)) => call.unreachable(&reason(&*error)),
             Err(error) => call.silent(format!(
                 "{} did not respond: {}",
                 call.shown(),
@@ -101,15 +103,12 @@ fn body(call: &Call<'_>) -> Vec<u8> {
     serde_json::to_vec(&body).unwrap_or_default()
 }
 
-async fn read<B>(call: &Call<'_>, response: Response<B>) -> Came
-where
-    B: http_body::Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>>,
-{
+fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> Came {
     let (status, url) = (response.status(), call.shown());
     let wished = retry_after(response.headers());
     let most = core_limits::MAX_STEP_RESULT_BYTES;
-    let text = match Limited::new(response.into_body(), most).collect().await {
-        Ok(text) => Some(text.to_bytes()),
+    let text = match response.into_body() {
+        Ok(text) => Some(text),
         // A page of a proxy, for example.
         Err(error) if error.is::<LengthLimitError>() => None,
         Err(error) => return call.silent(format!("{url} did not respond: {}", reason(&*error))),

@@ -12,13 +12,13 @@ use accede_proto::{
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Request};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, metadata::MetadataMap};
 use url::Url;
 
-use super::{Callbacks, http::retry_after, place, problem, trust::reason};
+use super::{Callbacks, http::retry_after, place, pool::Unanswered, problem, trust::reason};
 use crate::{
     context::ServerContext,
     limits::{URL_CHANGE_POLL, URL_DELIVERY, URL_DELIVERY_PAUSE},
@@ -43,12 +43,15 @@ impl Callbacks {
     pub(super) async fn deliver(&self, hub: &ServerContext, order: &Order) -> Outcome {
         let room = self.subscriptions.of(&order.resource);
         let mut turn = room.turn(|| hub.settings_of(order).concurrency).await;
+        // The timeout starts after this wait, which is not the subscriber's fault.
+        let slot = self.deliveries.slot(&order.resource).await;
         // An operator may have changed it while the message waited.
         let url = self.url_of(hub, order);
         let attempt = match &url {
             Ok(url) => Box::pin(turn.run(self.attempt(hub, order, url))).await,
             Err(why) => Err(Missed::Away(why.clone(), None)),
         };
+        drop(slot);
         let (outcome, wished) = match attempt {
             Ok(()) => return Outcome::Finished,
             Err(Missed::Never(why)) => (Outcome::Stuck(problem(why)), None),
@@ -134,19 +137,20 @@ impl Callbacks {
         let request = request.header(http::header::CONTENT_LENGTH, body.len());
         let mut request = request.body(Full::new(body)).map_err(never)?;
         request.headers_mut().extend(headers);
-        let response = self.http.request(request).await.map_err(|error| {
-            let why = format!("{} did not respond: {}", place(url), reason(&error));
-            if error.is_connect() {
-                Missed::Away(why, None)
-            } else {
-                Missed::Failed(why)
-            }
-        })?;
+        let response = self
+            .http
+            .send(request, MAX_TEXT_BYTES)
+            .await
+            .map_err(|error| {
+                let why = format!("{} did not respond: {}", place(url), reason(&error));
+                if matches!(error, Unanswered::Unreachable(_)) {
+                    Missed::Away(why, None)
+                } else {
+                    Missed::Failed(why)
+                }
+            })?;
         let (status, wished) = (response.status(), retry_after(response.headers()));
-        let words = Limited::new(response.into_body(), MAX_TEXT_BYTES)
-            .collect()
-            .await;
-        let words = words.unwrap_or_default().to_bytes();
+        let words = response.into_body().unwrap_or_default();
         let said = format!(
             "{} returned {status}: {}",
             place(url),

@@ -9,8 +9,10 @@ mod earlier;
 pub(crate) mod grpc;
 pub(crate) mod http;
 mod message;
+mod pool;
 pub(crate) mod raw_grpc;
 mod room;
+mod share;
 pub(crate) mod trust;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -26,22 +28,26 @@ use accede_proto::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     task::AbortHandle,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tonic::transport::Channel;
 use url::Url;
 
-use self::earlier::Earlier;
 pub(crate) use self::{
     allowed::{Allowed, is_below},
     trust::Trust,
 };
+use self::{
+    earlier::Earlier,
+    pool::Pool,
+    share::{Share, Slot},
+};
 use crate::{
     access::Access,
     context::ServerContext,
-    limits::{CALLBACK_PREFIXES, CALLBACKS_AT_ONCE, CALLBACKS_PER_HOST, TELL_AGAIN, URL_DELIVERY},
+    limits::{CALLBACKS_PER_HOST, TELL_AGAIN, URL_DELIVERY},
+    net::descriptors::SHARES,
     wire::{convert, submit_error::SubmitError},
 };
 
@@ -51,9 +57,11 @@ type Key = (Xid, BranchId);
 pub(crate) struct Callbacks {
     pub(crate) allowed: Allowed,
     trust: Trust,
-    pub(crate) http: http::Client,
-    room: Semaphore,
-    hosts: Mutex<HashMap<String, Arc<Semaphore>>>,
+    pub(crate) http: Pool,
+    /// By host.
+    calls: Share,
+    /// By subscription, and apart from the calls: a backlog must not delay phase two.
+    deliveries: Share,
     /// At most the steps and deliveries that are on order, as the state bounds them.
     open: Mutex<HashMap<Key, Open>>,
     /// Cleared when full: instances in an allowed network come and go.
@@ -200,10 +208,10 @@ impl Callbacks {
     pub(crate) fn new(allowed: Allowed, trust: Trust, access: Arc<Access>) -> Self {
         Self {
             allowed,
-            http: http::client(trust.http()),
+            http: Pool::new(trust.http(), SHARES.idle_http),
             trust,
-            room: Semaphore::new(CALLBACKS_AT_ONCE),
-            hosts: Mutex::default(),
+            calls: Share::new(SHARES.callbacks, CALLBACKS_PER_HOST),
+            deliveries: Share::new(SHARES.deliveries, SHARES.deliveries),
             open: Mutex::default(),
             channels: Mutex::default(),
             earlier: Earlier::default(),
@@ -260,23 +268,14 @@ impl Callbacks {
         );
     }
 
-    /// Waits for room. First for that of the host: one that is slow must not fill the room for all.
-    pub(crate) async fn turn(
-        &self,
-        url: &Url,
-    ) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
-        let new = || Arc::new(Semaphore::new(CALLBACKS_PER_HOST));
-        let host = {
-            let mut hosts = self.hosts.lock();
-            if hosts.len() > CALLBACK_PREFIXES + CALLBACKS_AT_ONCE {
-                hosts.retain(|_, room| Arc::strong_count(room) > 1);
-            }
-            Arc::clone(hosts.entry(place(url)).or_insert_with(new))
-        };
-        host.acquire_owned()
-            .await
-            .ok()
-            .zip(self.room.acquire().await.ok())
+    /// Waits until a connection to the URL's host may be used.
+    pub(crate) async fn turn(&self, url: &Url) -> Slot<'_> {
+        self.calls.slot(&place(url)).await
+    }
+
+    /// Waits until a connection to a registry may be used.
+    pub(crate) async fn registry_turn(&self) -> Slot<'_> {
+        self.calls.slot("registry").await
     }
 
     /// The connection to a service of gRPC.
@@ -285,7 +284,7 @@ impl Callbacks {
         let endpoint = grpc::endpoint(url)?.http2_keep_alive_interval(URL_DELIVERY / 2);
         let connect = || endpoint.connect_with_connector_lazy(self.trust.grpc());
         let mut channels = self.channels.lock();
-        if channels.len() > CALLBACK_PREFIXES + CALLBACKS_AT_ONCE {
+        if channels.len() >= SHARES.idle_grpc && !channels.contains_key(url) {
             channels.clear();
         }
         Ok(channels.entry(url.clone()).or_insert_with(connect).clone())
@@ -313,7 +312,17 @@ impl Callbacks {
             }
         };
         self.earlier.end_of_pause(order).await;
-        let _turn = self.turn(&url).await;
+        let turn = match order.action {
+            // The state machine times this attempt, and would count the wait as the service's failure.
+            Action::Run => timeout(limit / 2, self.turn(&url)).await.ok(),
+            _ => Some(self.turn(&url).await),
+        };
+        let Some(_turn) = turn else {
+            return Outcome::Unavailable(problem(format!(
+                "{} was not called yet, because too many callbacks are in progress",
+                place(&url)
+            )));
+        };
         let call = Call {
             order,
             step,

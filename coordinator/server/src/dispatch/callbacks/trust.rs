@@ -1,16 +1,51 @@
 //! The trust store for TLS callbacks: the system's certificate authorities plus those that the
 //! operator configures.
 
-use std::{error::Error as StdError, io, path::Path, sync::Arc};
+use std::{
+    error::Error as StdError,
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    task::{Context, Poll},
+    vec,
+};
 
+use futures_util::future::BoxFuture;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::{HttpConnector, dns::Name};
 use rustls::{CertificateError, ClientConfig, RootCertStore, crypto::ring};
 
-use crate::{access::add_authorities, limits::CALLBACK_CONNECT};
+use crate::{
+    access::add_authorities,
+    limits::CALLBACK_CONNECT,
+    net::{descriptors::LOOKUPS, resolve},
+};
 
 /// Connects to services, by TLS where the scheme is `https`.
-pub(crate) type Connector = HttpsConnector<HttpConnector>;
+pub(crate) type Connector = HttpsConnector<HttpConnector<Resolver>>;
+
+/// Resolves the names of services within their share of the file descriptors.
+#[derive(Clone)]
+pub(crate) struct Resolver;
+
+impl tower::Service<Name> for Resolver {
+    type Response = vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        Box::pin(async move {
+            // The connector sets the port.
+            let found = resolve::lookup(name.as_str(), 0, Some(&*LOOKUPS)).await?;
+            Ok(found.into_iter())
+        })
+    }
+}
 
 /// The authorities that count.
 #[derive(Clone, Debug)]
@@ -70,8 +105,8 @@ impl Trust {
     }
 }
 
-fn tcp() -> HttpConnector {
-    let mut tcp = HttpConnector::new();
+fn tcp() -> HttpConnector<Resolver> {
+    let mut tcp = HttpConnector::new_with_resolver(Resolver);
     // It is below TLS, too.
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
