@@ -35,10 +35,22 @@ pub(super) fn application_name(given: &str) -> Arc<str> {
 impl Peer {
     /// Notes an announcement immediately: the registration of a branch may be the next frame.
     pub(super) fn announce(&self, given: &str) {
+        let name = named(&self.identity().application, given).name;
+        self.refresh_id(&name, given);
         let mut announced = self.announced.lock();
         // Beyond the limit, `serve` ends the connection.
         if announced.len() <= SEATA_RESOURCES {
-            announced.insert(named(&self.identity().application, given).name);
+            announced.insert(name);
+        }
+    }
+
+    /// An id that was taken from an earlier branch may have an old password. `seata-go` ignores orders
+    /// with such an id, so the one that it sends itself takes precedence.
+    fn refresh_id(&self, name: &str, given: &str) {
+        if self.client() == Client::Go
+            && let Some(known) = self.resources.lock().get_mut(name)
+        {
+            given.clone_into(known);
         }
     }
 
@@ -115,6 +127,7 @@ impl Peer {
             || self.client() == Client::Go
             || self.announced.lock().contains(&own.name);
         if is_own {
+            self.refresh_id(&own.name, given);
             return Ok(Owner {
                 resource: self.serve(given).await?,
                 application: Arc::clone(&identity.owner),

@@ -147,6 +147,19 @@ async fn an_idle_connection_takes_over_the_orders_of_a_closed_one() -> Result<()
 }
 
 #[tokio::test]
+async fn after_a_change_of_password_orders_name_the_new_dsn() -> Result<()> {
+    let ground = Fixture::new().await?;
+    let mut old = registered(&ground, "stock", DSN).await?;
+    let xid = old.begin().await?;
+    old.register(&xid, AT, "stock:1").await?;
+    drop(old);
+    let mut new = registered(&ground, "stock", "ann:rotated@tcp(db:3306)/shop").await?;
+    ground.accede(&format!("tx rollback {xid}")).await;
+    new.answer(ROLL_BACK, ROLLED_BACK).await?;
+    ground.until(&xid, "has rolled back").await
+}
+
+#[tokio::test]
 async fn a_silent_xa_branch_holds_back_neither_other_branches_nor_the_response() -> Result<()> {
     let ground = Fixture::new().await?;
     let mut prepared = registered(&ground, "stock", DSN).await?;
