@@ -443,6 +443,8 @@ mod tests {
             "etcd://h:2379/dtm?user=app&password=P@secret",
             "etcd://h:2379/dtm?password=P&secret&secret2&secret3",
             "etcd://app:secret?secret@h:2379",
+            "etcd://app:12?secret@h:2379",
+            "etcd://app:12/secret@h:2379",
         ] {
             let text = refused(|config| config.dtm_registry = vec![url.into()]);
             assert!(

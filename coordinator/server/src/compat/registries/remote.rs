@@ -96,7 +96,9 @@ impl Remote {
         let (scheme, rest) = url.split_once("://").ok_or("it is not a URL")?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
-        if hosts.contains('@') {
+        // A password with a slash or a question mark goes on in the path or in the first parameter's name.
+        let first_name = query.split(['=', '&']).next().unwrap_or_default();
+        if rest.contains('@') || first_name.contains('@') {
             return Err(
                 "it must not contain a login; add ?username=NAME&password_file=PATH".into(),
             );
