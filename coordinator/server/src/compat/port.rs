@@ -198,14 +198,15 @@ async fn find_route(hub: &ServerContext, client: &TcpStream) -> Result<Route, Bo
             let Some(permit) = FORWARDED.admit(client.peer_addr()?) else {
                 return Ok(Route::Close);
             };
-            match connect(&leader.name, client.local_addr()?).await {
-            Ok(stream) => Ok(Route::Leader(leader.name, stream, permit)),
-            Err(error) => Err(format!(
-                "the leader {} must run on its own host and listen on the same port there: {error}",
-                leader.name
-            )
-            .into()),
-        }
+            let stream = connect(&leader.name, client.local_addr()?).await;
+            let stream = stream.map_err(|error| {
+                format!(
+                    "the leader {} must run on its own host and listen on the same port there: \
+                     {error}",
+                    leader.name
+                )
+            })?;
+            Ok(Route::Leader(leader.name, stream, permit))
         }
     }
 }

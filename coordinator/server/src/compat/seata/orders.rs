@@ -37,8 +37,8 @@ pub(super) struct InHand<'a> {
 struct Sent {
     order: Order,
     at: Instant,
-    /// Whether no response means that nothing is left to roll back.
-    ends_by_silence: bool,
+    /// When its database had last finished an XA branch of `seata-go`.
+    database_seen: Option<Timestamp>,
 }
 
 impl<'a> InHand<'a> {
@@ -59,13 +59,21 @@ impl<'a> InHand<'a> {
     pub(super) fn send(&mut self, order: Order) -> Option<(u32, Outgoing)> {
         let (peer, branch) = (self.peer, names::branch_id(order.xid, order.branch));
         // One that waited long for room may have been repeated meanwhile.
-        find(&peer.hub.state.read(), Xid::new(order.xid)?, branch)
-            .filter(|branch| !branch.status().is_over())?;
+        let agent = find(&peer.hub.state.read(), Xid::new(order.xid)?, branch)
+            .filter(|branch| !branch.status().is_over())?
+            .agent();
         let resource = peer.resources.lock().get(&*order.resource)?.clone();
         let frame = if order.step.is_some() {
             machines::order(&peer.hub.state.read(), &order, resource)?
         } else {
             let stored = Stored::read(&order.payload);
+            // One `seata-go` process may open a database with several logins.
+            let is_own = agent == peer.session.agent && !stored.resource.is_empty();
+            let resource = if is_own {
+                stored.resource.to_owned()
+            } else {
+                resource
+            };
             let kind = kind(&order, stored.data);
             let kind = kind.map_err(|outcome| peer.tell(&order, outcome)).ok()?;
             seata::Order {
@@ -83,7 +91,7 @@ impl<'a> InHand<'a> {
         };
         self.last_id = FIRST_ID + (self.last_id + 1) % FIRST_ID;
         let sent = Sent {
-            ends_by_silence: peer.ends_by_silence(&order),
+            database_seen: peer.database_seen(&order),
             order,
             at: clock::now(),
         };
@@ -201,26 +209,30 @@ impl Peer {
         }
     }
 
+    fn database_seen(&self, order: &Order) -> Option<Timestamp> {
+        let may_matter = is_xa_rollback(order) && self.client() == Client::Go;
+        may_matter.then(|| self.hub.seata_go.last_finished(&order.resource))?
+    }
+
     /// `seata-go` is silent if the database does not know the branch, but also if the database is
-    /// down and the branch is prepared. So the database must have finished another branch, at a
-    /// time when this one could no longer be prepared.
-    fn ends_by_silence(&self, order: &Order) -> bool {
-        let was_up = || {
-            let at = self.hub.seata_go.last_finished(&order.resource)?;
-            self.is_beyond_doubt(order, at)
-        };
-        is_xa_rollback(order)
-            && self.client() == Client::Go
-            && (has_failed(order) || was_up() == Some(true))
+    /// down and the branch is prepared. So the database must have finished other branches both
+    /// before and after this attempt, at a time when this one could no longer be prepared.
+    fn ends_by_silence(&self, sent: &Sent) -> bool {
+        let order = &sent.order;
+        let was_up = sent.database_seen.is_some_and(|before| {
+            self.is_beyond_doubt(order, before) == Some(true)
+                && self.database_seen(order) > Some(before)
+        });
+        was_up || is_xa_rollback(order) && self.client() == Client::Go && has_failed(order)
     }
 
     fn silence(&self, sent: &Sent) -> Outcome {
-        if sent.ends_by_silence {
+        if self.ends_by_silence(sent) {
             return Outcome::Finished;
         }
         let hint = if is_xa_rollback(&sent.order) && self.client() == Client::Go {
             ". This is normal after a failed statement. The branch counts as rolled back once its \
-             database has finished another branch, over a minute after the timeout"
+             database has finished other branches, over a minute after the timeout"
         } else {
             ""
         };
