@@ -3,11 +3,11 @@
 
 use std::{fmt, sync::Arc};
 
-use accede_core::alone::Knows;
 use accede_proto::{
     Xid,
     v1::{MessageDelivery, StepOrder},
 };
+use accede_rules::three_phase::Knows;
 use bytes::Bytes;
 use prost::Message as _;
 

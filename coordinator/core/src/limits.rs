@@ -1,10 +1,9 @@
 //! The state machine's limits and timeouts, with their units and rationale.
 
+pub use accede_rules::limits::{BACKOFF_CAP_MS, BACKOFF_FIRST_MS, MAX_TEXT_BYTES, RETRY_BUDGET};
+
 /// Longest name of a transaction, worker or resource, in bytes. Names appear in tables and logs.
 pub const MAX_NAME_BYTES: usize = 128;
-/// Longest free-form text, such as a rollback reason, in bytes. Longer text is truncated. It is
-/// kept until the transaction is forgotten.
-pub const MAX_TEXT_BYTES: usize = 1_024;
 /// Longest text in each field of a [`crate::Problem`], in bytes. Longer text is truncated. This is
 /// enough to show the differences in a wide row.
 pub const MAX_PROBLEM_BYTES: usize = 8_192;
@@ -159,17 +158,10 @@ pub const MAX_RETIRED_WORKERS: u16 = 4_096;
 /// Grace period after a leader change during which nothing expires, in milliseconds. It gives
 /// clients time to reconnect.
 pub const GRACE_MS: u64 = 5_000;
-/// Number of failed attempts after which a branch is stuck. The backoff adds up to between two and
-/// four minutes, unless a participant requests longer delays.
-pub const RETRY_BUDGET: u32 = 16;
 /// Number of failed attempts shown in a branch's timeline.
 pub const FAILED_ATTEMPTS_KEPT: usize = 16;
 /// Longest reason that the timeline keeps for the latest failed attempt, in bytes.
 pub const FAILED_REASON_BYTES: usize = 200;
-/// Delay after the first failed attempt, in milliseconds. It doubles with each further failure.
-pub const BACKOFF_FIRST_MS: u64 = 100;
-/// Longest delay between two attempts, in milliseconds.
-pub const BACKOFF_CAP_MS: u64 = 30_000;
 /// Maximum number of repairs remembered per transaction. The oldest are dropped first.
 pub const MAX_REPAIRS: usize = 64;
 /// Maximum number of due events that one `Expire` command handles, so that it does not delay other

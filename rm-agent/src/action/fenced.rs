@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_core::alone::{Knows, May, Phase, may};
 use accede_link::context::TransactionContext;
 use accede_proto::v1::Mode;
+use accede_rules::three_phase::{Knows, May, Phase, may};
 use futures_util::future::join;
 
 use super::{Action, Call, Engine, KeepsPromises, arguments, handled, no_step, sealed};

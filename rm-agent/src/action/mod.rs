@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
-use accede_core::alone::{Knows, May};
 use accede_link::context::{self, TransactionContext};
 use accede_proto::v1::Mode;
+use accede_rules::three_phase::{Knows, May};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};

@@ -3,8 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_core::alone::{Knows, May};
 use accede_proto::Xid;
+use accede_rules::three_phase::{Knows, May};
 
 use super::{Action, Call, Engine, arguments, fenced::patience, handled, sealed};
 use crate::{

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use accede_core::alone::{Knows, May, Phase, may};
 use accede_link::session::{BranchFrames, Call, Session};
 use accede_proto::{
     Xid,
@@ -16,6 +15,7 @@ use accede_proto::{
         standing::State,
     },
 };
+use accede_rules::three_phase::{Knows, May, Phase, may};
 use tokio::{sync::watch, time::sleep};
 
 use super::{

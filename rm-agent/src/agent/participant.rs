@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_core::alone::{Knows, May};
 use accede_proto::{
     Xid,
     v1::{Mode, StepOrder},
 };
+use accede_rules::three_phase::{Knows, May};
 use futures_util::future::BoxFuture;
 use uuid::Uuid;
 

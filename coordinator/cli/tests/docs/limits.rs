@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use crate::read;
 
 const CORE: &str = "coordinator/core/src/limits.rs";
+const RULES: &str = "proto/rules/src/limits.rs";
 const SERVER: &str = "coordinator/server/src/limits.rs";
 const AGENT: &str = "rm-agent/src/limits.rs";
 const CLIENT: &str = "tm-client/src/limits.rs";
@@ -19,12 +20,18 @@ const LISTED: &[(&str, &str, &str)] = &[
     (
         "Transactions",
         CORE,
-        "MAX_OPEN_TRANSACTIONS BRANCHES MAX_NAME_BYTES MAX_TEXT_BYTES",
+        "MAX_OPEN_TRANSACTIONS BRANCHES MAX_NAME_BYTES",
     ),
+    ("Transactions", RULES, "MAX_TEXT_BYTES"),
     (
         "Retention and retries",
         CORE,
-        "RETENTION_TRANSACTIONS RETENTION_MS RETRY_BUDGET BACKOFF_CAP_MS",
+        "RETENTION_TRANSACTIONS RETENTION_MS",
+    ),
+    (
+        "Retention and retries",
+        RULES,
+        "RETRY_BUDGET BACKOFF_CAP_MS",
     ),
     (
         "AT and XA",

@@ -12,8 +12,8 @@ use std::{
 };
 
 use accede_brokers::{Broker, Receiver, in_time};
-use accede_core::limits::{BACKOFF_CAP_MS, BACKOFF_FIRST_MS, RETRY_BUDGET};
 use accede_proto::v1::MessageDelivery;
+use accede_rules::limits::{BACKOFF_CAP_MS, BACKOFF_FIRST_MS, RETRY_BUDGET};
 use futures_util::future::join_all;
 use prost::Message as _;
 use tokio::{sync::Semaphore, time::sleep};

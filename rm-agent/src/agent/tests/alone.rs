@@ -1,7 +1,7 @@
 //! Tests 3PC promises that get no order: what the agent asks, and how it acts on the response.
 
-use accede_core::alone::{Knows, May, Phase, may};
 use accede_proto::v1::{AskStanding, PromisesSeen, Standing, standing::State};
+use accede_rules::three_phase::{Knows, May, Phase, may};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 

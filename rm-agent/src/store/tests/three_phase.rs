@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_core::alone::{Knows, May, Phase, may};
+use accede_rules::three_phase::{Knows, May, Phase, may};
 use serde::{Deserialize, Serialize};
 
 use super::{

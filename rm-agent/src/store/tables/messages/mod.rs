@@ -165,6 +165,6 @@ fn decoded<DB: OwnTables, T: prost::Message + Default>(
 
 /// Words for people in a statement. They may quote a message, and no message may make the statement fail.
 fn words<DB: OwnTables>(text: &str) -> String {
-    let end = text.floor_char_boundary(accede_core::limits::MAX_TEXT_BYTES);
+    let end = text.floor_char_boundary(accede_rules::limits::MAX_TEXT_BYTES);
     DB::text(&text[..end].replace('\0', " "))
 }
