@@ -11,6 +11,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use http::{StatusCode, header::AUTHORIZATION};
+use parking_lot::RwLock;
 use tonic::{Code, Status};
 
 use super::{
@@ -18,10 +19,8 @@ use super::{
     clients::{Client, Clients, Right},
 };
 use crate::{
-    api::json,
     context::ServerContext,
-    net::{guard::is_grpc, method},
-    pipeline::machine::SharedState,
+    net::{guard::is_grpc, json, method},
     wire::{convert::Checked, refusal},
 };
 
@@ -72,7 +71,7 @@ impl Caller {
     /// A branch that is not known here is left to the state machine.
     pub(crate) fn serves_branch(
         &self,
-        state: &SharedState,
+        state: &RwLock<accede_core::State>,
         xid: Xid,
         branch: BranchId,
     ) -> Checked<()> {

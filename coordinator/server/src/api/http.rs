@@ -26,14 +26,14 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 use crate::{
     Error, access,
     api::{
-        branches::BranchesDoor, cluster::ClusterDoor, half_messages::HalfMessagesService, json,
+        branches::BranchesDoor, cluster::ClusterDoor, half_messages::HalfMessagesService,
         locks::LocksDoor, operator::OperatorDoor, own_worker::OwnWorker, registry::RegistryDoor,
         transactions::TransactionsDoor,
     },
     cluster::route,
     context::ServerContext,
     limits::{MESSAGE_BYTES, READY_BEHIND},
-    net::guard,
+    net::{guard, json},
     pipeline::queue::Gate,
     wire::refusal,
 };

@@ -7,7 +7,6 @@ pub(crate) mod cluster;
 mod half_messages;
 pub(crate) mod http;
 mod insight;
-pub(crate) mod json;
 pub(crate) mod locks;
 mod messages;
 pub(crate) mod names;

@@ -261,7 +261,7 @@ impl OperatorDoor {
                 .map_or("", |_| convert::saga::direction(branch))
                 .to_owned(),
             held_back_by: 0,
-            application: crate::compat::seata::bound_application(branch)
+            application: crate::dispatch::route::bound_application(branch)
                 .map(ToString::to_string)
                 .unwrap_or_default(),
         }

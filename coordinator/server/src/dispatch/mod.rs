@@ -2,4 +2,5 @@
 
 pub(crate) mod callbacks;
 pub(crate) mod orders;
+pub(crate) mod route;
 pub(crate) mod sessions;

@@ -4,6 +4,7 @@ mod authority;
 pub(crate) mod body;
 pub(crate) mod descriptors;
 pub(crate) mod guard;
+pub(crate) mod json;
 pub(crate) mod listen;
 pub(crate) mod lists;
 pub(crate) mod method;

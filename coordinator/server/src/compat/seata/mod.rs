@@ -28,7 +28,6 @@ use tokio::sync::SetOnce;
 
 pub(crate) use self::connection::serve;
 pub(crate) use self::go::GoClients;
-pub(crate) use self::resources::bound_application;
 pub(crate) use self::socket::Socket;
 use self::{identity::Identity, timeout::Opening};
 use crate::api::own_worker::OwnWorker;

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use accede_core::{Branch, Resource, Status, Walk, limits::MAX_NAME_BYTES};
+use accede_core::{Resource, Status, Walk, limits::MAX_NAME_BYTES};
 use accede_seata::{
     Client, Stored,
     names::{self, ANY_APPLICATION},
@@ -189,11 +189,4 @@ impl Peer {
         crate::api::names::know(hub, (self.session.agent, self.name()), &name, None).await?;
         Ok(ANY_APPLICATION.to_owned())
     }
-}
-
-/// The application whose connections alone get the orders of a branch.
-pub(crate) fn bound_application(branch: &Branch) -> Option<&Arc<str>> {
-    branch
-        .application()
-        .filter(|name| ***name != *ANY_APPLICATION)
 }
