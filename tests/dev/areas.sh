@@ -11,7 +11,7 @@
 # Slow tests come first, so that no core is idle at the end.
 
 core_areas=(agent system coordinator client demo cluster)
-all_areas=(guide packages compat agent system brokers databases browser coordinator client demo matrix kubernetes cluster)
+all_areas=(guide packages compat agent system brokers databases adapters browser coordinator client demo matrix kubernetes cluster)
 
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='curl'
@@ -19,6 +19,7 @@ declare -A needs=(
     [compat]='postgres mariadb java recent-go pip etcd'
     [packages]='postgres mariadb curl git venv node recent-go java libpq'
     [databases]='postgres mariadb mysql galera pgbouncer'
+    [adapters]='postgres mariadb'
     [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
     [browser]='postgres mariadb chromium prometheus'
     [guide]='postgres curl git venv node'
@@ -49,20 +50,18 @@ area_client() {
     suite proto/link:lib
     suite proto/link:propagation
     suite proto/link:session
-    suite proto/actix-web:lib
     suite tm-client:lib
     suite tm-client:client
-    suite tm-client/macros:lib
 }
 
 area_agent() {
-    RUST_TEST_THREADS=3 suite rm-agent:lib --skip galera:: --skip bouncer::
+    # In two steps, so that each stays well within the time limit.
+    version='on postgres' RUST_TEST_THREADS=3 suite rm-agent:lib postgres:: --skip bouncer::
+    RUST_TEST_THREADS=3 suite rm-agent:lib --skip postgres:: --skip galera:: --skip bouncer::
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
     suite rm-agent/testkit:testkit
-    suite rm-agent/sea-orm:entities
-    suite examples/sea-orm:sea-orm-example
     suite proxy:lib
     suite proxy/wire:lib
 }
@@ -130,6 +129,12 @@ area_databases() {
     for mode in tcc saga; do slow demo_run --database mysql --mode "$mode" "${scenarios[@]}"; done
 }
 
+area_adapters() {
+    suite rm-agent/sea-orm:entities
+    suite examples/sea-orm:sea-orm-example
+    suite proto/actix-web:lib
+}
+
 area_brokers() {
     suite rm-agent/brokers:brokers
     suite rm-agent/brokers:lib
@@ -143,6 +148,7 @@ area_guide() {
     slow suite tests/system:guide getting_started:: builds_and_runs
     slow suite rm-agent/macros:compile_fail
     slow suite tm-client/macros:compile_fail
+    suite tm-client/macros:lib
     version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs
 }
 

@@ -35,7 +35,7 @@ demo() {
         set -- "$@" --database sqlite
     fi
     if need "$needed" && build_other_shop "$@" &&
-        cargo build --locked --package={accede-cli,shop-{demo,order,stock,account,front,gateway}} "${programs[@]}" >&2; then
+        cargo build "${core[@]}" "${test_features[@]}" "${programs[@]}" >&2; then
         exec "$target/debug/shop-demo" "$@"
     fi
     say 'error: the demo could not be built'

@@ -36,14 +36,40 @@ show_failure() {
     fi
 }
 
+# In seconds.
+time_limit() {
+    if $long; then
+        echo $((3 * 3600))
+    elif [[ $1 =~ ^(build|doctests|lints)$|^guide ]]; then
+        # These compile, which takes long on a small machine.
+        echo 3600
+    else
+        echo 1200
+    fi
+}
+
+# show_progress NAME SECONDS: a running step, with the last line of its log.
+show_progress() {
+    local last
+    last=$(tail -n 1 "$(log_of "$1")" | tr -cd '[:print:]' | sed 's/^ *//; s/ (\/.*//' | cut -c 1-60)
+    say "$(printf '%-8s %-40s %4d s  %s' running "$1" "$2" "$last")"
+}
+
 # The body of a step, in a process group of its own.
 run_step() {
-    local name=$1 began=$SECONDS result=passed limit=3600 work
+    local name=$1 began=$SECONDS result=passed limit work interval=60 shown=$SECONDS
     shift
-    if $long; then limit=$((3 * 3600)); fi
+    limit=$(time_limit "$name")
+    if [ "$name" = build ]; then interval=15; fi
     "$@" >"$(log_of "$name")" 2>&1 </dev/null &
     work=$!
-    while kill -0 "$work" 2>/dev/null && [ $((SECONDS - began)) -lt "$limit" ]; do sleep 0.2; done
+    while kill -0 "$work" 2>/dev/null && [ $((SECONDS - began)) -lt "$limit" ]; do
+        sleep 0.2
+        if [ $((SECONDS - shown)) -ge "$interval" ]; then
+            shown=$SECONDS
+            show_progress "$name" $((SECONDS - began))
+        fi
+    done
     if kill -0 "$work" 2>/dev/null; then
         result=FAILED
         echo "error: timed out after $((limit / 60)) minutes" >>"$(log_of "$name")"
@@ -70,7 +96,7 @@ wait_for_steps() {
 }
 
 spawn_step() {
-    [ ! -t 2 ] || say "…        $1"
+    say "started  $1"
     started+=("$1")
     set -m
     run_step "$@" &

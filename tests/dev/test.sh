@@ -5,12 +5,14 @@
 # directly, because cargo would lock the target directory, and could not pick one crate's unit tests
 # without changing the features.
 
-# Features depend on the packages that are selected. So there are just two selections, one for the core
-# areas and one for the rest, and nothing is built twice within a run.
-features=(--workspace --locked --features
+# Features depend on the packages that are selected. So there are just two selections: the default members
+# for the demo and the core areas, and the whole workspace for the rest.
+core=(--locked --features
     'accede-link/reqwest,accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator')
-core=("${features[@]}" --exclude={accede-bench,accede-fuzz-replay,accede-models,accede-proxy-hooks,locks-example})
-everything=("${features[@]}" --features 'accede-brokers/all,accede-brokers/kafka-tls')
+everything=("${core[@]}" --workspace --features 'accede-brokers/all,accede-brokers/kafka-tls')
+# Any test target switches on the features of all dev-dependencies, so builds that name this small one
+# share their dependencies with the tests.
+test_features=(--test session)
 
 # The build sees the agent without sqlx's macros, and the lints see it with them.
 linted=("${everything[@]}" --features accede-rm-agent/check-with-sqlx-macros)
@@ -48,8 +50,7 @@ build() {
         return
     fi
     if [ -n "${needs[${areas[0]}]}" ]; then programs=(--bin={accede,accede-test-servers}); fi
-    # Any test switches on the features of dev-dependencies, which all other builds have.
-    cargo build "${cargo[@]}" --test stories "${programs[@]}" "${targets[@]}" >"$messages"
+    cargo build "${cargo[@]}" "${test_features[@]}" "${programs[@]}" "${targets[@]}" >"$messages"
     [ ${#unit_targets[@]} = 0 ] || cargo test --no-run "${cargo[@]}" "${unit_targets[@]}" >>"$messages"
 }
 
