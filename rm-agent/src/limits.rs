@@ -332,7 +332,7 @@ pub(crate) const INBOX_DELETE_BATCH: usize = 10_000;
 
 /// How much earlier than its key a stored response is deleted, so that a key that is free again has
 /// no stale response.
-pub(crate) const ANSWERS_GO_EARLIER: Duration = Duration::from_secs(3600);
+pub(crate) const RESPONSE_EXPIRY_MARGIN: Duration = Duration::from_secs(3600);
 
 /// Longest name of a lease, a fence or a sequence in a database, in bytes: the width of its column.
 pub(crate) const MAX_LEASE_NAME_BYTES: usize = 255;

@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use crate::{
     AtPool, Error, Registrar,
-    agent::{DoStep, Finish, Pools, Receive},
+    agent::{Finish, Pools, Receive, StepRunner},
     mariadb,
     message::{Message, Subscriber},
     saga::SagaAction,
@@ -190,7 +190,7 @@ impl Participant {
         };
         let key = BranchKey { xid, branch };
         let finished = self.0.finish(key, job, payload).await;
-        match finished.map_err(trouble)? {
+        match finished.map_err(to_kit_error)? {
             Ended::PreCommitted => Ok(Done::PreCommitted),
             // Only steps of sagas end otherwise, and no action here is one.
             Ended::Finished | Ended::Ran(_) | Ended::Refused(_) | Ended::Prepared => {
@@ -206,13 +206,13 @@ impl Participant {
     pub async fn hear_nothing(&self, xid: Xid, branch: u32, payload: &[u8]) -> Result<(), Trouble> {
         let key = BranchKey { xid, branch };
         let done = self.0.act_alone(key, Knows::Silence, payload).await;
-        done.map(drop).map_err(trouble)
+        done.map(drop).map_err(to_kit_error)
     }
 }
 
 /// A saga step that the kit can run and compensate.
 #[derive(Clone)]
-pub struct Step(Arc<dyn DoStep>);
+pub struct Step(Arc<dyn StepRunner>);
 
 impl fmt::Debug for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -258,7 +258,7 @@ impl Step {
         order: &StepOrder,
     ) -> Result<StepEnd, Trouble> {
         let ran = self.0.run(BranchKey { xid, branch }, input, order).await;
-        match ran.map_err(trouble)? {
+        match ran.map_err(to_kit_error)? {
             Ended::Ran(result) => Ok(StepEnd::Ran(result)),
             Ended::Refused(reason) => Ok(StepEnd::Refused(reason)),
             // Of what is not a step.
@@ -283,7 +283,7 @@ impl Step {
         let undo = (was_done, UndoPolicy::Check);
         let key = BranchKey { xid, branch };
         let compensated = self.0.compensate(key, undo, input, order).await;
-        compensated.map_err(trouble)
+        compensated.map_err(to_kit_error)
     }
 }
 
@@ -312,7 +312,7 @@ impl Recipient {
     /// The failure that the agent would report to the coordinator.
     pub async fn receive(&self, message: &Message) -> Result<(), Trouble> {
         let payload = MessageDelivery::from(message.clone().into_wire()).encode_to_vec();
-        self.0.receive(None, &payload).await.map_err(trouble)
+        self.0.receive(None, &payload).await.map_err(to_kit_error)
     }
 }
 
@@ -322,7 +322,7 @@ pub async fn polled<F: Future>(times: usize, future: F) -> Option<F::Output> {
     crate::cancel_points::polled(times, future).await
 }
 
-fn trouble(error: PhaseTwoError) -> Trouble {
+fn to_kit_error(error: PhaseTwoError) -> Trouble {
     match error {
         PhaseTwoError::Stuck { reason, .. } => Trouble::Stuck(reason),
         passing => Trouble::Passing(passing.to_string()),

@@ -7,7 +7,7 @@ use accede_proto::v1::Mode;
 use accede_rules::three_phase::{Knows, May, Phase, may};
 use futures_util::future::join;
 
-use super::{Action, Call, Engine, KeepsPromises, arguments, handled, no_step, sealed};
+use super::{Action, Call, Engine, KeepsPromises, arguments, no_step, run_handler, sealed};
 use crate::{
     agent::{Pools, Servable},
     any::AtPool,
@@ -30,7 +30,7 @@ pub(crate) struct Fenced<F>(F);
 
 impl<DB: Servable> KeepsPromises for FencedTransaction<DB> {}
 
-impl<DB: Servable> sealed::Place for FencedTransaction<DB> {
+impl<DB: Servable> sealed::TransactionKind for FencedTransaction<DB> {
     type Engine = Fenced<AtPool<DB>>;
 
     fn engine(pools: &Pools, database: Option<&str>) -> Result<Self::Engine, Error> {
@@ -39,7 +39,7 @@ impl<DB: Servable> sealed::Place for FencedTransaction<DB> {
 }
 
 /// A local transaction in the hands of the application, by which its database is known.
-pub(crate) trait Kept: Sized + Send + 'static {
+pub(crate) trait HasFences: Sized + Send + 'static {
     /// Where its fences are.
     type Fences: Fences<Transaction = Self>;
 
@@ -47,7 +47,7 @@ pub(crate) trait Kept: Sized + Send + 'static {
     fn fences(pools: &Pools, database: &str) -> Result<Self::Fences, Error>;
 }
 
-impl<DB: Servable> Kept for FencedTransaction<DB> {
+impl<DB: Servable> HasFences for FencedTransaction<DB> {
     type Fences = AtPool<DB>;
 
     fn fences(pools: &Pools, database: &str) -> Result<AtPool<DB>, Error> {
@@ -95,7 +95,7 @@ impl<F: Fences> Fenced<F> {
         match status {
             Status::Tried | Status::PreCommitted => {
                 let arguments = arguments::decode(work.action, work.payload)?;
-                handled(work.action.commit(tx, arguments), F::failure).await?;
+                run_handler(work.action.commit(tx, arguments), F::failure).await?;
                 self.0
                     .close(tx, work.branch, Some(Status::Confirmed), None)
                     .await
@@ -118,7 +118,7 @@ impl<F: Fences> Fenced<F> {
             Status::Tried => {
                 if !undo.accept {
                     let arguments = arguments::decode(work.action, work.payload)?;
-                    handled(work.action.undo(tx, arguments), F::failure).await?;
+                    run_handler(work.action.undo(tx, arguments), F::failure).await?;
                 }
                 self.0
                     .close(tx, work.branch, Some(Status::Cancelled), None)
@@ -147,7 +147,7 @@ impl<F: Fences> Fenced<F> {
         match may {
             May::PreCommit => {
                 let arguments = arguments::decode(work.action, work.payload)?;
-                handled(work.action.pre_commit(tx, arguments), F::failure).await?;
+                run_handler(work.action.pre_commit(tx, arguments), F::failure).await?;
                 let status = Some(Status::PreCommitted);
                 self.0.close(tx, work.branch, status, None).await?;
             }

@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::unfenced::Unfenced;
-pub(crate) use fenced::Kept;
+pub(crate) use fenced::HasFences;
 
 use crate::{
     agent::{Finish, Pools},
@@ -38,7 +38,7 @@ use crate::{
 /// What the application does in one action, whatever the mode calls it.
 pub(crate) trait Action: Send + Sync + 'static {
     /// What the handlers work in.
-    type Transaction: sealed::Place;
+    type Transaction: sealed::TransactionKind;
     /// What the action is called with.
     type Arguments: Serialize + DeserializeOwned + Send + Sync + 'static;
     /// What phase one returns.
@@ -144,7 +144,7 @@ impl HandlerError {
     }
 
     /// As phase two takes it.
-    pub(crate) fn into_problem(
+    pub(crate) fn into_phase_two_error(
         self,
         of_database: fn(&sqlx::Error) -> PhaseTwoError,
     ) -> PhaseTwoError {
@@ -158,20 +158,20 @@ impl HandlerError {
 
 /// A transaction type that handlers can run in. This trait is sealed.
 #[allow(private_bounds, reason = "nobody else can implement it")]
-pub trait TccTransaction: sealed::Place {}
+pub trait TccTransaction: sealed::TransactionKind {}
 
-impl<T: sealed::Place> TccTransaction for T {}
+impl<T: sealed::TransactionKind> TccTransaction for T {}
 
 /// A transaction type that 3PC handlers can run in: a database's `FencedTransaction`, which stores
 /// the promise. This trait is sealed.
 #[allow(private_bounds, reason = "nobody else can implement it")]
-pub trait KeepsPromises: sealed::Place {}
+pub trait KeepsPromises: sealed::TransactionKind {}
 
 pub(crate) mod sealed {
     use super::Engine;
     use crate::{agent::Pools, error::Error};
 
-    pub(crate) trait Place: Sized + Send + 'static {
+    pub(crate) trait TransactionKind: Sized + Send + 'static {
         type Engine: Engine<Self>;
 
         /// The engine for this database of the agent's.
@@ -256,10 +256,10 @@ pub(crate) trait Callable<A, E, O>: Send + Sync {
 
 pub(crate) struct Bound<A: Action> {
     action: A,
-    place: OnceLock<Place<A::Transaction>>,
+    place: OnceLock<Binding<A::Transaction>>,
 }
 
-struct Place<T: sealed::Place> {
+struct Binding<T: sealed::TransactionKind> {
     engine: T::Engine,
     registrar: Arc<dyn Registrar>,
 }
@@ -270,7 +270,9 @@ impl<A: Action> Bound<A> {
         Arc::new(Self { action, place })
     }
 
-    fn engine(&self) -> Result<&<A::Transaction as sealed::Place>::Engine, PhaseTwoError> {
+    fn engine(
+        &self,
+    ) -> Result<&<A::Transaction as sealed::TransactionKind>::Engine, PhaseTwoError> {
         let not_started = || PhaseTwoError::Failed {
             reason: self.not_started().to_string(),
         };
@@ -321,8 +323,8 @@ impl<A: Action> Unbound for Bound<A> {
         database: Option<&str>,
         registrar: Arc<dyn Registrar>,
     ) -> Result<Arc<dyn Finish>, Error> {
-        let engine = <A::Transaction as sealed::Place>::engine(pools, database)?;
-        let place = Place { engine, registrar };
+        let engine = <A::Transaction as sealed::TransactionKind>::engine(pools, database)?;
+        let place = Binding { engine, registrar };
         if self.place.set(place).is_err() {
             return Err(Error::Configuration(format!(
                 "the action {:?} is already served by another agent; create one for each agent",
@@ -383,16 +385,16 @@ fn no_step(resource: &str) -> PhaseTwoError {
 }
 
 /// What a handler comes to, whatever it does.
-pub(crate) async fn handled(
+pub(crate) async fn run_handler(
     work: impl Future<Output = Result<(), HandlerError>> + Send,
     of_database: fn(&sqlx::Error) -> PhaseTwoError,
 ) -> Result<(), PhaseTwoError> {
-    let ended = unpanicked(work).await;
-    ended.map_err(|error| error.into_problem(of_database))
+    let ended = catch_panic(work).await;
+    ended.map_err(|error| error.into_phase_two_error(of_database))
 }
 
 /// A panic of a handler as an error that may pass.
-pub(crate) async fn unpanicked<T>(
+pub(crate) async fn catch_panic<T>(
     work: impl Future<Output = Result<T, HandlerError>> + Send,
 ) -> Result<T, HandlerError> {
     use futures_util::FutureExt as _;

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use accede_proto::Xid;
 use accede_rules::three_phase::{Knows, May};
 
-use super::{Action, Call, Engine, arguments, fenced::patience, handled, sealed};
+use super::{Action, Call, Engine, arguments, fenced::patience, run_handler, sealed};
 use crate::{
     agent::Pools,
     error::Error,
@@ -43,17 +43,17 @@ impl Unfenced {
     }
 }
 
-pub(crate) struct Bare;
+pub(crate) struct UnfencedEngine;
 
-impl sealed::Place for Unfenced {
-    type Engine = Bare;
+impl sealed::TransactionKind for Unfenced {
+    type Engine = UnfencedEngine;
 
-    fn engine(_: &Pools, _: Option<&str>) -> Result<Bare, Error> {
-        Ok(Bare)
+    fn engine(_: &Pools, _: Option<&str>) -> Result<UnfencedEngine, Error> {
+        Ok(UnfencedEngine)
     }
 }
 
-impl Engine<Unfenced> for Bare {
+impl Engine<Unfenced> for UnfencedEngine {
     async fn begin<A: Action<Transaction = Unfenced>>(
         &self,
         call: Call<'_, A>,
@@ -100,11 +100,11 @@ impl Engine<Unfenced> for Bare {
             } => {}
             Job::Commit => {
                 let arguments = arguments::decode(action, payload)?;
-                handled(action.commit(&mut unfenced, arguments), failed).await?;
+                run_handler(action.commit(&mut unfenced, arguments), failed).await?;
             }
             Job::RollBack { .. } => {
                 let arguments = arguments::decode(action, payload)?;
-                handled(action.undo(&mut unfenced, arguments), failed).await?;
+                run_handler(action.undo(&mut unfenced, arguments), failed).await?;
             }
             Job::PreCommit => return Err(needs_database()),
             Job::Run | Job::Prepare | Job::CommitOnePhase => {

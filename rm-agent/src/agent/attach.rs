@@ -7,7 +7,7 @@ use accede_link::session::{
     BranchFrames, Call, ClusterId, Credentials, Role, Session, SessionError, SessionOptions,
     SessionStatus,
 };
-use accede_proto::v1::{self, branch_request::Body as Ask, refusal::Code};
+use accede_proto::v1::{self, branch_request::Body as RequestBody, refusal::Code};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -17,7 +17,7 @@ use super::{
     AgentLimits,
     clusters::Clusters,
     database::{CheckError, Meta},
-    limits::{ASK_NAME, LOOKS_BETWEEN},
+    limits::{IDENTITY_CHECK_FACTOR, NAME_QUERY_TIMEOUT},
     participant::Participant,
     resource::{Identity, Resource, ResourceState, Verdict},
 };
@@ -88,14 +88,14 @@ async fn in_time<T>(
 
 /// Keeps one resource attached, for ever. `first` is the result of the check at start.
 pub(super) async fn attach(
-    hub: Arc<SessionStarter>,
+    session_starter: Arc<SessionStarter>,
     resource: Arc<Resource>,
     participant: Participant,
     role: Arc<dyn Role<BranchFrames>>,
     first: Result<Meta, CheckError>,
 ) {
     let one = One {
-        hub,
+        session_starter,
         resource,
         participant,
         role,
@@ -106,22 +106,22 @@ pub(super) async fn attach(
     loop {
         let meta = one.reach(looked).await;
         if known.replace(meta).is_some_and(|before| before != meta) {
-            one.participant.is_another();
+            one.participant.reset_identity();
         }
         // In this order: once it has an identity it may be shown, and refused.
-        if !verdict.borrow_and_update().is_no() {
+        if !verdict.borrow_and_update().is_refusal() {
             one.resource.set_state(ResourceState::Known);
         }
         one.resource.set_identity(Some(one.identity(&meta)));
-        one.hub.show(&one.role);
+        one.session_starter.show(&one.role);
         one.serve(meta, &mut verdict).await;
-        looked = check(&one.participant, &one.hub.limits).await;
+        looked = check(&one.participant, &one.session_starter.limits).await;
     }
 }
 
 /// One resource and what it takes to attach it.
 struct One {
-    hub: Arc<SessionStarter>,
+    session_starter: Arc<SessionStarter>,
     resource: Arc<Resource>,
     participant: Participant,
     role: Arc<dyn Role<BranchFrames>>,
@@ -137,11 +137,11 @@ impl One {
 
     /// Looks until the database is there and fits.
     async fn reach(&self, mut looked: Result<Meta, CheckError>) -> Meta {
-        let limits = &self.hub.limits;
+        let limits = &self.session_starter.limits;
         let mut pause = limits.database_backoff_first;
         loop {
             let admitted = looked.and_then(|meta| {
-                let clusters = &self.hub.clusters;
+                let clusters = &self.session_starter.clusters;
                 let fits = clusters.admit(&self.resource.name, meta.cluster_id);
                 fits.map(|()| meta).map_err(CheckError::Wrong)
             });
@@ -159,7 +159,7 @@ impl One {
     /// Follows the coordinators' verdicts on the resource until it must be checked and announced
     /// again.
     async fn serve(&self, meta: Meta, verdict: &mut watch::Receiver<Verdict>) {
-        let pause = self.hub.limits.database_backoff_longest;
+        let pause = self.session_starter.limits.database_backoff_longest;
         // The sender is the resource's own.
         while verdict.changed().await.is_ok() {
             let said = *verdict.borrow_and_update();
@@ -195,12 +195,12 @@ impl One {
     /// Not shown to the coordinator any more.
     fn withdraw(&self) {
         self.resource.set_identity(None);
-        self.hub.show(&self.role);
+        self.session_starter.show(&self.role);
     }
 
     /// Ties the database to the cluster, for as long as it takes to reach it.
     async fn claim(&self, cluster: ClusterId) -> Result<(), Error> {
-        let limits = &self.hub.limits;
+        let limits = &self.session_starter.limits;
         let mut pause = limits.database_backoff_first;
         loop {
             let id = *cluster.as_bytes();
@@ -208,7 +208,10 @@ impl One {
                 Ok(()) if self.participant.database().is_none() => return Ok(()),
                 Ok(()) => {
                     let cluster = uuid::Uuid::from_bytes(id);
-                    return self.hub.clusters.admit(&self.resource.name, Some(cluster));
+                    return self
+                        .session_starter
+                        .clusters
+                        .admit(&self.resource.name, Some(cluster));
                 }
                 Err(CheckError::Wrong(error)) => return Err(error),
                 Err(CheckError::Unavailable(problem)) => unavailable(&self.resource, &problem),
@@ -224,9 +227,9 @@ impl One {
         let Some(database) = self.participant.database() else {
             return std::future::pending().await;
         };
-        let limits = &self.hub.limits;
+        let limits = &self.session_starter.limits;
         loop {
-            sleep(limits.database_backoff_longest * LOOKS_BETWEEN).await;
+            sleep(limits.database_backoff_longest * IDENTITY_CHECK_FACTOR).await;
             match in_time(limits, database.meta()).await {
                 Ok(meta) if meta == tied => {}
                 Err(CheckError::Unavailable(_)) => {}
@@ -238,9 +241,9 @@ impl One {
     /// Asks now and then whether the name can be had. That disturbs nothing else, as another opening
     /// frame would.
     async fn is_free(&self, meta: &Meta, after: Duration) {
-        let often = self.hub.limits.database_backoff_longest;
+        let often = self.session_starter.limits.database_backoff_longest;
         let mut pause = if after.is_zero() { often } else { after };
-        let ask = Ask::AskName(v1::Resource {
+        let ask = RequestBody::AskName(v1::Resource {
             name: self.resource.name.as_ref().to_owned(),
             database_id: self
                 .identity(meta)
@@ -251,9 +254,12 @@ impl One {
         loop {
             sleep(pause).await;
             pause = often;
-            let session = self.hub.session.borrow().clone();
+            let session = self.session_starter.session.borrow().clone();
             let Some(session) = session else { continue };
-            match session.call(ask.clone(), Call::idempotent(ASK_NAME)).await {
+            match session
+                .call(ask.clone(), Call::idempotent(NAME_QUERY_TIMEOUT))
+                .await
+            {
                 Ok(_) => return,
                 Err(SessionError::Refused(refusal)) => match refusal.code() {
                     Code::ResourceMismatch => {

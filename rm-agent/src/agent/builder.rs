@@ -11,14 +11,16 @@ use super::{
     limits::{MAX_NAME_BYTES, MAX_RESOURCES},
     messages::{Messaging, Reader},
     participant::Participant,
-    pools::{Built, Described},
-    running::{Prepared, Rooms, Served},
+    pools::{BuiltDatabase, DatabaseSpec},
+    running::{Limiters, Prepared, ServedParticipant},
 };
 use crate::{
     AtPool, AtPoolBuilder, Error,
     action::Unbound,
     mariadb,
-    message::{Answer, Answerer, Broker, HandlerError, Question, Subscriber, UnboundSubscriber},
+    message::{
+        Answer, Broker, HalfMessageChecker, HandlerError, Question, Subscriber, UnboundSubscriber,
+    },
     saga::{SagaAction, UnboundStep},
     sqlite,
     tcc::Tcc,
@@ -38,7 +40,7 @@ enum Unstarted {
     Promise(Arc<dyn Unbound>),
     Step(Arc<dyn UnboundStep>),
     Subscriber(Arc<dyn UnboundSubscriber>),
-    Answerer(Answerer),
+    HalfMessageChecker(HalfMessageChecker),
 }
 
 impl Unstarted {
@@ -65,7 +67,7 @@ impl Unstarted {
                 receive: subscriber.bind(pools, of)?,
                 database,
             },
-            Self::Answerer(answerer) => Participant::Subscriber {
+            Self::HalfMessageChecker(answerer) => Participant::Subscriber {
                 receive: answerer.bind(resource, prepared.coordinator()),
                 database,
             },
@@ -88,7 +90,7 @@ pub struct RmAgentBuilder {
     name: String,
     coordinators: Vec<String>,
     credentials: Credentials,
-    databases: Vec<(String, Box<dyn Described>)>,
+    databases: Vec<(String, Box<dyn DatabaseSpec>)>,
     actions: Vec<Act>,
     broker: Option<Broker>,
     endpoint: Option<String>,
@@ -265,7 +267,7 @@ impl RmAgentBuilder {
         self.actions.push(Act {
             resource: name.to_owned(),
             database: None,
-            action: Unstarted::Answerer(Answerer::new(answer)),
+            action: Unstarted::HalfMessageChecker(HalfMessageChecker::new(answer)),
         });
         self
     }
@@ -342,7 +344,7 @@ impl RmAgentBuilder {
         });
         let mut pools = Pools::default();
         let mut served = Vec::with_capacity(self.databases.len() + self.actions.len());
-        let mut databases: BTreeMap<String, (Arc<dyn Database>, Rooms)> = BTreeMap::new();
+        let mut databases: BTreeMap<String, (Arc<dyn Database>, Limiters)> = BTreeMap::new();
         let mut messaging = Messaging {
             coordinator: prepared.coordinator(),
             broker: self.broker,
@@ -355,9 +357,9 @@ impl RmAgentBuilder {
                 .actions
                 .iter()
                 .any(|act| act.database.as_ref() == Some(&name));
-            let Built {
+            let BuiltDatabase {
                 database,
-                rooms,
+                limiters,
                 prepares,
             } = described.build(
                 &name,
@@ -369,10 +371,10 @@ impl RmAgentBuilder {
             messaging
                 .databases
                 .push((Arc::clone(resource), pools.message_tables(&name)?));
-            databases.insert(name, (Arc::clone(&database), rooms.clone()));
-            served.push(Served {
+            databases.insert(name, (Arc::clone(&database), limiters.clone()));
+            served.push(ServedParticipant {
                 participant: Participant::Database(database),
-                rooms,
+                limiters,
                 keeps_fences: has_actions || prepares,
             });
         }
@@ -381,9 +383,9 @@ impl RmAgentBuilder {
                 .database
                 .as_ref()
                 .and_then(|name| databases.get(name).cloned());
-            let (database, rooms) = place.unzip();
-            let rooms =
-                rooms.unwrap_or_else(|| Rooms::new(self.limits.rollbacks, self.limits.steps));
+            let (database, limiters) = place.unzip();
+            let limiters =
+                limiters.unwrap_or_else(|| Limiters::new(self.limits.rollbacks, self.limits.steps));
             let names = (act.resource.as_str(), act.database.as_deref());
             let participant = act.action.bind(names, &prepared, &pools, database)?;
             match (participant, &messaging.broker) {
@@ -393,15 +395,15 @@ impl RmAgentBuilder {
                         broker: broker.clone(),
                         receive,
                         tables: pools.message_tables(&act.database.unwrap_or_default())?,
-                        room: rooms.steps,
+                        limiter: limiters.steps,
                         limit: self.limits.phase_two,
                         // Until a message gets through, as after a restart in the middle of an outage.
                         in_outage: true.into(),
                     })
                 }
-                (participant, _) => served.push(Served {
+                (participant, _) => served.push(ServedParticipant {
                     participant,
-                    rooms,
+                    limiters,
                     keeps_fences: false,
                 }),
             }
@@ -483,7 +485,7 @@ impl RmAgentBuilder {
                 ));
             }
         }
-        let answers = |act: &Act| matches!(act.action, Unstarted::Answerer(_));
+        let answers = |act: &Act| matches!(act.action, Unstarted::HalfMessageChecker(_));
         if self.broker.is_some() && self.actions.iter().any(answers) {
             return wrong(
                 "half messages are delivered by the coordinator, so subscribers that read \

@@ -15,7 +15,8 @@ use crate::{
 };
 
 pub(super) use crate::store::phase_two::finish::{
-    BranchKey, Ledger, Leftover, LeftoverKind, Meta, PhaseTwoError, PreparedOnes, UndoPolicy,
+    BranchKey, Ledger, Leftover, LeftoverKind, Meta, PhaseTwoError, PreparedTransactions,
+    UndoPolicy,
 };
 
 /// A participant's database, as phase two and the sweeper use it. All methods
@@ -37,7 +38,7 @@ pub(super) trait Database: Send + Sync + 'static {
 
     /// It is another database than before, or another cluster's: what was found out about it does
     /// not hold any more.
-    fn is_another(&self) {}
+    fn reset_identity(&self) {}
 
     /// Durably deletes the undo records of committed branches; returns those that had none.
     fn delete_undo<'a>(
@@ -56,7 +57,7 @@ pub(super) trait Database: Send + Sync + 'static {
     /// Durably undoes those of these branches that need neither patience nor explanations, in one
     /// local transaction, and says which. The others are [rolled back](Self::rollback) one by
     /// one, as are all of them after an error.
-    fn roll_back_together<'a>(
+    fn roll_back_batch<'a>(
         &'a self,
         _: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
@@ -133,8 +134,8 @@ pub(super) trait Database: Send + Sync + 'static {
         &self,
         _older_than: Duration,
         _limit: usize,
-    ) -> BoxFuture<'_, Result<PreparedOnes, PhaseTwoError>> {
-        Box::pin(async { Ok(PreparedOnes::default()) })
+    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>> {
+        Box::pin(async { Ok(PreparedTransactions::default()) })
     }
 }
 
@@ -201,9 +202,9 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
         })
     }
 
-    fn is_another(&self) {
+    fn reset_identity(&self) {
         if let Some(prepares) = DB::prepares(self) {
-            prepares.is_another();
+            prepares.reset_identity();
         }
     }
 
@@ -223,11 +224,11 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
         DB::roll_back(self, branch, was_done, policy)
     }
 
-    fn roll_back_together<'a>(
+    fn roll_back_batch<'a>(
         &'a self,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
-        DB::roll_back_together(self, branches)
+        DB::roll_back_batch(self, branches)
     }
 
     fn check_fences(&self) -> BoxFuture<'_, Result<(), CheckError>> {
@@ -306,10 +307,10 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
         &self,
         older_than: Duration,
         limit: usize,
-    ) -> BoxFuture<'_, Result<PreparedOnes, PhaseTwoError>> {
+    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>> {
         match DB::prepares(self) {
             Some(prepares) => prepares.prepared(older_than, limit),
-            None => Box::pin(async { Ok(PreparedOnes::default()) }),
+            None => Box::pin(async { Ok(PreparedTransactions::default()) }),
         }
     }
 }

@@ -103,45 +103,45 @@ pub(super) const ANSWER_MARGIN: Duration = Duration::from_millis(500);
 pub(super) const MAX_DETAIL_BYTES: usize = 1024;
 
 /// How long the agent waits for the coordinator to report which transactions have ended.
-pub(super) const ASK_ENDED: Duration = Duration::from_secs(30);
+pub(super) const ENDED_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the agent waits for the coordinator to report whether a refused name is now free.
-pub(super) const ASK_NAME: Duration = Duration::from_secs(10);
+pub(super) const NAME_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long commits that found no undo record wait for the coordinator to report whether they were
 /// duplicates.
 pub(super) const REPORT_MISSING_UNDO: Duration = Duration::from_secs(2);
 /// How often the agent checks the identity of an attached database, as a multiple of
 /// [`AgentLimits::database_backoff_longest`]. The database may have been recreated or moved to
 /// another cluster.
-pub(super) const LOOKS_BETWEEN: u32 = 6;
+pub(super) const IDENTITY_CHECK_FACTOR: u32 = 6;
 
 /// Maximum time that a 3PC participant waits for the coordinator's response about its promises.
-pub(super) const ASK_STANDING_LONGEST: Duration = Duration::from_secs(5);
+pub(super) const STANDING_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum interval between checks of 3PC promises. The interval is a quarter of
 /// [`AgentLimits::three_phase_timeout`], clamped to this minimum and the maximum below.
-pub(super) const ALONE_LOOK_SHORTEST: Duration = Duration::from_millis(100);
+pub(super) const PROMISE_POLL_MIN: Duration = Duration::from_millis(100);
 /// Maximum interval between checks of 3PC promises, unless reading them is slow.
-pub(super) const ALONE_LOOK_LONGEST: Duration = Duration::from_secs(30);
+pub(super) const PROMISE_POLL_MAX: Duration = Duration::from_secs(30);
 /// After reading promises, the agent waits at least this multiple of the time that the read took.
 /// Reading is slow if the table holds many finished branches.
-pub(super) const ALONE_LOOK_SHARE: u32 = 10;
+pub(super) const PROMISE_POLL_FACTOR: u32 = 10;
 
 /// New XA branches wait while their database has this many prepared transactions that are decided
 /// but not finished. Otherwise, applications that prepare transactions faster than the database
 /// finishes them would exhaust `max_prepared_transactions`.
-pub(super) const XA_BEHIND: usize = 64;
+pub(super) const XA_MAX_BACKLOG: usize = 64;
 
 /// Maximum time that new XA branches wait for prepared transactions to finish. Waiting longer would
 /// not help.
-pub(super) const XA_BEHIND_LONGEST: Duration = Duration::from_secs(5);
+pub(super) const XA_BACKLOG_MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// Maximum number of orphans per resource that the agent tracks and logs.
 pub(super) const MAX_ORPHANS: usize = 10_000;
 
 /// Maximum total payload size of the unfinished orders for one resource, in bytes. The agent
 /// responds to further orders with "unavailable", and the coordinator retries them.
-pub(super) const MAX_PAYLOAD_BYTES_IN_HAND: usize = 64 * 1024 * 1024;
+pub(super) const MAX_PAYLOAD_BYTES_IN_FLIGHT: usize = 64 * 1024 * 1024;
 
 /// Maximum length of an agent or resource name, in bytes.
 pub(super) const MAX_NAME_BYTES: usize = 128;
@@ -163,17 +163,17 @@ pub(super) const RELAY_IDLE_FIRST: Duration = Duration::from_millis(2);
 /// Maximum delay between polls of the outbox.
 pub(super) const RELAY_IDLE_LONGEST: Duration = Duration::from_millis(500);
 /// After a slow poll of the outbox, the agent waits about this multiple of the time that it took.
-pub(super) const RELAY_IDLE_SHARE: u32 = 10;
+pub(super) const RELAY_IDLE_FACTOR: u32 = 10;
 /// How long the agent stops sending a topic's messages after the coordinator has refused one,
 /// unless the coordinator specifies a delay.
-pub(super) const RELAY_CLOSED: Duration = Duration::from_secs(2);
+pub(super) const RELAY_TOPIC_PAUSE: Duration = Duration::from_secs(2);
 /// How long the agent keeps reading messages together with their global decisions after a cheaper
 /// read was not enough.
-pub(super) const RELAY_THOROUGH: Duration = Duration::from_secs(1);
+pub(super) const RELAY_FULL_READ_PERIOD: Duration = Duration::from_secs(1);
 /// How often the agent deletes the rows of sent messages while new ones keep arriving.
 pub(super) const RELAY_DELETE_AFTER: Duration = Duration::from_millis(40);
 /// Number of sent messages at which their rows are deleted without waiting for that interval.
-pub(super) const RELAY_LEAVING: usize = 128;
+pub(super) const RELAY_MAX_PENDING_DELETES: usize = 128;
 /// Interval between checks for the outbox table while it does not exist.
 pub(super) const RELAY_NO_TABLE: Duration = Duration::from_secs(5);
 /// Delay before a retry after a message operation failed in the database, coordinator or broker.
@@ -182,16 +182,16 @@ pub(super) const RELAY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) const PARKED_OUTAGE_PAUSE: Duration = Duration::from_secs(2);
 /// If a poll of the outbox takes no longer than this, the next one starts as soon as a message is
 /// written.
-pub(super) const RELAY_QUICK_LOOK: Duration = Duration::from_millis(20);
+pub(super) const RELAY_FAST_POLL: Duration = Duration::from_millis(20);
 /// How long the agent waits for a broker's response at startup. A slower broker is checked on first
 /// use.
-pub(super) const BROKER_FIRST_LOOK: Duration = Duration::from_secs(10);
+pub(super) const BROKER_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks for messages that a broker has settled or lost.
-pub(super) const SETTLE_LOOK: Duration = Duration::from_secs(2);
+pub(super) const SETTLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between reports of a database's message backlog.
-pub(super) const BACKLOG_LOOK: Duration = Duration::from_secs(5);
+pub(super) const BACKLOG_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the inbox remembers a received message or request, in addition to the age of the oldest
 /// message that is still waiting anywhere.
 pub(super) const INBOX_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Interval between purges of expired inbox rows.
-pub(super) const INBOX_LOOK: Duration = Duration::from_secs(600);
+pub(super) const INBOX_PURGE_INTERVAL: Duration = Duration::from_secs(600);

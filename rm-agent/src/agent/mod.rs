@@ -6,7 +6,6 @@
 
 #[cfg(feature = "schema")]
 pub(crate) mod adopt;
-mod alone;
 mod attach;
 mod builder;
 mod clusters;
@@ -26,6 +25,7 @@ mod status;
 mod sweeper;
 #[cfg(test)]
 pub(crate) mod tests;
+mod three_phase_timeout;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ pub use accede_link::session::{SessionLimits, SessionStatus};
 pub use builder::RmAgentBuilder;
 pub use limits::AgentLimits;
 pub(crate) use messages::Coordinator;
-pub(crate) use participant::{DoStep, Finish, Receive};
+pub(crate) use participant::{Finish, Receive, StepRunner};
 pub(crate) use pools::{Pools, Servable};
 pub use resource::ResourceState;
 pub use status::{AgentStatus, ResourceStatus};

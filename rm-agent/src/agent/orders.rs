@@ -14,8 +14,8 @@ use accede_proto::{
     Xid,
     v1::{
         Action, BranchFinished, Empty, Mode, Order, PhaseTwoFailure, StepOrder, StepRan,
-        UndoMissing, branch_event::Body as Answer, branch_finished::Result as End,
-        branch_request::Body as Ask, undo_missing,
+        UndoMissing, branch_event::Body as EventBody, branch_finished::Result as End,
+        branch_request::Body as RequestBody, undo_missing,
     },
 };
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use tracing::Span;
 
 use super::{
     database::{BranchKey, PhaseTwoError, UndoPolicy},
-    limits::{MAX_PAYLOAD_BYTES_IN_HAND, REPORT_MISSING_UNDO},
+    limits::{MAX_PAYLOAD_BYTES_IN_FLIGHT, REPORT_MISSING_UNDO},
     participant::Participant,
     resource::{Resource, add},
 };
@@ -117,7 +117,7 @@ pub(super) struct Orders {
     resource: Arc<Resource>,
     participant: Participant,
     limit: usize,
-    in_hand: Mutex<Table>,
+    in_flight: Mutex<Table>,
     work: mpsc::UnboundedSender<Work>,
     session: watch::Receiver<Option<Session<BranchFrames>>>,
 }
@@ -139,7 +139,7 @@ impl Orders {
         session: watch::Receiver<Option<Session<BranchFrames>>>,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Work>) {
         let (work, queue) = mpsc::unbounded_channel();
-        let in_hand = Table {
+        let in_flight = Table {
             resource: Arc::clone(&resource),
             branches: HashMap::new(),
             payload_bytes: 0,
@@ -148,7 +148,7 @@ impl Orders {
             resource,
             participant,
             limit,
-            in_hand: Mutex::new(in_hand),
+            in_flight: Mutex::new(in_flight),
             work,
             session,
         };
@@ -163,8 +163,8 @@ impl Orders {
         &self.participant
     }
 
-    pub(super) fn in_hand(&self) -> usize {
-        self.in_hand.lock().branches.len()
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.lock().branches.len()
     }
 
     /// Takes an order; never waits.
@@ -177,7 +177,7 @@ impl Orders {
             return self.answer_now(order, failed("the order has an invalid XID"));
         };
         let mode = order.mode();
-        if !self.participant.takes(mode) {
+        if !self.participant.supports_mode(mode) {
             let reason = "this agent finishes the resource's branches in another mode; update it";
             return self.answer_now(order, failed(reason));
         }
@@ -189,15 +189,15 @@ impl Orders {
             xid,
             branch: order.branch,
         };
-        let mut in_hand = self.in_hand.lock();
-        if let Some(running) = in_hand.branches.get_mut(&branch) {
+        let mut in_flight = self.in_flight.lock();
+        if let Some(running) = in_flight.branches.get_mut(&branch) {
             if running.job == job {
                 running.numbers = numbers;
                 running.next = None;
             } else {
                 running.next = Some((job, numbers, order.step.clone().map(Arc::new)));
             }
-            drop(in_hand);
+            drop(in_flight);
             return self.answer_now(order, End::InProgress(Empty {}));
         }
         let new = InHand {
@@ -208,10 +208,10 @@ impl Orders {
             numbers,
             next: None,
         };
-        let payload_bytes = in_hand.payload_bytes + new.bytes();
-        if in_hand.branches.len() >= self.limit || payload_bytes > MAX_PAYLOAD_BYTES_IN_HAND {
-            let count = in_hand.branches.len();
-            drop(in_hand);
+        let payload_bytes = in_flight.payload_bytes + new.bytes();
+        if in_flight.branches.len() >= self.limit || payload_bytes > MAX_PAYLOAD_BYTES_IN_FLIGHT {
+            let count = in_flight.branches.len();
+            drop(in_flight);
             let full = PhaseTwoFailure {
                 reason: format!("the agent already has {count} orders in progress"),
                 ..PhaseTwoFailure::default()
@@ -219,15 +219,15 @@ impl Orders {
             return self.answer_now(order, End::Unavailable(full));
         }
         let mut work = new.work(branch);
-        in_hand.insert(branch, new);
-        drop(in_hand);
+        in_flight.insert(branch, new);
+        drop(in_flight);
         work.span = trace::continued(
             traceparent,
             || tracing::info_span!("order", %xid, branch = order.branch, otel.kind = "server"),
         );
         if self.work.send(work).is_err() {
             // The agent is shutting down; another agent or its successor will get it.
-            self.in_hand.lock().remove(branch);
+            self.in_flight.lock().remove(branch);
         }
     }
 
@@ -251,10 +251,10 @@ impl Orders {
         };
         let branches = branches.iter().map(on_wire).collect();
         let ask = session.call(
-            Ask::UndoMissing(UndoMissing { branches }),
+            RequestBody::UndoMissing(UndoMissing { branches }),
             Call::once(REPORT_MISSING_UNDO),
         );
-        let Ok(Answer::UndoMissing(lost)) = ask.await else {
+        let Ok(EventBody::UndoMissing(lost)) = ask.await else {
             return;
         };
         for undo_missing::Branch { xid, branch } in lost.branches {
@@ -290,7 +290,7 @@ impl Orders {
         }
     }
 
-    async fn answer(&self, body: Ask) {
+    async fn answer(&self, body: RequestBody) {
         let session = self.session.borrow().clone();
         if let Some(session) = session
             && let Err(error) = session.send(body).await
@@ -299,8 +299,8 @@ impl Orders {
         }
     }
 
-    fn finished(&self, xid: u64, branch: u32, numbers: Numbers, end: End) -> Ask {
-        Ask::Finished(BranchFinished {
+    fn finished(&self, xid: u64, branch: u32, numbers: Numbers, end: End) -> RequestBody {
+        RequestBody::Finished(BranchFinished {
             xid,
             branch,
             attempt: numbers.attempt,
@@ -313,8 +313,8 @@ impl Orders {
     /// Takes a branch out of hand, or starts its next job: answers the numbers
     /// that belong to the result, if it is to be told.
     fn end(&self, branch: BranchKey, finished: bool) -> Option<Numbers> {
-        let mut in_hand = self.in_hand.lock();
-        let mut running = in_hand.remove(branch)?;
+        let mut in_flight = self.in_flight.lock();
+        let mut running = in_flight.remove(branch)?;
         match running.next.take() {
             // Success is final, except that of a step or a pre-commit: the branch has not ended.
             Some((_, numbers, _)) if finished => Some(numbers),
@@ -323,7 +323,7 @@ impl Orders {
                 running.numbers = numbers;
                 running.step = step;
                 if self.work.send(running.work(branch)).is_ok() {
-                    in_hand.insert(branch, running);
+                    in_flight.insert(branch, running);
                 }
                 None
             }

@@ -11,7 +11,7 @@ use std::{
 
 use accede_proto::{Xid, v1::ended::State};
 
-use super::{database::PreparedOnes, resource::Resource};
+use super::{database::PreparedTransactions, resource::Resource};
 use crate::limits::PREPARED_WARN_PERCENT;
 
 /// What is remembered from one sweep to the next.
@@ -30,7 +30,7 @@ impl PreparedOrphans {
     pub(super) fn conclude(
         &mut self,
         resource: &Resource,
-        found: &PreparedOnes,
+        found: &PreparedTransactions,
         states: &HashMap<Xid, State>,
     ) {
         let counters = &resource.counters;
@@ -82,7 +82,7 @@ impl PreparedOrphans {
     }
 }
 
-fn is_nearly_full(found: &PreparedOnes) -> bool {
+fn is_nearly_full(found: &PreparedTransactions) -> bool {
     found.most > 0 && found.used * 100 > found.most * PREPARED_WARN_PERCENT
 }
 
@@ -91,11 +91,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::store::phase_two::finish::PreparedOne;
+    use crate::store::phase_two::finish::PreparedTransaction;
 
-    fn one(number: u64) -> PreparedOne {
+    fn one(number: u64) -> PreparedTransaction {
         let xid = Xid::from_u64(number).expect("not zero");
-        PreparedOne {
+        PreparedTransaction {
             xid,
             branch: Some(1),
             name: format!("accede:x:{number:016x}:1"),
@@ -107,7 +107,7 @@ mod tests {
     fn only_what_has_ended_in_two_rounds_is_an_orphan() {
         let resource = Resource::new("stock-db");
         let mut orphans = PreparedOrphans::default();
-        let found = PreparedOnes {
+        let found = PreparedTransactions {
             old: vec![one(1), one(2), one(3), one(4)],
             ours: 9,
             oldest: Duration::from_secs(3600),
@@ -128,7 +128,7 @@ mod tests {
         let age = resource.counters.prepared_oldest_ms.load(Ordering::Relaxed);
         assert_eq!(age, 3_600_000);
         // They were ended by hand.
-        orphans.conclude(&resource, &PreparedOnes::default(), &HashMap::new());
+        orphans.conclude(&resource, &PreparedTransactions::default(), &HashMap::new());
         assert_eq!(counted(), 0);
         assert_eq!(resource.counters.prepared.load(Ordering::Relaxed), 0);
     }
@@ -136,10 +136,10 @@ mod tests {
     #[test]
     fn warns_above_its_share_and_not_where_there_is_no_limit() {
         let full = |used, most| {
-            is_nearly_full(&PreparedOnes {
+            is_nearly_full(&PreparedTransactions {
                 used,
                 most,
-                ..PreparedOnes::default()
+                ..PreparedTransactions::default()
             })
         };
         assert!(!full(80, 100));

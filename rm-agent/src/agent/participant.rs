@@ -51,7 +51,7 @@ pub(crate) trait Finish: Send + Sync + 'static {
 }
 
 /// Does steps of sagas and compensates them. May be asked again and again for the same.
-pub(crate) trait DoStep: Send + Sync + 'static {
+pub(crate) trait StepRunner: Send + Sync + 'static {
     /// Does one; what it returned must be durable.
     fn run<'a>(
         &'a self,
@@ -95,7 +95,7 @@ pub(super) enum Participant {
     },
     /// Steps of sagas, with the database of their fences.
     Step {
-        step: Arc<dyn DoStep>,
+        step: Arc<dyn StepRunner>,
         database: Arc<dyn Database>,
     },
     /// A subscription, with the database of its inbox. Whoever answers for half messages has none.
@@ -107,7 +107,7 @@ pub(super) enum Participant {
 
 impl Participant {
     /// Whether it has branches of this mode.
-    pub(super) fn takes(&self, mode: Mode) -> bool {
+    pub(super) fn supports_mode(&self, mode: Mode) -> bool {
         match self {
             Self::Database(_) => matches!(mode, Mode::At | Mode::Xa),
             Self::Action { finish, .. } => mode == finish.mode(),
@@ -167,9 +167,9 @@ impl Participant {
     }
 
     /// What stands behind it is another database than before, or another cluster's.
-    pub(super) fn is_another(&self) {
+    pub(super) fn reset_identity(&self) {
         if let Self::Database(database) = self {
-            database.is_another();
+            database.reset_identity();
         }
     }
 }

@@ -14,9 +14,9 @@ use super::{
     AgentLimits,
     database::{BranchKey, Database, PhaseTwoError, UndoPolicy},
     orders::{Orders, Task, Work},
-    participant::{DoStep, Finish, Participant, Receive},
+    participant::{Finish, Participant, Receive, StepRunner},
     resource::add,
-    running::Rooms,
+    running::Limiters,
 };
 use crate::clock;
 use crate::store::phase_two::finish::{Ended, Job};
@@ -33,7 +33,7 @@ pub(super) fn start(
     orders: &Arc<Orders>,
     mut queue: mpsc::UnboundedReceiver<Work>,
     limits: AgentLimits,
-    rooms: &Rooms,
+    limiters: &Limiters,
     tracker: &TaskTracker,
     stop: &CancellationToken,
 ) {
@@ -45,14 +45,14 @@ pub(super) fn start(
     let (commits, commit_queue) = mpsc::unbounded_channel();
     tracker.spawn(commit_in_batches(commit_queue, Arc::clone(orders), limits));
     let (rollbacks, rollback_queue) = mpsc::unbounded_channel();
-    let undoing = Arc::clone(&rooms.finish);
+    let undoing = Arc::clone(&limiters.finish);
     let undo = undo_in_batches(rollback_queue, limits, one_by_one.clone(), undoing);
     tracker.spawn(undo);
-    let rooms = rooms.clone();
+    let limiters = limiters.clone();
     // They wait for no lock, nor for those that do.
-    let commit_room = Arc::new(Semaphore::new(limits.commits.max(1)));
+    let commit_limiter = Arc::new(Semaphore::new(limits.commits.max(1)));
     // Mostly on the connections that the branches have, and a caller waits for the answer.
-    let open_room = Arc::new(Semaphore::new(limits.kept_open.max(1)));
+    let open_limiter = Arc::new(Semaphore::new(limits.kept_open.max(1)));
     let orders = Arc::clone(orders);
     let stop = stop.clone();
     tracker.spawn(async move {
@@ -99,14 +99,14 @@ pub(super) fn start(
                         AtOnce::Receive(Arc::clone(receive), job)
                     }
                 };
-                let room = match (&at_once, task.work.job) {
-                    (AtOnce::End(_), Job::Commit) => &commit_room,
-                    (AtOnce::End(_), Job::Prepare | Job::CommitOnePhase) => &open_room,
+                let limiter = match (&at_once, task.work.job) {
+                    (AtOnce::End(_), Job::Commit) => &commit_limiter,
+                    (AtOnce::End(_), Job::Prepare | Job::CommitOnePhase) => &open_limiter,
                     // It may take long, and rollbacks must not wait for it.
-                    (AtOnce::Step(..), Job::Run) | (AtOnce::Receive(..), _) => &rooms.steps,
-                    _ => &rooms.finish,
+                    (AtOnce::Step(..), Job::Run) | (AtOnce::Receive(..), _) => &limiters.steps,
+                    _ => &limiters.finish,
                 };
-                one_by_one.spawn(task, at_once, Arc::clone(room));
+                one_by_one.spawn(task, at_once, Arc::clone(limiter));
             }
         }
     });
@@ -121,10 +121,10 @@ struct OneByOne {
 }
 
 impl OneByOne {
-    fn spawn(&self, task: Task, at_once: AtOnce, room: Arc<Semaphore>) {
+    fn spawn(&self, task: Task, at_once: AtOnce, limiter: Arc<Semaphore>) {
         let (limit, stop) = (self.limit, self.stop.clone());
         self.tracker.spawn(async move {
-            let Ok(_permit) = room.acquire().await else {
+            let Ok(_permit) = limiter.acquire().await else {
                 return;
             };
             if !stop.is_cancelled() {
@@ -149,7 +149,7 @@ enum AtOnce {
     End(Arc<dyn Database>),
     Finish(Arc<dyn Finish>),
     /// Does a step of a saga or compensates it.
-    Step(Arc<dyn DoStep>, Job),
+    Step(Arc<dyn StepRunner>, Job),
     /// Receives a message.
     Receive(Arc<dyn Receive>, Job),
 }
@@ -239,8 +239,8 @@ async fn commit_in_batches(
         if let Some(pause) = pause {
             let more = async {
                 while tasks.len() < limits.commit_batch {
-                    let room = limits.commit_batch - tasks.len();
-                    if queue.recv_many(&mut tasks, room).await == 0 {
+                    let capacity = limits.commit_batch - tasks.len();
+                    if queue.recv_many(&mut tasks, capacity).await == 0 {
                         return;
                     }
                 }
@@ -269,7 +269,7 @@ async fn undo_in_batches(
     mut queue: mpsc::UnboundedReceiver<(Task, Undo)>,
     limits: AgentLimits,
     one_by_one: OneByOne,
-    room: Arc<Semaphore>,
+    limiter: Arc<Semaphore>,
 ) {
     let mut taken = Vec::new();
     while queue.recv_many(&mut taken, limits.rollback_batch).await > 0 {
@@ -277,7 +277,7 @@ async fn undo_in_batches(
         let Some((_, Undo { database, .. })) = taken.first() else {
             continue;
         };
-        let undo = database.roll_back_together(&branches);
+        let undo = database.roll_back_batch(&branches);
         // Whatever went wrong is found and told by those that are rolled back alone.
         let undone = within(limits.phase_two, undo)
             .await
@@ -293,7 +293,7 @@ async fn undo_in_batches(
             if undone.contains(&task.work.branch) {
                 task.end(Ok(Ended::Finished)).await;
             } else {
-                one_by_one.spawn(task, AtOnce::Undo(undo), Arc::clone(&room));
+                one_by_one.spawn(task, AtOnce::Undo(undo), Arc::clone(&limiter));
             }
         }
     }

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use sqlx::{MySql, Postgres, Sqlite};
 use tokio::time::timeout;
 
-use super::{AgentLimits, database::Database, running::Rooms};
+use super::{AgentLimits, database::Database, running::Limiters};
 use crate::{
     Error, Registrar,
     any::{AtPool, AtPoolBuilder},
     store::{
         phase_two::finish::PhaseTwo,
-        tables::messages::{MessageTables, inbox::Notes},
+        tables::messages::{MessageTables, inbox::InboxTables},
     },
 };
 
@@ -26,7 +26,7 @@ pub(crate) struct Pools {
 }
 
 /// A kind of database that agents serve.
-pub(crate) trait Servable: PhaseTwo + Notes {
+pub(crate) trait Servable: PhaseTwo + InboxTables {
     /// What people call it.
     const KIND: &'static str;
 
@@ -112,7 +112,7 @@ impl Pools {
 }
 
 /// A database to serve, of whatever kind.
-pub(super) trait Described: fmt::Debug + Send + Sync {
+pub(super) trait DatabaseSpec: fmt::Debug + Send + Sync {
     /// Makes its pool, and puts it among the others under this name.
     ///
     /// # Errors
@@ -124,18 +124,18 @@ pub(super) trait Described: fmt::Debug + Send + Sync {
         requires_transactions: bool,
         limits: &AgentLimits,
         pools: &mut Pools,
-    ) -> Result<Built, Error>;
+    ) -> Result<BuiltDatabase, Error>;
 }
 
 /// A database that is described no more.
-pub(super) struct Built {
+pub(super) struct BuiltDatabase {
     pub(super) database: Arc<dyn Database>,
-    pub(super) rooms: Rooms,
+    pub(super) limiters: Limiters,
     /// It prepares branches, which have fences. They may be those of an agent before.
     pub(super) prepares: bool,
 }
 
-impl<DB: Servable> Described for AtPoolBuilder<DB> {
+impl<DB: Servable> DatabaseSpec for AtPoolBuilder<DB> {
     fn build(
         self: Box<Self>,
         name: &str,
@@ -143,7 +143,7 @@ impl<DB: Servable> Described for AtPoolBuilder<DB> {
         requires_transactions: bool,
         limits: &AgentLimits,
         pools: &mut Pools,
-    ) -> Result<Built, Error> {
+    ) -> Result<BuiltDatabase, Error> {
         let builder = if requires_transactions {
             self.require_transaction()
         } else {
@@ -156,9 +156,9 @@ impl<DB: Servable> Described for AtPoolBuilder<DB> {
             prepares.keep_open(limits.kept_open);
         }
         let most = |pool: &sqlx::Pool<DB>| pool.options().get_max_connections() as usize;
-        Ok(Built {
+        Ok(BuiltDatabase {
             // One connection stays for commits.
-            rooms: Rooms::new(
+            limiters: Limiters::new(
                 limits.rollbacks.min(most(pool.phase_two()) - 1),
                 limits.steps.min(most(pool.steps())),
             ),

@@ -15,7 +15,7 @@ use accede_proto::{
     Xid,
     v1::{
         self, BranchBlocked, BranchDone, BranchDoomed, CheckRowLocks, EscrowRowLock, Mode,
-        RegisterBranch, branch_event::Body as Answer, branch_request::Body as Ask,
+        RegisterBranch, branch_event::Body as EventBody, branch_request::Body as RequestBody,
     },
 };
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use super::{
-    limits::{MAX_DETAIL_BYTES, XA_BEHIND, XA_BEHIND_LONGEST},
+    limits::{MAX_DETAIL_BYTES, XA_BACKLOG_MAX_WAIT, XA_MAX_BACKLOG},
     resource::Resource,
 };
 use crate::registrar::{
@@ -93,12 +93,12 @@ impl SessionRegistrar {
             return;
         };
         let mut behind = resource.behind.subscribe();
-        let caught_up = behind.wait_for(|behind| *behind < XA_BEHIND);
-        if timeout(XA_BEHIND_LONGEST, caught_up).await.is_err() {
+        let caught_up = behind.wait_for(|behind| *behind < XA_MAX_BACKLOG);
+        if timeout(XA_BACKLOG_MAX_WAIT, caught_up).await.is_err() {
             tracing::warn!(
                 resource = name,
-                "at least {XA_BEHIND} prepared transactions have been waiting to be finished \
-                 for {XA_BEHIND_LONGEST:?}; a new branch continues anyway"
+                "at least {XA_MAX_BACKLOG} prepared transactions have been waiting to be finished \
+                 for {XA_BACKLOG_MAX_WAIT:?}; a new branch continues anyway"
             );
         }
     }
@@ -116,7 +116,7 @@ impl SessionRegistrar {
                 resource,
                 registration.wait_limit,
                 |request, wait_limit_ms| {
-                    Ask::Register(RegisterBranch {
+                    RequestBody::Register(RegisterBranch {
                         xid: xid.as_u64(),
                         request: Some(request),
                         resource: resource.as_ref().to_owned(),
@@ -133,7 +133,7 @@ impl SessionRegistrar {
                 },
             )
             .await?;
-        let Answer::Registered(registered) = answer else {
+        let EventBody::Registered(registered) = answer else {
             return Err(unexpected(&answer));
         };
         if let Some(branch) = withdrawal.disarm() {
@@ -160,7 +160,7 @@ impl SessionRegistrar {
                 &check.resource,
                 check.wait_limit,
                 |request, wait_limit_ms| {
-                    Ask::CheckLocks(CheckRowLocks {
+                    RequestBody::CheckLocks(CheckRowLocks {
                         xid: check.xid.map_or(OUTSIDE, Xid::as_u64),
                         request: Some(request),
                         resource: check.resource.as_ref().to_owned(),
@@ -172,7 +172,7 @@ impl SessionRegistrar {
                 },
             )
             .await?;
-        let Answer::LocksFree(_) = answer else {
+        let EventBody::LocksFree(_) = answer else {
             return Err(unexpected(&answer));
         };
         withdrawal.disarm();
@@ -221,7 +221,7 @@ impl Registrar for SessionRegistrar {
     fn done(&self, xid: Xid, branch: u32) {
         if let Some(taken) = self.take(xid, branch) {
             let xid_bits = xid.as_u64();
-            let body = Ask::Done(BranchDone {
+            let body = RequestBody::Done(BranchDone {
                 xid: xid_bits,
                 branch,
             });
@@ -245,7 +245,7 @@ impl Registrar for SessionRegistrar {
             && let Ok(slot) = session.try_send_slot()
         {
             let xid_bits = xid.as_u64();
-            let body = Ask::Blocked(BranchBlocked { xid: xid_bits });
+            let body = RequestBody::Blocked(BranchBlocked { xid: xid_bits });
             if let Err(error) = slot.send(body) {
                 tracing::debug!(%xid, %error, "cannot report that a transaction is blocked");
             }
@@ -260,7 +260,7 @@ impl Registrar for SessionRegistrar {
     fn doomed(&self, xid: Xid, branch: u32, mut detail: String) {
         detail.truncate(detail.floor_char_boundary(MAX_DETAIL_BYTES));
         if let Some(taken) = self.take(xid, branch) {
-            let body = Ask::Doomed(BranchDoomed {
+            let body = RequestBody::Doomed(BranchDoomed {
                 xid: xid.as_u64(),
                 branch,
                 detail,
@@ -288,7 +288,7 @@ fn row_locks(keys: &[LockKey]) -> Vec<Bytes> {
     keys.iter().map(|key| Bytes::copy_from_slice(key)).collect()
 }
 
-fn unexpected(answer: &Answer) -> Refused {
+fn unexpected(answer: &EventBody) -> Refused {
     tracing::error!(
         ?answer,
         "the coordinator's response does not match the request"

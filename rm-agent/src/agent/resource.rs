@@ -63,7 +63,7 @@ pub(super) enum Verdict {
 
 impl Verdict {
     /// A coordinator has said no.
-    pub(super) fn is_no(self) -> bool {
+    pub(super) fn is_refusal(self) -> bool {
         matches!(self, Self::Refused(_) | Self::Elsewhere)
     }
 }
@@ -163,7 +163,7 @@ impl Resource {
     }
 
     /// Every coordinator is of another cluster than this agent.
-    pub(super) fn belongs_elsewhere(&self, problem: &str) {
+    pub(super) fn mark_foreign_cluster(&self, problem: &str) {
         // One that was not reached or is wrong by itself has other troubles.
         if self.identity.lock().take().is_some() {
             let problem = problem.to_owned();

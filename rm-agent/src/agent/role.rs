@@ -5,7 +5,7 @@ use std::sync::Arc;
 use accede_link::session::{BranchFrames, ClusterId, ConnectProblem, QueuedFrames, Role};
 use accede_proto::v1::{
     Announce, OpenBranchSession, Refusal, Resource as WireResource, Subscription, Traced,
-    branch_event::Body as Answer, branch_request::Body as Ask, refusal::Code,
+    branch_event::Body as EventBody, branch_request::Body as RequestBody, refusal::Code,
 };
 use parking_lot::Mutex;
 
@@ -44,7 +44,7 @@ impl AgentRole {
 }
 
 impl Role<BranchFrames> for AgentRole {
-    fn opening(&self, cluster: Option<ClusterId>) -> Ask {
+    fn opening(&self, cluster: Option<ClusterId>) -> RequestBody {
         let mut shown = self.shown.lock();
         shown.clear();
         let mut resources = Vec::new();
@@ -65,7 +65,7 @@ impl Role<BranchFrames> for AgentRole {
                 });
             }
         }
-        Ask::Open(OpenBranchSession {
+        RequestBody::Open(OpenBranchSession {
             agent_name: self.name.clone(),
             agent: self.agent,
             resources,
@@ -82,17 +82,22 @@ impl Role<BranchFrames> for AgentRole {
 
     fn opened(
         &self,
-        _: Answer,
+        _: EventBody,
         cluster: ClusterId,
         queue: &QueuedFrames<'_, BranchFrames>,
-    ) -> Result<Vec<Ask>, String> {
+    ) -> Result<Vec<RequestBody>, String> {
         // Answers to orders of the former connection: the coordinator repeats what it is owed.
         queue.discard();
         self.clusters.join(cluster);
         for place in self.shown.lock().drain(..) {
             self.orders[place].resource().take(cluster);
         }
-        Ok(self.announce.iter().cloned().map(Ask::Announce).collect())
+        Ok(self
+            .announce
+            .iter()
+            .cloned()
+            .map(RequestBody::Announce)
+            .collect())
     }
 
     fn opening_refused(&self, refusal: &Refusal) {
@@ -108,15 +113,15 @@ impl Role<BranchFrames> for AgentRole {
     fn leaves_cluster(&self, problem: &ConnectProblem) -> bool {
         let problem = problem.to_string();
         for orders in &self.orders {
-            orders.resource().belongs_elsewhere(&problem);
+            orders.resource().mark_foreign_cluster(&problem);
         }
         self.clusters.leave()
     }
 
-    fn news(&self, news: Answer) {
+    fn news(&self, news: EventBody) {
         let order = match news {
-            Answer::Order(order) => order,
-            Answer::Traced(traced) => {
+            EventBody::Order(order) => order,
+            EventBody::Traced(traced) => {
                 *self.traced.lock() = Some(traced);
                 return;
             }
@@ -143,11 +148,11 @@ impl Role<BranchFrames> for AgentRole {
         }
     }
 
-    fn delivery_refused(&self, body: &Ask, refusal: &Refusal) {
+    fn delivery_refused(&self, body: &RequestBody, refusal: &Refusal) {
         let (what, xid) = match body {
-            Ask::Done(done) => ("done", done.xid),
-            Ask::Withdrawn(withdrawn) => ("withdrawn", withdrawn.xid),
-            Ask::Doomed(doomed) => ("doomed", doomed.xid),
+            RequestBody::Done(done) => ("done", done.xid),
+            RequestBody::Withdrawn(withdrawn) => ("withdrawn", withdrawn.xid),
+            RequestBody::Doomed(doomed) => ("doomed", doomed.xid),
             _ => ("other", 0),
         };
         tracing::warn!(

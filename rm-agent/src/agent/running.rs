@@ -15,7 +15,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     AgentLimits, AgentStatus, ResourceStatus,
-    alone::Alone,
     attach::{self, SessionStarter},
     database::{CheckError, Ledger, Meta},
     messages::{Coordinator, Messaging},
@@ -26,6 +25,7 @@ use super::{
     resource::Resource,
     role::AgentRole,
     sweeper::Sweeper,
+    three_phase_timeout::TimeoutResolver,
 };
 use crate::{Error, Registrar};
 
@@ -40,41 +40,41 @@ pub(super) struct Prepared {
 
 /// How much is done at once in a database, by itself and by its actions, which share its connections.
 #[derive(Clone)]
-pub(super) struct Rooms {
+pub(super) struct Limiters {
     /// Branches that are finished one by one.
     pub(super) finish: Arc<Semaphore>,
     /// Steps of sagas.
     pub(super) steps: Arc<Semaphore>,
 }
 
-impl Rooms {
+impl Limiters {
     pub(super) fn new(finish: usize, steps: usize) -> Self {
-        let room = |at_once: usize| Arc::new(Semaphore::new(at_once.max(1)));
+        let limiter = |at_once: usize| Arc::new(Semaphore::new(at_once.max(1)));
         Self {
-            finish: room(finish),
-            steps: room(steps),
+            finish: limiter(finish),
+            steps: limiter(steps),
         }
     }
 }
 
 /// What stands behind a resource, and how much it does at once.
-pub(super) struct Served {
+pub(super) struct ServedParticipant {
     pub(super) participant: Participant,
-    pub(super) rooms: Rooms,
+    pub(super) limiters: Limiters,
     /// Fences are kept in it, too.
     pub(super) keeps_fences: bool,
 }
 
 /// The part of an agent that does not know what kind of databases it serves.
 pub(super) struct Running {
-    hub: Arc<SessionStarter>,
+    session_starter: Arc<SessionStarter>,
     registrar: Arc<SessionRegistrar>,
     orders: Vec<Arc<Orders>>,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
-impl Served {
+impl ServedParticipant {
     /// The tables in which leftovers are looked for.
     fn ledgers(&self) -> impl Iterator<Item = Ledger> {
         let fences = self.keeps_fences.then_some(Ledger::FENCES);
@@ -126,19 +126,19 @@ impl Prepared {
     pub(super) async fn start(
         self,
         name: String,
-        all: Vec<Served>,
+        all: Vec<ServedParticipant>,
         options: SessionOptions,
         credentials: Credentials,
         limits: AgentLimits,
     ) -> Result<Running, Error> {
         let session = self.session.subscribe();
-        let hub = Arc::new(SessionStarter::new(
+        let session_starter = Arc::new(SessionStarter::new(
             options,
             credentials,
             limits,
             self.session,
         ));
-        let firsts = first_look(&hub, &self.resources, &all).await?;
+        let firsts = first_look(&session_starter, &self.resources, &all).await?;
         let tracker = TaskTracker::new();
         let stop = CancellationToken::new();
         let mut orders = Vec::with_capacity(all.len());
@@ -150,7 +150,7 @@ impl Prepared {
                 limits.orders,
                 session.clone(),
             );
-            phase_two::start(&new, queue, limits, &served.rooms, &tracker, &stop);
+            phase_two::start(&new, queue, limits, &served.limiters, &tracker, &stop);
             for ledger in served.ledgers() {
                 let Participant::Database(database) = &served.participant else {
                     continue;
@@ -163,12 +163,12 @@ impl Prepared {
                 && finish.mode() == Mode::ThreePhase
             {
                 let (resource, finish) = (Arc::clone(&resource), Arc::clone(finish));
-                let alone = Alone::new(resource, finish, session.clone(), limits);
+                let alone = TimeoutResolver::new(resource, finish, session.clone(), limits);
                 tracker.spawn(stop.clone().run_until_cancelled_owned(alone.run()));
             }
             orders.push(new);
         }
-        let clusters = Arc::clone(&hub.clusters);
+        let clusters = Arc::clone(&session_starter.clusters);
         let role: Arc<dyn Role<BranchFrames>> = Arc::new(AgentRole::new(
             name,
             self.agent,
@@ -178,7 +178,7 @@ impl Prepared {
         ));
         for (orders, first) in orders.iter().zip(firsts) {
             let attach = attach::attach(
-                Arc::clone(&hub),
+                Arc::clone(&session_starter),
                 Arc::clone(orders.resource()),
                 orders.participant().clone(),
                 Arc::clone(&role),
@@ -187,7 +187,7 @@ impl Prepared {
             tracker.spawn(stop.clone().run_until_cancelled_owned(attach));
         }
         Ok(Running {
-            hub,
+            session_starter,
             registrar: self.registrar,
             orders,
             tracker,
@@ -199,18 +199,20 @@ impl Prepared {
 /// Looks at all of them at once. One that is down may come up later; one that
 /// is wrong ends the start.
 async fn first_look(
-    hub: &SessionStarter,
+    session_starter: &SessionStarter,
     resources: &[Arc<Resource>],
-    all: &[Served],
+    all: &[ServedParticipant],
 ) -> Result<Vec<Result<Meta, CheckError>>, Error> {
     let looks = all
         .iter()
-        .map(|served| attach::check(&served.participant, &hub.limits));
+        .map(|served| attach::check(&served.participant, &session_starter.limits));
     let mut firsts = Vec::with_capacity(all.len());
     for (first, resource) in join_all(looks).await.into_iter().zip(resources) {
         match first {
             Ok(meta) => {
-                hub.clusters.admit(&resource.name, meta.cluster_id)?;
+                session_starter
+                    .clusters
+                    .admit(&resource.name, meta.cluster_id)?;
                 firsts.push(Ok(meta));
             }
             Err(CheckError::Wrong(error)) => return Err(error),
@@ -226,7 +228,7 @@ impl Running {
     }
 
     pub(super) fn coordinator(&self) -> Coordinator {
-        Coordinator(self.hub.session.subscribe())
+        Coordinator(self.session_starter.session.subscribe())
     }
 
     /// Begins to send and to read messages, until the agent stops.
@@ -245,11 +247,11 @@ impl Running {
 
     /// How long each part of a shutdown may take.
     pub(super) fn patience(&self) -> std::time::Duration {
-        self.hub.limits.shutdown
+        self.session_starter.limits.shutdown
     }
 
     fn session(&self) -> Option<Session<BranchFrames>> {
-        self.hub.session.borrow().clone()
+        self.session_starter.session.borrow().clone()
     }
 
     /// Waits until the coordinator has taken the resources, unless it cannot be reached or says
@@ -265,7 +267,7 @@ impl Running {
                 () = self.is_not_connected() => Ok(()),
             }
         };
-        let answered = timeout(self.hub.limits.first_answer, answered).await;
+        let answered = timeout(self.session_starter.limits.first_answer, answered).await;
         answered.unwrap_or(Ok(())).map_err(|refusal| {
             Error::Configuration(format!("the coordinator refused this agent: {refusal}"))
         })
@@ -273,7 +275,7 @@ impl Running {
 
     /// Waits until an attempt to connect has failed for a reason that no resource is to blame for.
     async fn is_not_connected(&self) {
-        let mut session = self.hub.session.subscribe();
+        let mut session = self.session_starter.session.subscribe();
         let status = match session.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(session)) => Some(session.status()),
             _ => None,
@@ -309,7 +311,7 @@ impl Running {
     /// open branches and for acknowledgements, each up to a limit, and closes
     /// the session.
     pub(super) async fn shutdown(&self) {
-        let limit = self.hub.limits.shutdown;
+        let limit = self.session_starter.limits.shutdown;
         self.stop.cancel();
         self.tracker.close();
         if timeout(limit, self.registrar.idle()).await.is_err() {
@@ -332,7 +334,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.stop.cancel();
         // Others may hold the session for a moment; it ends all the same.
-        if let Some(session) = self.hub.session.send_replace(None) {
+        if let Some(session) = self.session_starter.session.send_replace(None) {
             session.abort();
         }
     }

@@ -105,7 +105,7 @@ impl ResourceStatus {
         Self {
             name: resource.name.as_ref().to_owned(),
             state: resource.state().borrow().clone(),
-            orders_in_hand: orders.in_hand(),
+            orders_in_hand: orders.in_flight(),
             committed: read(&counters.committed),
             rolled_back: read(&counters.rolled_back),
             unavailable: read(&counters.unavailable),

@@ -15,14 +15,17 @@ use std::{
 use accede_link::session::{BranchFrames, Call, Session};
 use accede_proto::{
     Xid,
-    v1::{AskEnded, branch_event::Body as Answer, branch_request::Body as Ask, ended::State},
+    v1::{
+        AskEnded, branch_event::Body as EventBody, branch_request::Body as RequestBody,
+        ended::State,
+    },
 };
 use tokio::{sync::watch, time::sleep};
 
 use super::{
     AgentLimits,
     database::{BranchKey, Database, Ledger, Leftover, LeftoverKind},
-    limits::{ASK_ENDED, MAX_ORPHANS},
+    limits::{ENDED_QUERY_TIMEOUT, MAX_ORPHANS},
     orphans::PreparedOrphans,
     phase_two::within,
     resource::{Resource, ResourceState, add},
@@ -192,16 +195,16 @@ impl Sweeper {
         session: &Session<BranchFrames>,
         xids: BTreeSet<Xid>,
     ) -> Result<HashMap<Xid, State>, String> {
-        let body = Ask::AskEnded(AskEnded {
+        let body = RequestBody::AskEnded(AskEnded {
             resource: self.resource.name.as_ref().to_owned(),
             xids: xids.iter().map(|xid| xid.as_u64()).collect(),
         });
         let answer = session
-            .call(body, Call::idempotent(ASK_ENDED))
+            .call(body, Call::idempotent(ENDED_QUERY_TIMEOUT))
             .await
             .map_err(|error| error.to_string())?;
         match answer {
-            Answer::Ended(ended) if ended.states.len() == xids.len() => {
+            EventBody::Ended(ended) if ended.states.len() == xids.len() => {
                 Ok(xids.into_iter().zip(ended.states()).collect())
             }
             other => Err(format!(

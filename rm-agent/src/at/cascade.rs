@@ -26,7 +26,7 @@ pub(crate) enum Effect {
 
 impl Effect {
     /// The foreign keys that pass it on from `table`, each with its effect on the referencing rows.
-    pub(crate) fn passed_on<'t>(
+    pub(crate) fn cascading_keys<'t>(
         &self,
         table: &'t Table,
     ) -> impl Iterator<Item = (&'t IncomingKey, Self)> {
@@ -89,7 +89,7 @@ impl Cascade {
         })
     }
 
-    /// The referencing table of a key that [`Effect::passed_on`] returned.
+    /// The referencing table of a key that [`Effect::cascading_keys`] returned.
     pub(crate) fn child(&self, key: &IncomingKey) -> &Arc<Table> {
         &self.children[&key.child_table]
     }
@@ -140,7 +140,7 @@ impl Walk {
     }
 
     fn follow(&mut self, table: &Table, effect: &Effect) {
-        for (key, passed) in effect.passed_on(table) {
+        for (key, passed) in effect.cascading_keys(table) {
             if effect.action(table, key) == ReferentialAction::Unknown {
                 self.unknown = Some(Error::Table {
                     table: table.display_name(),

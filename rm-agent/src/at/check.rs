@@ -38,13 +38,13 @@ pub(super) fn check_update(
 }
 
 /// For an update whose plan does not follow foreign keys: none of them may have passed it on.
-pub(super) fn check_not_passed_on(
+pub(super) fn check_not_cascaded(
     table: &Table,
     before: &RowImage,
     after: &RowImage,
 ) -> Result<(), Error> {
     table
-        .passed_on_by(|column| before.values[column] != after.values[column])
+        .cascading_keys_for(|column| before.values[column] != after.values[column])
         .map_or(Ok(()), |key| {
             Err(Error::Row {
                 table: table.display_name(),

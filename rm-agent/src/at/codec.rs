@@ -49,7 +49,7 @@ use crate::limits;
 
 const VERSION: u8 = 1;
 const COMPRESSED: u8 = 2;
-const WITH_WAYS: u8 = 3;
+const WITH_HISTORIES: u8 = 3;
 const WITHOUT_TRIGGERS: u8 = 4;
 const AS_TEXT: u8 = 1;
 const GENERATED: u8 = 2;
@@ -112,7 +112,7 @@ pub(crate) struct UndoRow {
     /// whatever they hold by then.
     pub(crate) escrow: bool,
     /// How it came to that, where an undo may have to know.
-    pub(crate) way: Option<RowHistory>,
+    pub(crate) history: Option<RowHistory>,
 }
 
 /// The bytes are not an undo record of a version that this library reads.
@@ -122,10 +122,14 @@ pub(crate) struct DecodeError(&'static str);
 
 impl UndoRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let has_ways = !self.ends.is_empty();
+        let has_histories = !self.ends.is_empty();
         let mut out = Vec::from_iter(self.without_triggers.then_some(WITHOUT_TRIGGERS));
-        out.push(if has_ways { WITH_WAYS } else { VERSION });
-        if has_ways {
+        out.push(if has_histories {
+            WITH_HISTORIES
+        } else {
+            VERSION
+        });
+        if has_histories {
             put(&mut out, self.ends.len());
             let mut last = 0;
             for &end in &self.ends {
@@ -136,9 +140,9 @@ impl UndoRecord {
         let defined = self.tables.iter().filter(|t| t.definition.is_some());
         put(&mut out, self.tables.len() + defined.count());
         for table in &self.tables {
-            table.encode(&mut out, has_ways);
+            table.encode(&mut out, has_histories);
             if let Some(carrier) = definition::carrier(table) {
-                carrier.encode(&mut out, has_ways);
+                carrier.encode(&mut out, has_histories);
             }
         }
         out
@@ -156,13 +160,13 @@ impl UndoRecord {
         let without_triggers = bytes.first() == Some(&WITHOUT_TRIGGERS);
         let at = usize::from(without_triggers);
         let mut input = Input { bytes, at };
-        let has_ways = match input.byte()? {
+        let has_histories = match input.byte()? {
             VERSION => false,
-            WITH_WAYS => true,
+            WITH_HISTORIES => true,
             _ => return Err(DecodeError("unknown version")),
         };
         let mut ends = Vec::new();
-        if has_ways {
+        if has_histories {
             let mut last = 0;
             ends = input.list(limits::MAX_ROWS_PER_BRANCH, |input| {
                 last = input.order()?.checked_add(last).ok_or(ROW_ORDER)?;
@@ -170,7 +174,7 @@ impl UndoRecord {
             })?;
         }
         let tables = input.list(limits::MAX_ROWS_PER_BRANCH, |input| {
-            UndoTable::decode(input, has_ways)
+            UndoTable::decode(input, has_histories)
         })?;
         if input.at == input.bytes.len() {
             Ok(Self {
@@ -216,7 +220,7 @@ impl UndoTable {
         key.map(|&column| image.values[column].clone()).collect()
     }
 
-    fn encode(&self, out: &mut Vec<u8>, has_ways: bool) {
+    fn encode(&self, out: &mut Vec<u8>, has_histories: bool) {
         put_bytes(out, self.schema.as_bytes());
         put_bytes(out, self.name.as_bytes());
         put(out, self.columns.len());
@@ -242,13 +246,13 @@ impl UndoTable {
         put(out, self.rows.len());
         for row in &self.rows {
             row.encode(out);
-            if has_ways {
-                put_way(out, row);
+            if has_histories {
+                put_history(out, row);
             }
         }
     }
 
-    fn decode(input: &mut Input, has_ways: bool) -> Result<Self, DecodeError> {
+    fn decode(input: &mut Input, has_histories: bool) -> Result<Self, DecodeError> {
         let (schema, name) = (input.text()?, input.text()?);
         let columns = input.list(limits::MAX_COLUMNS, |input| {
             let (name, type_oid, flags) = (input.text()?, input.number()?, input.byte()?);
@@ -267,10 +271,10 @@ impl UndoTable {
         }
         let rows = input.list(limits::MAX_ROWS_PER_BRANCH, |input| {
             let mut row = UndoRow::decode(input, width)?;
-            if has_ways {
-                row.way = input.way(width, row.after.as_ref())?;
+            if has_histories {
+                row.history = input.history(width, row.after.as_ref())?;
             }
-            if row.before.is_none() && row.after.is_none() && row.way.is_none() {
+            if row.before.is_none() && row.after.is_none() && row.history.is_none() {
                 return Err(DecodeError("row without images"));
             }
             Ok(row)
@@ -289,7 +293,7 @@ impl UndoTable {
 impl UndoRow {
     /// Any state of the row: its key is the same in all of them.
     pub(crate) fn any_image(&self) -> Option<&RowImage> {
-        let states = self.way.iter().flat_map(|way| &way.states);
+        let states = self.history.iter().flat_map(|history| &history.states);
         let between = states.filter_map(|state| state.image.as_ref());
         self.before.iter().chain(&self.after).chain(between).next()
     }
@@ -333,7 +337,7 @@ impl UndoRow {
             before,
             after,
             escrow: kind == ADDED_TO,
-            way: None,
+            history: None,
         })
     }
 }
@@ -380,14 +384,14 @@ fn put_changed(out: &mut Vec<u8>, from: &RowImage, to: &RowImage) {
     }
 }
 
-fn put_way(out: &mut Vec<u8>, row: &UndoRow) {
-    let Some(way) = &row.way else {
+fn put_history(out: &mut Vec<u8>, row: &UndoRow) {
+    let Some(history) = &row.history else {
         return put(out, 0);
     };
-    put(out, way.states.len() + 1);
-    put(out, way.began as usize);
+    put(out, history.states.len() + 1);
+    put(out, history.began as usize);
     let mut followed = row.after.as_ref();
-    for State { image, left } in way.states.iter().rev() {
+    for State { image, left } in history.states.iter().rev() {
         put(out, *left as usize);
         match (image, followed) {
             (None, _) => out.push(GONE),

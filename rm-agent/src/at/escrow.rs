@@ -277,7 +277,7 @@ pub(crate) fn deltas_of_row(
 
 /// For a row to which a statement that only adds has added nothing: it was zero, or to NULL. Others
 /// may go on adding to the row, and must not remove it. `None`: its number is out of bounds.
-pub(crate) fn nothing_added(table: &Table, row: &RowImage) -> Option<Delta> {
+pub(crate) fn zero_delta(table: &Table, row: &RowImage) -> Option<Delta> {
     let mut columns = table.columns.iter().enumerate();
     columns.find_map(|(position, column)| {
         let bounds = column.escrow?;
@@ -295,7 +295,7 @@ pub(crate) fn nothing_added(table: &Table, row: &RowImage) -> Option<Delta> {
 
 /// The row that an undo makes of `now`: without what the branch added. `None` if a column cannot
 /// hold that.
-pub(crate) fn taken_back(
+pub(crate) fn without_deltas(
     columns: &[UndoColumn],
     before: &RowImage,
     after: &RowImage,

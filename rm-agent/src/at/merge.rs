@@ -2,20 +2,20 @@
 
 use super::{
     codec::{UndoColumn, UndoRow},
-    escrow::taken_back,
+    escrow::without_deltas,
     image::RowImage,
 };
 
 /// What an undo has to make of a row.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Aim {
+pub(crate) struct UndoTarget {
     /// As before the branch, with what others changed and may; `None` if the row has to go.
     pub(crate) target: Option<RowImage>,
     /// Nobody changed more of the row than others may.
     pub(crate) clean: bool,
 }
 
-impl Aim {
+impl UndoTarget {
     /// For a row that is `current` now; `None` if there is nothing to do. `has_more`: it holds
     /// values that the images do not show, which would go with it. `forced`: what others changed is
     /// undone, too.
@@ -34,9 +34,9 @@ impl Aim {
         if let (false, Some(before), Some(after), Some(now)) =
             (clean, &row.before, &row.after, current)
         {
-            let taken_back = || taken_back(columns, before, after, now);
+            let without_deltas = || without_deltas(columns, before, after, now);
             let merged = || merge(columns, before, after, now);
-            let left = row.escrow.then(taken_back).flatten();
+            let left = row.escrow.then(without_deltas).flatten();
             if let Some(target) = left.or_else(|| (!forced).then(merged).flatten()) {
                 return Some(Self {
                     target: Some(target),
@@ -127,9 +127,9 @@ mod tests {
                 before: before.map(row),
                 after: after.map(row),
                 escrow: false,
-                way: None,
+                history: None,
             };
-            let aim = Aim::of(
+            let aim = UndoTarget::of(
                 &columns(),
                 &changed,
                 now.map(row).as_ref(),

@@ -58,7 +58,7 @@ enum Source {
 
 /// Which rows are asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Which {
+pub(crate) enum RowSelection {
     /// Those that its condition looks for.
     Sought,
     /// Those that it would make.
@@ -90,15 +90,15 @@ fn parse_counted(dialect: &dyn Dialect, sql: &str) -> Option<(Statement, usize)>
 }
 
 /// `width`: how many columns the table has.
-fn named(statement: &Statement, which: Which, width: usize) -> Option<Named> {
+fn named(statement: &Statement, which: RowSelection, width: usize) -> Option<Named> {
     match (statement, which) {
-        (Statement::Insert(insert), Which::Sought) => sought(looked_up(insert)?),
+        (Statement::Insert(insert), RowSelection::Sought) => sought(looked_up(insert)?),
         (Statement::Insert(insert), _) => inserted(insert, width),
-        (Statement::Update(update), Which::Sought) => sought(update.selection.as_ref()?),
+        (Statement::Update(update), RowSelection::Sought) => sought(update.selection.as_ref()?),
         (Statement::Update(update), _) => assigned(&update.assignments),
-        (Statement::Delete(delete), Which::Sought) => sought(delete.selection.as_ref()?),
+        (Statement::Delete(delete), RowSelection::Sought) => sought(delete.selection.as_ref()?),
         (Statement::Query(query), _) => match (&*query.body, which) {
-            (SetExpr::Select(select), Which::Sought) => sought(select.selection.as_ref()?),
+            (SetExpr::Select(select), RowSelection::Sought) => sought(select.selection.as_ref()?),
             (SetExpr::Insert(inner) | SetExpr::Update(inner) | SetExpr::Delete(inner), _) => {
                 let mut named = named(inner, which, width)?;
                 // Its source may name what is in the WITH clause.

@@ -59,7 +59,7 @@ pub(super) fn always_kept(table: &Table) -> BTreeSet<usize> {
 fn kept(table: &Table, rows: &[SlimRow]) -> Vec<usize> {
     let mut kept = always_kept(table);
     for SlimRow { row, .. } in rows {
-        let between = row.way.iter().flat_map(|way| &way.states);
+        let between = row.history.iter().flat_map(|history| &history.states);
         let between = between.filter_map(|state| state.image.as_ref());
         if let Some(before) = &row.before {
             for after in row.after.iter().chain(between) {
@@ -108,8 +108,8 @@ fn project(table: &Table, columns: &[usize], rows: Vec<UndoRow>) -> UndoTable {
             .map(|row| UndoRow {
                 before: row.before.map(narrowed),
                 after: row.after.map(narrowed),
-                way: row.way.map(|way| RowHistory {
-                    states: way
+                history: row.history.map(|history| RowHistory {
+                    states: history
                         .states
                         .into_iter()
                         .map(|state| State {
@@ -117,7 +117,7 @@ fn project(table: &Table, columns: &[usize], rows: Vec<UndoRow>) -> UndoTable {
                             ..state
                         })
                         .collect(),
-                    ..way
+                    ..history
                 }),
                 ..row
             })

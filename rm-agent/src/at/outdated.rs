@@ -4,7 +4,7 @@ use super::codec::{UndoColumn, UndoRow, UndoTable};
 
 /// A recorded column, as the table has it now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Now {
+pub(crate) enum ColumnStatus {
     AsBefore,
     /// Dropped, or renamed.
     Gone,
@@ -20,17 +20,17 @@ pub(crate) enum Now {
 pub(crate) fn leave_out(
     table: &mut UndoTable,
     has_new: bool,
-    now: impl Fn(&UndoColumn) -> Now,
+    now: impl Fn(&UndoColumn) -> ColumnStatus,
 ) -> Result<(), String> {
     for position in (0..table.columns.len()).rev() {
         let column = &table.columns[position];
         let now = now(column);
         let what = match now {
-            Now::AsBefore => continue,
-            Now::Gone => format!("its column {} was dropped or renamed", column.name),
-            Now::OtherType => format!("the type of its column {} changed", column.name),
+            ColumnStatus::AsBefore => continue,
+            ColumnStatus::Gone => format!("its column {} was dropped or renamed", column.name),
+            ColumnStatus::OtherType => format!("the type of its column {} changed", column.name),
         };
-        let is_dropped = now == Now::Gone && !has_new;
+        let is_dropped = now == ColumnStatus::Gone && !has_new;
         let mut rows = table.rows.iter();
         let is_needed = table.key.contains(&position)
             || !column.generated && rows.any(|row| needs(row, position, is_dropped));
@@ -42,7 +42,10 @@ pub(crate) fn leave_out(
             *key -= 1;
         }
         for row in &mut table.rows {
-            let states = row.way.iter_mut().flat_map(|way| &mut way.states);
+            let states = row
+                .history
+                .iter_mut()
+                .flat_map(|history| &mut history.states);
             let between = states.filter_map(|state| state.image.as_mut());
             for image in row.before.iter_mut().chain(&mut row.after).chain(between) {
                 image.values.remove(position);
@@ -58,7 +61,7 @@ fn needs(row: &UndoRow, position: usize, is_dropped: bool) -> bool {
     let (Some(before), Some(after)) = (&row.before, &row.after) else {
         return !is_dropped;
     };
-    let states = row.way.iter().flat_map(|way| &way.states);
+    let states = row.history.iter().flat_map(|history| &history.states);
     let mut between = states.filter_map(|state| state.image.as_ref());
     let value = &before.values[position];
     after.values[position] != *value || between.any(|image| image.values[position] != *value)
@@ -83,7 +86,7 @@ mod tests {
             before: before.map(image),
             after: after.map(image),
             escrow: false,
-            way: None,
+            history: None,
         };
         let column = |name: &str| UndoColumn {
             name: name.into(),
@@ -102,12 +105,17 @@ mod tests {
         }
     }
 
-    fn left(table: &mut UndoTable, has_new: bool, name: &str, now: Now) -> Result<usize, String> {
+    fn left(
+        table: &mut UndoTable,
+        has_new: bool,
+        name: &str,
+        now: ColumnStatus,
+    ) -> Result<usize, String> {
         let of = |column: &UndoColumn| {
             if *column.name == *name {
                 now
             } else {
-                Now::AsBefore
+                ColumnStatus::AsBefore
             }
         };
         leave_out(table, has_new, of).map(|()| table.columns.len())
@@ -116,7 +124,7 @@ mod tests {
     #[test]
     fn an_undo_does_without_columns_that_it_does_not_touch() {
         let (updated, inserted) = ((Some([1, 2, 3]), Some([1, 2, 4])), (None, Some([1, 2, 3])));
-        for now in [Now::Gone, Now::OtherType] {
+        for now in [ColumnStatus::Gone, ColumnStatus::OtherType] {
             let mut table = table(&[updated]);
             assert_eq!(left(&mut table, true, "note", now), Ok(2));
             assert_eq!(table.key, [0]);
@@ -127,11 +135,19 @@ mod tests {
             assert!(left(&mut table, false, "id", now).is_err(), "the key");
         }
         assert_eq!(
-            left(&mut table(&[inserted]), false, "count", Now::Gone),
+            left(&mut table(&[inserted]), false, "count", ColumnStatus::Gone),
             Ok(2)
         );
         // It may have another name now, and a value that others changed.
-        assert!(left(&mut table(&[inserted]), true, "count", Now::Gone).is_err());
-        assert!(left(&mut table(&[inserted]), false, "count", Now::OtherType).is_err());
+        assert!(left(&mut table(&[inserted]), true, "count", ColumnStatus::Gone).is_err());
+        assert!(
+            left(
+                &mut table(&[inserted]),
+                false,
+                "count",
+                ColumnStatus::OtherType
+            )
+            .is_err()
+        );
     }
 }

@@ -83,7 +83,7 @@ impl<'a, D: Dialect> Reader<'a, D> {
         })?;
         match (statements.pop(), statements.is_empty()) {
             (Some(statement), true) => Ok(statement),
-            _ => Err(self.seen_differently()),
+            _ => Err(self.parser_mismatch()),
         }
     }
 
@@ -113,7 +113,7 @@ impl<'a, D: Dialect> Reader<'a, D> {
         }
     }
 
-    pub(in crate::at) fn seen_differently(&self) -> Unsupported {
+    pub(in crate::at) fn parser_mismatch(&self) -> Unsupported {
         Unsupported::new(
             "the agent cannot identify its clauses",
             "put subexpressions in parentheses, or use XA mode",

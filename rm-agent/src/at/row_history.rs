@@ -34,7 +34,7 @@ impl RowHistory {
     }
 
     /// Another change of the row. `from`: what the row was until then.
-    pub(super) fn go_on(&mut self, order: u32, from: Option<&RowImage>) {
+    pub(super) fn advance(&mut self, order: u32, from: Option<&RowImage>) {
         if self.began == 0 {
             self.began = order;
         } else {
@@ -46,7 +46,7 @@ impl RowHistory {
     }
 
     /// Takes back the changes after the one with this order.
-    pub(super) fn go_back_to(&mut self, order: u32) {
+    pub(super) fn truncate_after(&mut self, order: u32) {
         while self.states.last().is_some_and(|state| state.left > order) {
             self.states.pop();
         }
@@ -56,13 +56,13 @@ impl RowHistory {
     }
 
     /// Whether the order of a row's net change says the same.
-    pub(super) fn is_told_by(&self, order: u32) -> bool {
+    pub(super) fn is_implied_by(&self, order: u32) -> bool {
         self.states.is_empty() && (self.began == 0 || self.began == order)
     }
 }
 
 /// Whether a unique index or a foreign key may notice this change.
-pub(super) fn is_noticed(
+pub(super) fn affects_constraints(
     table: &Table,
     before: Option<&RowImage>,
     after: Option<&RowImage>,

@@ -41,7 +41,7 @@ impl SlimRow {
         let (Some(before), Some(after)) = (&row.before, &row.after) else {
             return;
         };
-        let states = || row.way.iter().flat_map(|way| &way.states);
+        let states = || row.history.iter().flat_map(|history| &history.states);
         let large = (0..table.columns.len()).filter(|&column| {
             let value = &before.values[column];
             value.as_ref().is_some_and(|value| value.len() >= LARGE)
@@ -67,7 +67,10 @@ impl SlimRow {
 
     fn set(&mut self, columns: &[usize], set: impl Fn(&mut RowImage, usize)) {
         let row = &mut self.row;
-        let states = row.way.iter_mut().flat_map(|way| &mut way.states);
+        let states = row
+            .history
+            .iter_mut()
+            .flat_map(|history| &mut history.states);
         let between = states.filter_map(|state| state.image.as_mut());
         for image in row.before.iter_mut().chain(&mut row.after).chain(between) {
             for &column in columns {
@@ -80,7 +83,7 @@ impl SlimRow {
     /// that did not change are there once.
     pub(super) fn size(&self) -> usize {
         let row = &self.row;
-        let states = row.way.iter().flat_map(|way| &way.states);
+        let states = row.history.iter().flat_map(|history| &history.states);
         let between = states.filter_map(|state| state.image.as_ref());
         let mut images = row.before.iter().chain(&row.after).chain(between);
         let Some(first) = images.next() else { return 0 };

@@ -77,7 +77,7 @@ pub(crate) struct UniqueIndex {
     /// What older versions of this library make the lock of, as they cannot tell such values apart.
     /// It is held shared, so that older agents, which hold it for themselves, exclude this one and
     /// are excluded.
-    pub(crate) formerly: Option<Vec<usize>>,
+    pub(crate) legacy_columns: Option<Vec<usize>>,
 }
 
 /// What the database does to referencing rows.
@@ -163,7 +163,10 @@ impl Table {
     }
 
     /// A foreign key whose ON UPDATE action passes on a change of the columns that `changed` accepts.
-    pub(crate) fn passed_on_by(&self, changed: impl Fn(usize) -> bool) -> Option<&IncomingKey> {
+    pub(crate) fn cascading_keys_for(
+        &self,
+        changed: impl Fn(usize) -> bool,
+    ) -> Option<&IncomingKey> {
         self.incoming.iter().find(|key| {
             key.on_update != ReferentialAction::Refuse && key.columns.iter().copied().any(&changed)
         })

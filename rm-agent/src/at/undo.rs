@@ -7,13 +7,13 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(crate) use self::journal::Mark;
 use self::journal::{Entry, Previous};
 use super::{
-    check::{check_not_passed_on, check_update},
+    check::{check_not_cascaded, check_update},
     codec::{UndoRecord, UndoRow},
     escrow::{self, Bounds, Delta},
     image::RowImage,
     lock_key::{self, LockKeys},
     narrow,
-    row_history::{RowHistory, is_noticed},
+    row_history::{RowHistory, affects_constraints},
     slim::SlimRow,
     table::{ReferentialAction, Table},
 };
@@ -47,7 +47,7 @@ pub(crate) struct Changes {
     /// Columns that did not change are left out of the record.
     narrow: bool,
     /// States in between are kept, too, as far as constraints may need them.
-    keeps_ways: bool,
+    keeps_histories: bool,
     /// The orders of the statements' last changes.
     ends: Vec<u32>,
     /// A row got a new primary key in a table whose deletions foreign keys pass on.
@@ -80,8 +80,8 @@ impl Changes {
 
     /// Keeps the way on which each row came to its net change, for databases that have constraints
     /// which an undo cannot switch off.
-    pub(crate) fn keep_ways(mut self) -> Self {
-        self.keeps_ways = true;
+    pub(crate) fn keep_histories(mut self) -> Self {
+        self.keeps_histories = true;
         self
     }
 
@@ -97,7 +97,7 @@ impl Changes {
     ) -> Result<(), Error> {
         match (&mut self.observed, &before, &after) {
             (Some(observed), ..) => observed.push((before.clone(), after.clone())),
-            (None, Some(before), Some(after)) => check_not_passed_on(table, before, after)?,
+            (None, Some(before), Some(after)) => check_not_cascaded(table, before, after)?,
             _ => {}
         }
         self.record_change(table, before, after, adds_only)
@@ -133,7 +133,7 @@ impl Changes {
         if before == after {
             // The application was told that the row is there.
             let Some(row) = &before else { return Ok(()) };
-            if adds_only && !self.locks_only && escrow::nothing_added(table, row).is_some() {
+            if adds_only && !self.locks_only && escrow::zero_delta(table, row).is_some() {
                 self.lock(table, before.as_ref(), after.as_ref());
                 return self.add(table, before, after, true);
             }
@@ -188,7 +188,8 @@ impl Changes {
             .or(after.as_ref())
             .expect("they differ, so one is there");
         let identity = identity(table, image);
-        let noticed = self.keeps_ways && is_noticed(table, before.as_ref(), after.as_ref());
+        let noticed =
+            self.keeps_histories && affects_constraints(table, before.as_ref(), after.as_ref());
         let rows = &mut self.tables[position].rows;
         if self.marks > 0 {
             self.journal.push(Entry::Row {
@@ -211,7 +212,7 @@ impl Changes {
                     before,
                     after,
                     escrow,
-                    way: noticed.then(|| RowHistory::from(order)),
+                    history: noticed.then(|| RowHistory::from(order)),
                 }))
             }
             std::collections::btree_map::Entry::Occupied(entry) => {
@@ -227,8 +228,8 @@ impl Changes {
                 row.after = after;
                 row.escrow = escrow && (row.escrow || was_as_before);
                 if noticed {
-                    let way = row.way.get_or_insert_default();
-                    way.go_on(order, before.as_ref());
+                    let history = row.history.get_or_insert_default();
+                    history.advance(order, before.as_ref());
                 }
                 slim
             }
@@ -328,7 +329,7 @@ impl Changes {
                     continue;
                 };
                 let deltas = if before == after {
-                    escrow::nothing_added(table, after).map(|nothing| vec![nothing])
+                    escrow::zero_delta(table, after).map(|nothing| vec![nothing])
                 } else {
                     escrow::deltas_of_row(table, before, after)
                 };
@@ -372,16 +373,20 @@ impl Changes {
         let mut tables = std::mem::take(&mut self.tables);
         let mut rows = tables.iter().flat_map(|table| table.rows.values());
         // A row that was there for a moment only may have served others on their way.
-        let has_ways = rows.any(|SlimRow { row, .. }| {
+        let has_histories = rows.any(|SlimRow { row, .. }| {
             let stays = row.before.is_some() || row.after.is_some();
-            stays && row.way.as_ref().is_some_and(|way| !way.states.is_empty())
+            stays
+                && row
+                    .history
+                    .as_ref()
+                    .is_some_and(|history| !history.states.is_empty())
         });
         for TableChanges { table, rows } in &mut tables {
             rows.retain(|_, SlimRow { row, .. }| {
-                row.way
-                    .take_if(|way| !has_ways || way.is_told_by(row.order));
+                row.history
+                    .take_if(|history| !has_histories || history.is_implied_by(row.order));
                 let served = row.before.is_some() || !table.incoming.is_empty();
-                row.before != row.after || served && row.way.is_some()
+                row.before != row.after || served && row.history.is_some()
             });
         }
         let parts = tables.into_iter().flat_map(|changes| {
@@ -390,7 +395,7 @@ impl Changes {
         });
         UndoRecord {
             tables: parts.collect(),
-            ends: if has_ways {
+            ends: if has_histories {
                 std::mem::take(&mut self.ends)
             } else {
                 Vec::new()

@@ -29,7 +29,7 @@ use crate::{
     Error,
     any::{AtConnection, AtPool, AtTransaction},
     current_xid,
-    store::tables::messages::inbox::Notes,
+    store::tables::messages::inbox::InboxTables,
 };
 
 /// In `accede_inbox`, keys and tokens stand under these names in place of a subscription's.
@@ -46,13 +46,13 @@ enum Demand {
 
 /// Makes requests with an `Idempotency-Key` take effect only once. Handlers get a [`Once`] from the
 /// request's extensions and do their work in its transaction.
-pub struct IdempotencyLayer<DB: Notes = sqlx::Postgres> {
+pub struct IdempotencyLayer<DB: InboxTables = sqlx::Postgres> {
     pool: AtPool<DB>,
     demand: Demand,
     caller: Option<Arc<Caller>>,
 }
 
-impl<DB: Notes> IdempotencyLayer<DB> {
+impl<DB: InboxTables> IdempotencyLayer<DB> {
     /// Creates a layer for handlers that use this database. Requests without a key are not
     /// deduplicated.
     #[must_use]
@@ -89,7 +89,7 @@ impl<DB: Notes> IdempotencyLayer<DB> {
     }
 }
 
-impl<DB: Notes> Clone for IdempotencyLayer<DB> {
+impl<DB: InboxTables> Clone for IdempotencyLayer<DB> {
     fn clone(&self) -> Self {
         Self {
             pool: self.pool.clone(),
@@ -99,7 +99,7 @@ impl<DB: Notes> Clone for IdempotencyLayer<DB> {
     }
 }
 
-impl<DB: Notes> fmt::Debug for IdempotencyLayer<DB> {
+impl<DB: InboxTables> fmt::Debug for IdempotencyLayer<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("IdempotencyLayer")
             .field("demand", &self.demand)
@@ -110,18 +110,18 @@ impl<DB: Notes> fmt::Debug for IdempotencyLayer<DB> {
 /// The local transaction of a request. It commits if the handler responds with success, and rolls
 /// back otherwise. Inside a global transaction it is a branch.
 #[derive(Debug)]
-pub struct Once<DB: Notes = sqlx::Postgres> {
+pub struct Once<DB: InboxTables = sqlx::Postgres> {
     pool: AtPool<DB>,
     work: Arc<Mutex<Work<DB>>>,
 }
 
 #[derive(Debug)]
-struct Work<DB: Notes> {
+struct Work<DB: InboxTables> {
     tx: Option<AtTransaction<DB>>,
     is_answered: bool,
 }
 
-impl<DB: Notes> Clone for Once<DB> {
+impl<DB: InboxTables> Clone for Once<DB> {
     fn clone(&self) -> Self {
         Self {
             pool: self.pool.clone(),
@@ -130,7 +130,7 @@ impl<DB: Notes> Clone for Once<DB> {
     }
 }
 
-impl<DB: Notes> Once<DB> {
+impl<DB: InboxTables> Once<DB> {
     fn new(pool: AtPool<DB>) -> Self {
         let work = Work {
             tx: None,

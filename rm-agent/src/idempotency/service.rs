@@ -13,18 +13,18 @@ use tower_service::Service;
 use uuid::Uuid;
 
 use super::{Demand, IdempotencyLayer, Once, REQUESTS, TOKENS, refusal::Refusal};
-use crate::store::tables::messages::inbox::Notes;
+use crate::store::tables::messages::inbox::InboxTables;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A service wrapped in an [`IdempotencyLayer`].
 #[derive(Debug)]
-pub struct Idempotent<S, DB: Notes = sqlx::Postgres> {
+pub struct Idempotent<S, DB: InboxTables = sqlx::Postgres> {
     inner: S,
     layer: IdempotencyLayer<DB>,
 }
 
-impl<S, DB: Notes> Layer<S> for IdempotencyLayer<DB> {
+impl<S, DB: InboxTables> Layer<S> for IdempotencyLayer<DB> {
     type Service = Idempotent<S, DB>;
 
     fn layer(&self, inner: S) -> Self::Service {
@@ -35,20 +35,22 @@ impl<S, DB: Notes> Layer<S> for IdempotencyLayer<DB> {
     }
 }
 
-impl<S: Clone, DB: Notes> Clone for Idempotent<S, DB> {
+impl<S: Clone, DB: InboxTables> Clone for Idempotent<S, DB> {
     fn clone(&self) -> Self {
         self.layer.layer(self.inner.clone())
     }
 }
 
-impl<S: tonic::server::NamedService, DB: Notes> tonic::server::NamedService for Idempotent<S, DB> {
+impl<S: tonic::server::NamedService, DB: InboxTables> tonic::server::NamedService
+    for Idempotent<S, DB>
+{
     const NAME: &'static str = S::NAME;
 }
 
 impl<S, DB, In, Out> Service<Request<In>> for Idempotent<S, DB>
 where
     S: Service<Request<Body>, Response = Response<Out>, Future: Send> + Clone + Send + 'static,
-    DB: Notes,
+    DB: InboxTables,
     In: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     Out: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
@@ -92,7 +94,7 @@ enum Admitted {
     Repeat(Response<Body>),
 }
 
-impl<DB: Notes> IdempotencyLayer<DB> {
+impl<DB: InboxTables> IdempotencyLayer<DB> {
     async fn admit(&self, once: &Once<DB>, request: Request<Body>) -> Result<Admitted, Refusal> {
         if request.method().is_safe() {
             return Ok(Admitted::New(request, None));
@@ -140,7 +142,7 @@ fn repeat(kept: Option<Vec<u8>>, digest: &[u8]) -> Result<Response<Body>, Refusa
 }
 
 /// Commits with a success. Any other answer rolls back and leaves the key free.
-async fn conclude<DB: Notes>(
+async fn conclude<DB: InboxTables>(
     once: Once<DB>,
     claim: Option<Claim>,
     response: Response<Body>,

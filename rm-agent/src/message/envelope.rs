@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::{HandlerError, Received, Subscriber, UnboundSubscriber, unreadable};
 use crate::{
-    action::handled,
+    action::run_handler,
     agent::{Pools, Receive},
     error::Error,
     store::{phase_two::finish::PhaseTwoError, tables::messages::MessageTables},
@@ -149,7 +149,7 @@ where
                 tables: Arc::clone(&self.tables),
             };
             let work = scope(None, (handlers.handle)(service, envelope));
-            handled(work, PhaseTwoError::of_driver).await
+            run_handler(work, PhaseTwoError::of_driver).await
         })
     }
 }

@@ -12,7 +12,7 @@ use prost::Message as _;
 
 use super::{HandlerError, Message, MessageId, received, unreadable};
 use crate::{
-    action::unpanicked,
+    action::catch_panic,
     agent::{Coordinator, Receive},
     clock,
     error::Error,
@@ -64,7 +64,7 @@ impl HalfMessage {
     pub async fn confirm(self) -> bool {
         let sent = self.coordinator.publish_one(self.message).await;
         match &sent {
-            Ok(()) => self.coordinator.need_not_ask(self.xid).await,
+            Ok(()) => self.coordinator.end_half_message(self.xid).await,
             Err(reason) => {
                 tracing::warn!(xid = %self.xid, reason, "a half message is pending until the coordinator asks the service")
             }
@@ -76,7 +76,7 @@ impl HalfMessage {
     /// not happened and never will. After an ambiguous error, such as a timeout, drop the half
     /// message instead.
     pub async fn cancel(self) {
-        self.coordinator.need_not_ask(self.xid).await;
+        self.coordinator.end_half_message(self.xid).await;
     }
 }
 
@@ -108,12 +108,12 @@ pub enum Answer {
     StillRunning,
 }
 
-type Ask = dyn Fn(Question) -> BoxFuture<'static, Result<Answer, HandlerError>> + Send + Sync;
+type CheckFn = dyn Fn(Question) -> BoxFuture<'static, Result<Answer, HandlerError>> + Send + Sync;
 
 /// The function that answers, before its agent has started.
-pub(crate) struct Answerer(Box<Ask>);
+pub(crate) struct HalfMessageChecker(Box<CheckFn>);
 
-impl Answerer {
+impl HalfMessageChecker {
     pub(crate) fn new<F>(answer: impl Fn(Question) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<Answer, HandlerError>> + Send + 'static,
@@ -133,7 +133,7 @@ impl Answerer {
 
 struct Answering {
     topic: String,
-    ask: Box<Ask>,
+    ask: Box<CheckFn>,
     coordinator: Coordinator,
 }
 
@@ -160,9 +160,9 @@ impl Receive for Answering {
                 body: message.body.to_vec(),
                 age,
             };
-            let answer = unpanicked(async { (self.ask)(question).await }).await;
+            let answer = catch_panic(async { (self.ask)(question).await }).await;
             let later = |reason| PhaseTwoError::Unavailable { reason };
-            match answer.map_err(|error| error.into_problem(PhaseTwoError::of_driver))? {
+            match answer.map_err(|error| error.into_phase_two_error(PhaseTwoError::of_driver))? {
                 // The question ends only after this, so a crash in between causes a repeat at worst.
                 Answer::Happened => self.coordinator.publish_one(message).await.map_err(later),
                 Answer::DidNot => Ok(()),

@@ -12,13 +12,13 @@ use tracing::Instrument as _;
 
 use super::{Bound, MessageHandler, Received, received, unreadable};
 use crate::{
-    action::{Kept, handled},
+    action::{HasFences, run_handler},
     agent::Receive,
     limits,
     store::{phase_two::finish::PhaseTwoError, tables::fence::Fences},
 };
 
-type FencesOf<H> = <<H as MessageHandler>::Transaction as Kept>::Fences;
+type FencesOf<H> = <<H as MessageHandler>::Transaction as HasFences>::Fences;
 
 impl<H: MessageHandler> Receive for Bound<H> {
     fn topic(&self) -> &str {
@@ -82,7 +82,7 @@ impl<H: MessageHandler> Bound<H> {
         let work = span
             .in_scope(|| scope(context, self.handler.handle(tx, message)))
             .instrument(span);
-        handled(work, <FencesOf<H> as Fences>::failure).await?;
+        run_handler(work, <FencesOf<H> as Fences>::failure).await?;
         fences.commit_received(tx).await?;
         Ok(Is::New)
     }

@@ -43,12 +43,12 @@ pub use self::{
     publish::Publish,
     received::Received,
 };
-pub(crate) use self::{half::Answerer, outgoing::check};
+pub(crate) use self::{half::HalfMessageChecker, outgoing::check};
 #[cfg(feature = "schema")]
 pub use crate::store::tables::messages::operator::Repair;
 pub use crate::tcc::HandlerError;
 use crate::{
-    action::Kept,
+    action::HasFences,
     agent::{Pools, Receive},
     error::Error,
     saga::StepTransaction,
@@ -144,7 +144,7 @@ pub(crate) trait UnboundSubscriber: Send + Sync {
 /// A subscriber with its database.
 struct Bound<H: MessageHandler> {
     handler: H,
-    fences: OnceLock<<H::Transaction as Kept>::Fences>,
+    fences: OnceLock<<H::Transaction as HasFences>::Fences>,
 }
 
 impl<H: MessageHandler> UnboundSubscriber for Bound<H> {
@@ -157,7 +157,7 @@ impl<H: MessageHandler> UnboundSubscriber for Bound<H> {
     }
 
     fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn Receive>, Error> {
-        let fences = <H::Transaction as Kept>::fences(pools, database)?;
+        let fences = <H::Transaction as HasFences>::fences(pools, database)?;
         if self.fences.set(fences).is_err() {
             return Err(Error::Configuration(format!(
                 "the subscription {:?} is already served by another agent; create one for \

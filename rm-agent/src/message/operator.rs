@@ -10,8 +10,8 @@ use crate::{
     schema::{Kind, kind},
     store::tables::{
         messages::{
-            inbox::Notes,
-            operator::{Repair, list, mend},
+            inbox::InboxTables,
+            operator::{Repair, list, repair_messages},
         },
         own_tables::answered,
     },
@@ -60,14 +60,14 @@ pub async fn repair_all(
     (done, ended)
 }
 
-async fn each<DB: Notes>(
+async fn each<DB: InboxTables>(
     pool: &AtPool<DB>,
     found: &[WaitingMessage],
     repair: &Repair,
     done: &mut usize,
 ) -> Result<(), Error> {
     for message in found {
-        let repaired = answered(Box::pin(mend(pool, message, repair))).await;
+        let repaired = answered(Box::pin(repair_messages(pool, message, repair))).await;
         repaired.map_err(Error::database("repairing the message"))?;
         *done += 1;
     }

@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 
 use super::{Bound, HandlerError, SagaStep, StepInput};
 use crate::{
-    action::{Kept, handled, unpanicked},
-    agent::DoStep,
+    action::{HasFences, catch_panic, run_handler},
+    agent::StepRunner,
     limits,
     store::{
         phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
@@ -19,9 +19,9 @@ use crate::{
     },
 };
 
-type FencesOf<S> = <<S as SagaStep>::Transaction as Kept>::Fences;
+type FencesOf<S> = <<S as SagaStep>::Transaction as HasFences>::Fences;
 
-impl<S: SagaStep> DoStep for Bound<S> {
+impl<S: SagaStep> StepRunner for Bound<S> {
     fn run<'a>(
         &'a self,
         branch: BranchKey,
@@ -108,10 +108,10 @@ impl<S: SagaStep> Bound<S> {
         let backend = <FencesOf<S> as Fences>::backend(tx);
         let watch = Watch::new(fences, Some(branch.xid), backend);
         let work = within(branch, self.step.run(tx, input));
-        let output = match watch.over(unpanicked(work)).await {
+        let output = match watch.over(catch_panic(work)).await {
             Ok(output) => output,
             Err(HandlerError::Definite(reason)) => return refused(reason),
-            Err(other) => return Err(other.into_problem(<FencesOf<S> as Fences>::failure)),
+            Err(other) => return Err(other.into_phase_two_error(<FencesOf<S> as Fences>::failure)),
         };
         let result = match serde_json::to_vec(&output) {
             Ok(result) if result.len() <= limits::MAX_STEP_RESULT_BYTES => result,
@@ -154,7 +154,7 @@ impl<S: SagaStep> Bound<S> {
                     })?;
                     let failure = <FencesOf<S> as Fences>::failure;
                     let work = within(branch, self.step.compensate(tx, input));
-                    handled(work, failure).await?;
+                    run_handler(work, failure).await?;
                 }
                 fences
                     .close(tx, branch, Some(Status::Cancelled), None)

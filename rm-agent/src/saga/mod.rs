@@ -29,8 +29,8 @@ pub use self::{
 };
 pub use crate::tcc::HandlerError;
 use crate::{
-    action::Kept,
-    agent::{DoStep, Pools},
+    action::HasFences,
+    agent::{Pools, StepRunner},
     error::Error,
 };
 
@@ -84,9 +84,9 @@ pub trait SagaStep: Send + Sync + 'static {
 
 /// A transaction type that step handlers can run in: each database's `FencedTransaction`.
 #[allow(private_bounds, reason = "nobody else can implement it")]
-pub trait StepTransaction: Kept {}
+pub trait StepTransaction: HasFences {}
 
-impl<T: Kept> StepTransaction for T {}
+impl<T: HasFences> StepTransaction for T {}
 
 /// A saga step that an agent can run. Pass it to the agent's builder. Clones share the same step.
 ///
@@ -129,13 +129,13 @@ pub(crate) trait UnboundStep: Send + Sync {
     fn resource(&self) -> &str;
 
     /// Ties it to its database. Once only.
-    fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn DoStep>, Error>;
+    fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn StepRunner>, Error>;
 }
 
 /// A step with its database.
 struct Bound<S: SagaStep> {
     step: S,
-    fences: OnceLock<<S::Transaction as Kept>::Fences>,
+    fences: OnceLock<<S::Transaction as HasFences>::Fences>,
 }
 
 impl<S: SagaStep> UnboundStep for Bound<S> {
@@ -143,8 +143,8 @@ impl<S: SagaStep> UnboundStep for Bound<S> {
         self.step.resource()
     }
 
-    fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn DoStep>, Error> {
-        let fences = <S::Transaction as Kept>::fences(pools, database)?;
+    fn bind(self: Arc<Self>, pools: &Pools, database: &str) -> Result<Arc<dyn StepRunner>, Error> {
+        let fences = <S::Transaction as HasFences>::fences(pools, database)?;
         if self.fences.set(fences).is_err() {
             return Err(Error::Configuration(format!(
                 "the action {:?} is already served by another agent; create one for each agent",

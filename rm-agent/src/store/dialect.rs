@@ -14,7 +14,7 @@ use super::{
         AtPool,
         builder::{self, Connections},
         cache::ConnectionCache,
-        connection::{Lendable, PooledConnection},
+        connection::{Poolable, PooledConnection},
     },
     transaction::{
         AtConnection,
@@ -47,7 +47,7 @@ pub(super) type Step<DB> = Either<<DB as Database>::QueryResult, <DB as Database
 /// The same, as it comes.
 pub(super) type Steps<'c, DB> = BoxStream<'c, Result<Step<DB>, sqlx::Error>>;
 /// What came of a lone statement, or the statement, if it needs a local transaction of its own.
-pub(super) type Straight<'c, DB> = Either<Steps<'c, DB>, Statement<DB>>;
+pub(super) type DirectResult<'c, DB> = Either<Steps<'c, DB>, Statement<DB>>;
 /// How a connection is made.
 pub(super) type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
 
@@ -235,7 +235,7 @@ impl From<Error> for Failed {
 }
 
 /// A database that the engine can work with.
-pub(super) trait Dialect: Lendable + Driver {
+pub(super) trait Dialect: Poolable + Driver {
     /// What a pool keeps for it.
     type Pool: Send + Sync;
     /// What a branch keeps for it.
@@ -250,7 +250,7 @@ pub(super) trait Dialect: Lendable + Driver {
     /// A new savepoint takes the name of an older one away.
     const SAVEPOINTS_REPLACE: bool = false;
     /// An undo cannot switch constraints off, so the record says how each row came to be.
-    const KEEPS_WAYS: bool = false;
+    const KEEPS_HISTORIES: bool = false;
 
     // --- its pool
 
@@ -279,19 +279,19 @@ pub(super) trait Dialect: Lendable + Driver {
     fn waits(pool: &AtPool<Self>, backend: i64) -> BoxFuture<'_, Option<bool>>;
 
     /// Who lends a connection for this kind of work, if not the application's lender.
-    fn lender(_: &AtPool<Self>, _: Kind) -> Option<&Arc<ConnectionCache<Self>>> {
+    fn connection_cache(_: &AtPool<Self>, _: Kind) -> Option<&Arc<ConnectionCache<Self>>> {
         None
     }
 
     /// A transaction has waited for a connection for a while.
-    fn make_room(_: &AtPool<Self>) {}
+    fn free_connections(_: &AtPool<Self>) {}
 
     /// Runs a lone statement, if it needs no local transaction of its own; else gives it back.
-    fn run_straight(
+    fn run_direct(
         pool: &AtPool<Self>,
         statement: Statement<Self>,
         kind: Kind,
-    ) -> BoxFuture<'_, Result<Straight<'_, Self>, sqlx::Error>>;
+    ) -> BoxFuture<'_, Result<DirectResult<'_, Self>, sqlx::Error>>;
 
     /// Whether a statement outside of any global transaction needs a local one all the same.
     fn needs_transaction(_: &AtPool<Self>, _: &Statement<Self>) -> bool {
@@ -301,8 +301,8 @@ pub(super) trait Dialect: Lendable + Driver {
     // --- a local transaction
 
     /// Opens one that is not a branch.
-    fn begin_plainly<'c>(
-        held: &'c mut PooledConnection<Self>,
+    fn begin_non_branch<'c>(
+        pooled: &'c mut PooledConnection<Self>,
         pool: &'c AtPool<Self>,
         only_reads: bool,
         modes: Modes,
@@ -428,7 +428,7 @@ pub(super) trait Dialect: Lendable + Driver {
     fn explain(error: sqlx::Error) -> sqlx::Error;
 
     /// Whether a statement that failed like this took back what it did, and nothing else.
-    fn fails_alone(_: &sqlx::Error) -> bool {
+    fn is_statement_level_error(_: &sqlx::Error) -> bool {
         false
     }
 
@@ -466,15 +466,16 @@ pub(super) trait Concurrent: Dialect {
     fn rows_affected(done: &Self::QueryResult) -> u64;
 
     /// Asks the database whether anything was written after all, by a function for example.
-    fn has_written(held: &mut PooledConnection<Self>) -> BoxFuture<'_, Result<bool, sqlx::Error>>;
+    fn has_written(pooled: &mut PooledConnection<Self>)
+    -> BoxFuture<'_, Result<bool, sqlx::Error>>;
 
     /// The text that commits a local transaction that has written nothing.
-    fn commit_unwritten(held: &mut PooledConnection<Self>) -> String;
+    fn commit_unwritten(pooled: &mut PooledConnection<Self>) -> String;
 
     /// Registers a branch, writes the row of its fence and prepares it, or keeps it open.
     fn prepare_xa<'c>(
         pool: &'c AtPool<Self>,
-        held: &'c mut PooledConnection<Self>,
+        pooled: &'c mut PooledConnection<Self>,
         xid: Xid,
         branch: &'c Branch<Self>,
         locks: RowLocks,

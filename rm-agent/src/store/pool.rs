@@ -4,9 +4,9 @@ pub(super) mod admission;
 pub(super) mod builder;
 pub(super) mod cache;
 pub(super) mod connection;
-mod lone;
-pub(super) mod newest;
 mod plain;
+pub(super) mod replaceable;
+mod single_statement;
 pub(super) mod start_check;
 pub(super) mod tls;
 pub(crate) mod url;
@@ -54,7 +54,7 @@ pub struct AtPool<DB: Dialect> {
 struct Inner<DB: Dialect> {
     resource: Arc<str>,
     /// Lends connections to the application.
-    lender: Arc<ConnectionCache<DB>>,
+    connection_cache: Arc<ConnectionCache<DB>>,
     /// Lends connections to steps of sagas.
     stepper: Arc<ConnectionCache<DB>>,
     phase_two: Pool<DB>,
@@ -62,7 +62,7 @@ struct Inner<DB: Dialect> {
     finisher: Arc<ConnectionCache<DB>>,
     registrar: Arc<dyn Registrar>,
     lock_wait: Duration,
-    manner: PoolSettings,
+    pool_settings: PoolSettings,
     /// Turns at asking the database whether a statement waits.
     questions: Semaphore,
     /// A message was written here, which the relay need not find by itself.
@@ -112,17 +112,17 @@ impl<DB: Dialect> AtPool<DB> {
         connections: Connections<DB>,
         registrar: Arc<dyn Registrar>,
         lock_wait: Duration,
-        manner: PoolSettings,
+        pool_settings: PoolSettings,
     ) -> Self {
         let inner = Inner {
             resource,
-            lender: connections.application,
+            connection_cache: connections.application,
             stepper: connections.steps,
             finisher: ConnectionCache::private(connections.phase_two.clone(), true),
             phase_two: connections.phase_two,
             registrar,
             lock_wait,
-            manner,
+            pool_settings,
             questions: Semaphore::new(1),
             written: Notify::new(),
             reads: Reads::default(),
@@ -153,11 +153,11 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// The same for the agent itself, which must take connections from it in `suspend`.
     pub(crate) fn sqlx_pool(&self) -> &Pool<DB> {
-        self.inner.lender.pool()
+        self.inner.connection_cache.pool()
     }
 
     /// Runs a statement that needs no local transaction.
-    pub(super) fn fetch_straight(&self, statement: Statement<DB>) -> Steps<'_, DB> {
+    pub(super) fn fetch_direct(&self, statement: Statement<DB>) -> Steps<'_, DB> {
         let mut steps = DB::fetch_on_pool(self.sqlx_pool(), statement);
         stream::poll_fn(move |cx| sync_scope(None, || steps.poll_next_unpin(cx))).boxed()
     }
@@ -178,8 +178,8 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// One of those that finish branches, which comes back to them by itself.
-    pub(super) async fn lend_to_finish(&self) -> Result<PooledConnection<DB>, sqlx::Error> {
-        self.inner.finisher.lend().await
+    pub(super) async fn acquire_for_phase_two(&self) -> Result<PooledConnection<DB>, sqlx::Error> {
+        self.inner.finisher.acquire_connection().await
     }
 
     /// What the database's dialect keeps here.
@@ -201,17 +201,17 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// Whether undo records hold columns that did not change.
     pub(super) fn full_images(&self) -> bool {
-        self.inner.manner.full_images
+        self.inner.pool_settings.full_images
     }
 
     /// Whether writes need a global transaction.
     pub(super) fn requires_transaction(&self) -> bool {
-        self.inner.manner.requires_transaction
+        self.inner.pool_settings.requires_transaction
     }
 
     /// Whether a transaction waits for a connection.
-    pub(super) fn is_waited_for(&self) -> bool {
-        self.inner.lender.is_waited_for()
+    pub(super) fn has_waiters(&self) -> bool {
+        self.inner.connection_cache.has_waiters()
     }
 
     /// Calls the database's refusal by its name: a write in a local transaction that may only read,
@@ -242,7 +242,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// What a local transaction is that begins now.
     pub(super) fn kind(&self) -> Kind {
-        Kind::of_task_in(self.inner.manner.requires_transaction)
+        Kind::of_task_in(self.inner.pool_settings.requires_transaction)
     }
 
     /// Begins a transaction: a branch of the current task's global transaction, or a plain local
@@ -321,44 +321,56 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// A connection for a branch, or for work outside of any transaction.
-    pub(super) async fn lend_for(&self, kind: Kind) -> Result<PooledConnection<DB>, sqlx::Error> {
+    pub(super) async fn acquire_for(
+        &self,
+        kind: Kind,
+    ) -> Result<PooledConnection<DB>, sqlx::Error> {
         let xid = kind.xid();
-        let lender = DB::lender(self, kind).unwrap_or(&self.inner.lender);
-        let lend = async {
-            let lent = self.make_room_during(lender.lend_to(xid)).await;
-            lender.explained(lent, &self.inner.resource).await
+        let connection_cache =
+            DB::connection_cache(self, kind).unwrap_or(&self.inner.connection_cache);
+        let acquire_connection = async {
+            let acquired = self
+                .free_connections_during(connection_cache.acquire_for_transaction(xid))
+                .await;
+            connection_cache
+                .explained(acquired, &self.inner.resource)
+                .await
         };
-        Ok(Watch::new(self, xid, None).over(lend).await?)
+        Ok(Watch::new(self, xid, None).over(acquire_connection).await?)
     }
 
     /// A connection of the application's, for work that ends with a row of this library's own.
-    pub(super) async fn lend(&self) -> Result<PooledConnection<DB>, Error> {
-        let lender = DB::lender(self, Kind::Checked(None)).unwrap_or(&self.inner.lender);
-        self.make_room_during(self.lend_by(lender)).await
+    pub(super) async fn acquire_connection(&self) -> Result<PooledConnection<DB>, Error> {
+        let connection_cache =
+            DB::connection_cache(self, Kind::Checked(None)).unwrap_or(&self.inner.connection_cache);
+        self.free_connections_during(self.acquire_from(connection_cache))
+            .await
     }
 
     /// One of those for steps of sagas.
-    pub(super) async fn lend_to_step(&self) -> Result<PooledConnection<DB>, Error> {
-        self.lend_by(&self.inner.stepper).await
+    pub(super) async fn acquire_for_step(&self) -> Result<PooledConnection<DB>, Error> {
+        self.acquire_from(&self.inner.stepper).await
     }
 
     /// One of these.
-    async fn lend_by(
+    async fn acquire_from(
         &self,
-        lender: &Arc<ConnectionCache<DB>>,
+        connection_cache: &Arc<ConnectionCache<DB>>,
     ) -> Result<PooledConnection<DB>, Error> {
-        let lent = lender.lend().await;
-        lender.explained(lent, &self.inner.resource).await
+        let acquired = connection_cache.acquire_connection().await;
+        connection_cache
+            .explained(acquired, &self.inner.resource)
+            .await
     }
 
     /// Waits for a connection. When that takes long, one that is only kept makes room.
-    async fn make_room_during<T>(&self, lend: impl Future<Output = T>) -> T {
-        let mut lend = std::pin::pin!(lend);
+    async fn free_connections_during<T>(&self, acquire_connection: impl Future<Output = T>) -> T {
+        let mut acquire_connection = std::pin::pin!(acquire_connection);
         loop {
             tokio::select! {
                 biased;
-                lent = &mut lend => return lent,
-                () = sleep(limits::XA_PARKED_YIELD) => DB::make_room(self),
+                acquired = &mut acquire_connection => return acquired,
+                () = sleep(limits::XA_PARKED_YIELD) => DB::free_connections(self),
             }
         }
     }
@@ -368,8 +380,8 @@ impl<DB: Dialect> AtPool<DB> {
         kind: Kind,
         ending: Ending,
     ) -> Result<AtTransaction<DB>, sqlx::Error> {
-        let held = self.lend_for(kind).await?;
-        let connection = AtConnection::new(self.clone(), held, kind, ending);
+        let pooled = self.acquire_for(kind).await?;
+        let connection = AtConnection::new(self.clone(), pooled, kind, ending);
         Ok(AtTransaction(connection))
     }
 

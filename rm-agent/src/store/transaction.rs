@@ -34,7 +34,7 @@ use super::{
     transaction::{
         branch::Branch,
         modes::Modes,
-        retry::Repeatable,
+        retry::Retryable,
         savepoint::{AtSavepoint, Savepoints},
         state::{CANCELLED, State},
         statement::Statement,
@@ -97,7 +97,7 @@ impl<DB: Dialect> AtTransaction<DB> {
     }
 }
 
-impl<DB: Dialect> Repeatable for AtTransaction<DB> {
+impl<DB: Dialect> Retryable for AtTransaction<DB> {
     fn failed_retryably(&self) -> bool {
         self.0.retryable
     }
@@ -114,7 +114,7 @@ impl<DB: Dialect> Repeatable for AtTransaction<DB> {
 /// The connection of an [`AtTransaction`] or an [`AtPoolConnection`]. Pass it to sqlx as `&mut *tx`.
 pub struct AtConnection<DB: Dialect> {
     pub(super) pool: AtPool<DB>,
-    pub(super) held: PooledConnection<DB>,
+    pub(super) pooled: PooledConnection<DB>,
     pub(super) state: State,
     pub(super) branch: Option<Branch<DB>>,
     pub(super) savepoints: Savepoints,
@@ -142,22 +142,22 @@ impl<DB: Dialect> fmt::Debug for AtConnection<DB> {
 
 impl<DB: Dialect> Drop for AtConnection<DB> {
     fn drop(&mut self) {
-        self.held.note_interruption(&self.state);
-        self.held.abandon();
+        self.pooled.note_interruption(&self.state);
+        self.pooled.abandon();
     }
 }
 
 impl<DB: Dialect> AtConnection<DB> {
     pub(super) fn new(
         pool: AtPool<DB>,
-        held: PooledConnection<DB>,
+        pooled: PooledConnection<DB>,
         kind: Kind,
         ending: Ending,
     ) -> Self {
         let branch = Branch::new(kind, &pool, ending);
         Self {
             pool,
-            held,
+            pooled,
             state: State::Idle,
             branch,
             savepoints: Savepoints::new(DB::SAVEPOINTS_REPLACE),
@@ -183,18 +183,18 @@ impl<DB: Dialect> AtConnection<DB> {
 
     /// The connection, for what neither writes nor locks.
     pub(super) fn connection(&mut self) -> &mut DB::Connection {
-        self.held.get()
+        self.pooled.get()
     }
 
     /// The same for the application's calls, which may follow a canceled one.
-    fn held(&mut self) -> &mut PooledConnection<DB> {
-        self.held.note_interruption(&self.state);
-        &mut self.held
+    fn pooled(&mut self) -> &mut PooledConnection<DB> {
+        self.pooled.note_interruption(&self.state);
+        &mut self.pooled
     }
 
     /// Recovers from a canceled call, or closes the connection.
     pub(super) async fn resume(&mut self) -> Result<(), sqlx::Error> {
-        let resumed = self.held.resume().await;
+        let resumed = self.pooled.resume().await;
         resumed.map_err(|error| broken_by(&mut self.state, error))
     }
 
@@ -240,7 +240,7 @@ impl<DB: Dialect> AtConnection<DB> {
         }
         if self.own_branch().basis.reads {
             let taken = DB::take_snapshot(self).await;
-            taken.map_err(|error| self.break_by(error))?;
+            taken.map_err(|error| self.fail_with(error))?;
         }
         if DB::only_reads(&plan) {
             return Ok(self.read(statement));
@@ -257,7 +257,7 @@ impl<DB: Dialect> AtConnection<DB> {
                     self.retryable = false;
                     return Err(error);
                 }
-                Err(self.break_by(error))
+                Err(self.fail_with(error))
             }
         }
     }
@@ -268,15 +268,15 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         self.write_deferred().await?;
-        self.begin_plainly().await?;
+        self.begin_non_branch().await?;
         let only_reads = self.only_reads();
         let Self {
             pool,
-            held,
+            pooled,
             retryable,
             ..
         } = self;
-        let steps = held.fetch_many(statement).map_err(move |error| {
+        let steps = pooled.fetch_many(statement).map_err(move |error| {
             *retryable = is_retryable(&error);
             if only_reads {
                 pool.name_refusal(error, false)
@@ -292,10 +292,10 @@ impl<DB: Dialect> AtConnection<DB> {
         let watch = self.watch();
         self.state = State::Open;
         let state = &mut self.state;
-        let steps = watch.over_steps(self.held.fetch_many(statement));
+        let steps = watch.watch_steps(self.pooled.fetch_many(statement));
         let steps = steps.inspect_err(|error| {
             // A COMMIT may then be a silent rollback.
-            if !DB::fails_alone(error) {
+            if !DB::is_statement_level_error(error) {
                 *state = State::Broken(error.to_string());
             }
         });
@@ -341,7 +341,7 @@ impl<DB: Dialect> AtConnection<DB> {
         match watch.over(planning).await {
             Ok(plan) => Ok(plan),
             Err(error) => match Error::from_sqlx(&error) {
-                None | Some(Error::Database { .. }) => Err(self.break_by(error)),
+                None | Some(Error::Database { .. }) => Err(self.fail_with(error)),
                 // Refused before it ran: the transaction may go on without it.
                 Some(_) => {
                     self.state = was.clone();
@@ -367,7 +367,7 @@ impl<DB: Dialect> AtConnection<DB> {
             match DB::plan(self, statement).await {
                 Err(error) if renewals > 0 && DB::is_lost(&error) => {
                     renewals -= 1;
-                    self.held.renew(self.pool.sqlx_pool()).await?;
+                    self.pooled.renew(self.pool.sqlx_pool()).await?;
                 }
                 result => return result,
             }
@@ -378,25 +378,25 @@ impl<DB: Dialect> AtConnection<DB> {
     fn usable(&mut self) -> Result<State, sqlx::Error> {
         match std::mem::replace(&mut self.state, State::Busy) {
             usable @ (State::Idle | State::Open) => Ok(usable),
-            State::Busy => Err(self.stay_cancelled()),
-            State::Broken(reason) => Err(self.stay_broken(&reason)),
+            State::Busy => Err(self.mark_cancelled()),
+            State::Broken(reason) => Err(self.mark_broken(&reason)),
         }
     }
 
-    pub(super) async fn begin_plainly(&mut self) -> Result<(), sqlx::Error> {
+    pub(super) async fn begin_non_branch(&mut self) -> Result<(), sqlx::Error> {
         match self.state {
             State::Open => return Ok(()),
             State::Idle => {}
             State::Busy | State::Broken(_) => {
-                self.held.note_interruption(&self.state);
+                self.pooled.note_interruption(&self.state);
                 return Err(
-                    self.stay_broken("its BEGIN or one of its messages was cancelled or failed")
+                    self.mark_broken("its BEGIN or one of its messages was cancelled or failed")
                 );
             }
         }
         self.state = State::Busy;
         let only_reads = self.only_reads();
-        DB::begin_plainly(&mut self.held, &self.pool, only_reads, self.modes).await?;
+        DB::begin_non_branch(&mut self.pooled, &self.pool, only_reads, self.modes).await?;
         self.state = State::Open;
         Ok(())
     }
@@ -415,10 +415,10 @@ impl<DB: Dialect> AtConnection<DB> {
     pub(super) async fn begin_branch(&mut self) -> Result<(), sqlx::Error> {
         let watch = Watch::new(&self.pool, self.xid(), None);
         let begun = watch.over(DB::begin(self)).await;
-        begun.map_err(|error| self.break_by(error))
+        begun.map_err(|error| self.fail_with(error))
     }
 
-    pub(super) fn stay_broken(&mut self, reason: &str) -> sqlx::Error {
+    pub(super) fn mark_broken(&mut self, reason: &str) -> sqlx::Error {
         self.state = State::Broken(reason.to_owned());
         Error::Broken {
             reason: reason.to_owned(),
@@ -427,25 +427,25 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     /// A call was dropped half-way, and the driver may be amid its answer.
-    pub(super) fn stay_cancelled(&mut self) -> sqlx::Error {
-        self.held.interrupt();
-        self.stay_broken(CANCELLED)
+    pub(super) fn mark_cancelled(&mut self) -> sqlx::Error {
+        self.pooled.interrupt();
+        self.mark_broken(CANCELLED)
     }
 
-    pub(super) fn break_by(&mut self, error: sqlx::Error) -> sqlx::Error {
+    pub(super) fn fail_with(&mut self, error: sqlx::Error) -> sqlx::Error {
         if matches!(error, sqlx::Error::Protocol(_)) {
             // The driver may still wait for the response to a statement that it did not send.
-            self.held.interrupt();
+            self.pooled.interrupt();
         }
         if let Some(branch) = &self.branch {
             branch.note_failure(&self.pool, &error);
         }
-        break_by::<DB>(&mut self.state, &mut self.retryable, error)
+        fail_with::<DB>(&mut self.state, &mut self.retryable, error)
     }
 }
 
 /// Only a rollback is possible from now on. Says what the caller is told.
-pub(super) fn break_by<DB: Dialect>(
+pub(super) fn fail_with<DB: Dialect>(
     state: &mut State,
     retryable: &mut bool,
     error: sqlx::Error,

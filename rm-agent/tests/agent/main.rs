@@ -10,7 +10,8 @@ use accede_proto::{
     Xid,
     v1::{
         Action, BranchFinished, BranchRequest, Empty, Mode, Order, Registered,
-        branch_event::Body as Answer, branch_finished::Result as End, branch_request::Body as Ask,
+        branch_event::Body as EventBody, branch_finished::Result as End,
+        branch_request::Body as RequestBody,
     },
 };
 use accede_rm_agent::{AgentLimits, AtPool, ResourceState, RmAgent, schema};
@@ -86,24 +87,24 @@ async fn serve_phase_one(connection: &mut Connection, count: usize) {
     while done < count {
         let request = connection.next().await;
         match request.body {
-            Some(Ask::Register(_)) => {
+            Some(RequestBody::Register(_)) => {
                 let granted = Registered {
                     branch: 1,
                     give_up_ms: 20_000,
                     keep_open: false,
                 };
                 connection
-                    .answer(request.tag, Answer::Registered(granted))
+                    .answer(request.tag, EventBody::Registered(granted))
                     .await;
             }
-            Some(Ask::Done(_)) => {
+            Some(RequestBody::Done(_)) => {
                 done += 1;
                 connection
-                    .answer(request.tag, Answer::Accepted(Empty {}))
+                    .answer(request.tag, EventBody::Accepted(Empty {}))
                     .await;
             }
             // Some wait for a connection of the pool.
-            Some(Ask::Blocked(_)) => {}
+            Some(RequestBody::Blocked(_)) => {}
             other => panic!("unexpected {other:?}"),
         }
     }
@@ -121,12 +122,12 @@ async fn give(connection: &Connection, number: u64, action: Action, attempt: u32
         was_done: true,
         ..Order::default()
     };
-    connection.answer(0, Answer::Order(order)).await;
+    connection.answer(0, EventBody::Order(order)).await;
 }
 
 fn finished(request: BranchRequest) -> BranchFinished {
     match request.body {
-        Some(Ask::Finished(finished)) => finished,
+        Some(RequestBody::Finished(finished)) => finished,
         other => panic!("expected a finished branch, got {other:?}"),
     }
 }

@@ -4,8 +4,8 @@
 use std::{collections::HashMap, time::Duration};
 
 use accede_proto::v1::{
-    Action, Empty, Ended, Mode, Order, Registered, branch_event::Body as Answer,
-    branch_finished::Result as End, branch_request::Body as Ask, ended::State,
+    Action, Empty, Ended, Mode, Order, Registered, branch_event::Body as EventBody,
+    branch_finished::Result as End, branch_request::Body as RequestBody, ended::State,
 };
 use accede_rm_agent::{AgentLimits, Error, ResourceState, RmAgent};
 use accede_test_servers::scripted::{Connection, Coordinator, soon};
@@ -26,8 +26,8 @@ async fn attached<S: Server>(url: &str, limits: AgentLimits) -> (Coordinator, Rm
     (coordinator, agent, connection)
 }
 
-fn granted() -> Answer {
-    Answer::Registered(Registered {
+fn granted() -> EventBody {
+    EventBody::Registered(Registered {
         branch: 1,
         give_up_ms: 20_000,
         keep_open: false,
@@ -50,16 +50,16 @@ impl Payloads {
         loop {
             let request = connection.next().await;
             match request.body {
-                Some(Ask::Register(register)) => {
+                Some(RequestBody::Register(register)) => {
                     self.0.insert(number, register.payload);
                     connection.answer(request.tag, granted()).await;
                 }
-                Some(Ask::Done(_)) => {
-                    let accepted = Answer::Accepted(Empty {});
+                Some(RequestBody::Done(_)) => {
+                    let accepted = EventBody::Accepted(Empty {});
                     connection.answer(request.tag, accepted).await;
                     break;
                 }
-                Some(Ask::Blocked(_)) => {}
+                Some(RequestBody::Blocked(_)) => {}
                 other => panic!("unexpected {other:?}"),
             }
         }
@@ -81,7 +81,7 @@ impl Payloads {
             payload: payload.unwrap_or_else(|| Bytes::from_static(&[0; 8])),
             step: None,
         };
-        connection.answer(0, Answer::Order(order)).await;
+        connection.answer(0, EventBody::Order(order)).await;
     }
 
     /// Repeats an order until the database is reached and nobody else holds the branch.
@@ -178,9 +178,9 @@ async fn prepared_transactions_that_nobody_will_end_are_counted_and_left_alone<S
             }
             let request = connection.next().await;
             let answer = match request.body {
-                Some(Ask::Register(_)) => granted(),
-                Some(Ask::Done(_)) => Answer::Accepted(Empty {}),
-                Some(Ask::AskEnded(asked)) => {
+                Some(RequestBody::Register(_)) => granted(),
+                Some(RequestBody::Done(_)) => EventBody::Accepted(Empty {}),
+                Some(RequestBody::AskEnded(asked)) => {
                     assert_eq!(asked.resource, RESOURCE);
                     let state = |xid: &u64| match xid {
                         12 => State::Ended.into(),
@@ -188,9 +188,9 @@ async fn prepared_transactions_that_nobody_will_end_are_counted_and_left_alone<S
                         _ => State::Open.into(),
                     };
                     let states = asked.xids.iter().map(state).collect();
-                    Answer::Ended(Ended { states })
+                    EventBody::Ended(Ended { states })
                 }
-                Some(Ask::Blocked(_)) => continue,
+                Some(RequestBody::Blocked(_)) => continue,
                 other => panic!("unexpected {other:?}"),
             };
             connection.answer(request.tag, answer).await;
@@ -271,9 +271,9 @@ async fn a_server_without_room_for_prepared_transactions_says_so() {
         loop {
             let request = connection.next().await;
             match request.body {
-                Some(Ask::Register(_)) => connection.answer(request.tag, granted()).await,
-                Some(Ask::Withdrawn(withdrawn)) => break withdrawn,
-                Some(Ask::Blocked(_)) => {}
+                Some(RequestBody::Register(_)) => connection.answer(request.tag, granted()).await,
+                Some(RequestBody::Withdrawn(withdrawn)) => break withdrawn,
+                Some(RequestBody::Blocked(_)) => {}
                 other => panic!("unexpected {other:?}"),
             }
         }
@@ -306,9 +306,9 @@ async fn a_server_without_room_for_prepared_transactions_says_so() {
                     taken = &mut taking => break taken.expect("ran").expect_err("no room"),
                     request = connection.next() => {
                         let answer = match request.body {
-                            Some(Ask::Register(_)) => granted(),
-                            Some(Ask::Blocked(_)) => continue,
-                            _ => Answer::Accepted(Empty {}),
+                            Some(RequestBody::Register(_)) => granted(),
+                            Some(RequestBody::Blocked(_)) => continue,
+                            _ => EventBody::Accepted(Empty {}),
                         };
                         connection.answer(request.tag, answer).await;
                     }

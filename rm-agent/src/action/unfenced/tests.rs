@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     RefusalCode,
     agent::Finish,
-    store::tests::registrar::{Answer, Event, TestRegistrar},
+    store::tests::registrar::{Event, ScriptedResponse, TestRegistrar},
     tcc::{HandlerError, Tcc, TccAction},
 };
 
@@ -186,7 +186,7 @@ async fn a_try_that_may_have_left_something_dooms_the_transaction() {
 async fn a_refused_try_is_not_run() {
     let f = fixture();
     f.registrar
-        .answer(Answer::Refuse(RefusalCode::AlreadyDecided));
+        .answer(ScriptedResponse::Refuse(RefusalCode::AlreadyDecided));
     let error = inside(f.book.call(Book { seat: 7 })).await;
     assert!(matches!(error, Err(BookError::Accede(Error::Refused(_)))));
     let outside = f.book.call(Book { seat: 7 }).await;

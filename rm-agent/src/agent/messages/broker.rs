@@ -12,13 +12,13 @@ use accede_proto::v1::{MessageRefused, OutgoingMessage, Publish, message_refused
 use async_trait::async_trait;
 
 use super::{
-    Trouble,
+    BoxError,
     lease::Lease,
-    relay::{Outcomes, Transport, line},
+    relay::{Outcomes, Transport, ordering_key},
 };
-use crate::{agent::limits::SETTLE_LOOK, clock, store::tables::messages::MessageTables};
+use crate::{agent::limits::SETTLE_CHECK_INTERVAL, clock, store::tables::messages::MessageTables};
 
-pub(super) struct ToBroker {
+pub(super) struct BrokerTransport {
     broker: Broker,
     tables: Arc<dyn MessageTables>,
     /// Taken out while it is used, and put back only if all went well.
@@ -35,7 +35,7 @@ struct Connection {
     since: Instant,
 }
 
-impl ToBroker {
+impl BrokerTransport {
     pub(super) fn new(broker: Broker, tables: Arc<dyn MessageTables>) -> Self {
         Self {
             broker,
@@ -46,7 +46,7 @@ impl ToBroker {
         }
     }
 
-    async fn keep_unsettled(&mut self) -> Result<(), Trouble> {
+    async fn keep_unsettled(&mut self) -> Result<(), BoxError> {
         if let Some(messages) = &self.unkept {
             self.tables.keep_unsettled(messages).await?;
             self.unkept = None;
@@ -55,7 +55,7 @@ impl ToBroker {
     }
 
     /// A new connection first sends again what is unsettled, so that no later message overtakes a lost one.
-    async fn connection(&mut self) -> Result<Connection, Trouble> {
+    async fn connection(&mut self) -> Result<Connection, BoxError> {
         if let Some(connection) = self.connection.take() {
             return Ok(connection);
         }
@@ -82,14 +82,14 @@ impl ToBroker {
 }
 
 #[async_trait]
-impl Transport for ToBroker {
-    async fn ready(&mut self, lease: &mut Lease) -> Result<(), Trouble> {
+impl Transport for BrokerTransport {
+    async fn ready(&mut self, lease: &mut Lease) -> Result<(), BoxError> {
         self.keep_unsettled().await?;
         if clock::now() < self.settle_at {
             return Ok(());
         }
-        self.settle_at = clock::now() + SETTLE_LOOK;
-        if !self.tables.has_unsettled().await? || !lease.is_mine().await? {
+        self.settle_at = clock::now() + SETTLE_CHECK_INTERVAL;
+        if !self.tables.has_unsettled().await? || !lease.try_hold().await? {
             return Ok(());
         }
         let mut connection = self.connection().await?;
@@ -105,7 +105,7 @@ impl Transport for ToBroker {
         Ok(())
     }
 
-    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Trouble> {
+    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, BoxError> {
         let mut connection = self.connection().await?;
         let outcomes = in_order(&mut *connection.sender, &messages).await?;
         let is_durable = connection.sender.settles_after().is_zero();
@@ -128,17 +128,17 @@ impl Transport for ToBroker {
 async fn in_order(
     sender: &mut dyn Sender,
     messages: &[OutgoingMessage],
-) -> Result<Outcomes, Trouble> {
+) -> Result<Outcomes, BoxError> {
     let mut waves: Vec<Vec<usize>> = Vec::new();
     let mut last_wave = HashMap::new();
     for (place, message) in messages.iter().enumerate() {
-        let next = |line| {
+        let next = |ordering_key| {
             *last_wave
-                .entry(line)
+                .entry(ordering_key)
                 .and_modify(|wave| *wave += 1)
                 .or_insert(0)
         };
-        match waves.get_mut(line(message).map_or(0, next)) {
+        match waves.get_mut(ordering_key(message).map_or(0, next)) {
             Some(wave) => wave.push(place),
             None => waves.push(vec![place]),
         }
@@ -146,7 +146,9 @@ async fn in_order(
     let mut outcomes = vec![refusal(Code::BehindAnother, String::new()); messages.len()];
     let mut held = HashSet::new();
     for mut wave in waves {
-        wave.retain(|place| line(&messages[*place]).is_none_or(|line| !held.contains(&line)));
+        wave.retain(|place| {
+            ordering_key(&messages[*place]).is_none_or(|ordering_key| !held.contains(&ordering_key))
+        });
         if wave.is_empty() {
             break;
         }
@@ -163,7 +165,7 @@ async fn in_order(
                 Err(Refused::Never(why)) => refusal(Code::NeverPossible, why),
             };
             if outcomes[place].is_err() {
-                held.extend(line(&messages[place]));
+                held.extend(ordering_key(&messages[place]));
             }
         }
     }

@@ -7,15 +7,15 @@ use accede_proto::{
     Xid,
     v1::{
         BranchFinished, Empty, MessagesSeen, OutgoingMessage, PrepareMessage, Publish,
-        branch_event::Body as Answer, branch_finished::Result as End, branch_request::Body as Ask,
-        publish_outcome::Outcome,
+        branch_event::Body as EventBody, branch_finished::Result as End,
+        branch_request::Body as RequestBody, publish_outcome::Outcome,
     },
 };
 use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::{
-    Trouble,
+    BoxError,
     lease::Lease,
     relay::{Outcomes, Transport},
 };
@@ -44,15 +44,20 @@ impl Coordinator {
     }
 
     /// A repeat of any of these requests causes a repeated message at worst.
-    async fn call(&self, ask: Ask) -> Result<Answer, Refused> {
+    async fn call(&self, ask: RequestBody) -> Result<EventBody, Refused> {
         let answer = self.session()?.call(ask, Call::idempotent(PUBLISH)).await;
         answer.map_err(|error| refused(&error))
     }
 
     async fn publish(&self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Refused> {
         let count = messages.len();
-        let outcomes = match self.call(Ask::Publish(Publish { messages })).await? {
-            Answer::Published(published) if published.outcomes.len() == count => published.outcomes,
+        let outcomes = match self
+            .call(RequestBody::Publish(Publish { messages }))
+            .await?
+        {
+            EventBody::Published(published) if published.outcomes.len() == count => {
+                published.outcomes
+            }
             _ => return Err(unfitting()),
         };
         let outcomes = outcomes.into_iter().map(|outcome| match outcome.outcome {
@@ -86,14 +91,16 @@ impl Coordinator {
             answerer: answerer.to_owned(),
             ask_after_ms: u32::try_from(ask_after.as_millis()).unwrap_or(u32::MAX),
         };
-        match self.call(Ask::PrepareMessage(prepare)).await? {
-            Answer::MessagePrepared(prepared) => Xid::from_u64(prepared.xid).ok_or_else(unfitting),
+        match self.call(RequestBody::PrepareMessage(prepare)).await? {
+            EventBody::MessagePrepared(prepared) => {
+                Xid::from_u64(prepared.xid).ok_or_else(unfitting)
+            }
             _ => Err(unfitting()),
         }
     }
 
     /// Ends a half message. Nobody waits for that: if it is lost, the question comes.
-    pub(crate) async fn need_not_ask(&self, xid: Xid) {
+    pub(crate) async fn end_half_message(&self, xid: Xid) {
         let finished = BranchFinished {
             xid: xid.as_u64(),
             branch: 1,
@@ -101,7 +108,7 @@ impl Coordinator {
             ..BranchFinished::default()
         };
         if let Ok(session) = self.session()
-            && let Err(error) = session.send(Ask::Finished(finished)).await
+            && let Err(error) = session.send(RequestBody::Finished(finished)).await
         {
             tracing::debug!(%xid, %error, "could not confirm or cancel a half message");
         }
@@ -109,8 +116,8 @@ impl Coordinator {
 
     /// Tells what waits in a database. Returns the age of the oldest message that waits anywhere.
     pub(super) async fn report(&self, seen: MessagesSeen) -> Result<Duration, Refused> {
-        match self.call(Ask::MessagesSeen(seen)).await? {
-            Answer::Backlog(backlog) => Ok(Duration::from_millis(backlog.oldest_ms)),
+        match self.call(RequestBody::MessagesSeen(seen)).await? {
+            EventBody::Backlog(backlog) => Ok(Duration::from_millis(backlog.oldest_ms)),
             _ => Err(unfitting()),
         }
     }
@@ -133,19 +140,19 @@ pub(super) async fn attached(resource: &Resource) {
 }
 
 /// Sends the messages of a database to the coordinator.
-pub(super) struct ToCoordinator {
+pub(super) struct CoordinatorTransport {
     pub(super) coordinator: Coordinator,
     pub(super) resource: Arc<Resource>,
 }
 
 #[async_trait]
-impl Transport for ToCoordinator {
-    async fn ready(&mut self, _: &mut Lease) -> Result<(), Trouble> {
+impl Transport for CoordinatorTransport {
+    async fn ready(&mut self, _: &mut Lease) -> Result<(), BoxError> {
         attached(&self.resource).await;
         Ok(())
     }
 
-    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Trouble> {
+    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, BoxError> {
         Ok(self.coordinator.publish(messages).await?)
     }
 }

@@ -12,19 +12,19 @@ use crate::{
     clock,
     store::{
         phase_two::finish::PhaseTwoError,
-        tables::messages::{MessageTables, lease::Applicant},
+        tables::messages::{MessageTables, lease::LeaseCandidate},
     },
 };
 
 pub(super) struct Lease {
     tables: Arc<dyn MessageTables>,
-    applicant: Applicant,
+    applicant: LeaseCandidate,
     /// Until when the database need not be asked, by this agent's clock.
     until: Option<Instant>,
 }
 
 impl Lease {
-    pub(super) fn new(tables: Arc<dyn MessageTables>, applicant: Applicant) -> Self {
+    pub(super) fn new(tables: Arc<dyn MessageTables>, applicant: LeaseCandidate) -> Self {
         Self {
             tables,
             applicant,
@@ -33,14 +33,14 @@ impl Lease {
     }
 
     /// Takes it if it is free, and renews it well before another agent could take over.
-    pub(super) async fn is_mine(&mut self) -> Result<bool, PhaseTwoError> {
+    pub(super) async fn try_hold(&mut self) -> Result<bool, PhaseTwoError> {
         let now = clock::now();
         if self.until.is_none_or(|until| until <= now) {
-            let is_mine = self
+            let try_hold = self
                 .tables
                 .apply_for_lease(&self.applicant, RELAY_TERM)
                 .await?;
-            self.until = is_mine.then(|| now + RELAY_TERM / 3);
+            self.until = try_hold.then(|| now + RELAY_TERM / 3);
         }
         Ok(self.until.is_some())
     }

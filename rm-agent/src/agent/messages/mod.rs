@@ -2,9 +2,9 @@
 //! that the coordinator delivers arrive as orders instead.
 
 mod broker;
-mod chores;
 mod coordinator;
 mod lease;
+mod maintenance;
 mod reader;
 mod relay;
 
@@ -18,18 +18,18 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub(crate) use self::coordinator::Coordinator;
 pub(super) use self::reader::Reader;
 use self::{
-    broker::ToBroker,
-    coordinator::ToCoordinator,
+    broker::BrokerTransport,
+    coordinator::CoordinatorTransport,
     relay::{Relay, Transport},
 };
-use super::{limits::BROKER_FIRST_LOOK, resource::Resource};
+use super::{limits::BROKER_STARTUP_TIMEOUT, resource::Resource};
 use crate::{
     Error,
     store::tables::messages::{MessageTables, no_table},
 };
 
 /// Why something is tried again after a pause.
-type Trouble = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// All that an agent does for messages, before it starts.
 pub(super) struct Messaging {
@@ -50,15 +50,17 @@ impl Messaging {
         let Some(broker) = &self.broker else {
             return Ok(());
         };
-        let sender = timeout(BROKER_FIRST_LOOK, async { broker.sender().await.map(drop) });
+        let sender = timeout(BROKER_STARTUP_TIMEOUT, async {
+            broker.sender().await.map(drop)
+        });
         let readers = self
             .readers
             .iter()
-            .map(|reader| timeout(BROKER_FIRST_LOOK, reader.check()));
+            .map(|reader| timeout(BROKER_STARTUP_TIMEOUT, reader.check()));
         let tables = self
             .databases
             .iter()
-            .map(|(_, tables)| timeout(BROKER_FIRST_LOOK, tables.has("accede_parked")));
+            .map(|(_, tables)| timeout(BROKER_STARTUP_TIMEOUT, tables.has("accede_parked")));
         let (sender, readers, tables) = join3(sender, join_all(readers), join_all(tables)).await;
         if tables.into_iter().flatten().flatten().any(|has| !has) {
             return Err(no_table("accede_parked"));
@@ -78,15 +80,15 @@ impl Messaging {
             resource
                 .needs_relay
                 .store(self.needs_relay, Ordering::Relaxed);
-            let chores = chores::run(
+            let chores = maintenance::run(
                 Arc::clone(&resource),
                 Arc::clone(&tables),
                 coordinator.clone(),
             );
             tracker.spawn(stop.clone().run_until_cancelled_owned(chores));
             let transport: Box<dyn Transport> = match self.broker.clone() {
-                Some(broker) => Box::new(ToBroker::new(broker, Arc::clone(&tables))),
-                None => Box::new(ToCoordinator {
+                Some(broker) => Box::new(BrokerTransport::new(broker, Arc::clone(&tables))),
+                None => Box::new(CoordinatorTransport {
                     coordinator,
                     resource,
                 }),

@@ -19,11 +19,11 @@ use prost::Message as _;
 use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{Trouble, lease::Lease};
+use super::{BoxError, lease::Lease};
 use crate::{
     agent::{
         Receive,
-        limits::{PARKED_OUTAGE_PAUSE, RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_PAUSE},
+        limits::{PARKED_OUTAGE_PAUSE, RELAY_IDLE_FACTOR, RELAY_IDLE_LONGEST, RELAY_PAUSE},
         phase_two::handled_within,
     },
     clock,
@@ -31,8 +31,8 @@ use crate::{
         phase_two::finish::PhaseTwoError,
         tables::messages::{
             MessageTables,
-            lease::Applicant,
-            parked::{Due, Setback, key_id},
+            lease::LeaseCandidate,
+            parked::{Due, ParkReason, key_id},
         },
     },
 };
@@ -43,7 +43,7 @@ pub(in crate::agent) struct Reader {
     pub(in crate::agent) receive: Arc<dyn Receive>,
     pub(in crate::agent) tables: Arc<dyn MessageTables>,
     /// How many keys are worked on at once.
-    pub(in crate::agent) room: Arc<Semaphore>,
+    pub(in crate::agent) limiter: Arc<Semaphore>,
     /// How long a handler may take.
     pub(in crate::agent) limit: Duration,
     /// A message has begun to fail since the last one was handled; the coordinator has the same rule.
@@ -60,7 +60,7 @@ impl Reader {
 
     /// Reads whenever this agent has the subscription's lease, until it is stopped.
     pub(super) async fn run(self, agent: String, stop: CancellationToken) {
-        let applicant = Applicant::new(&agent, Some(&self.subscription));
+        let applicant = LeaseCandidate::new(&agent, Some(&self.subscription));
         let mut lease = Lease::new(Arc::clone(&self.tables), applicant);
         let work = async {
             loop {
@@ -81,7 +81,7 @@ impl Reader {
 
     async fn until_lease_is(&self, mine: bool, lease: &mut Lease) {
         while lease
-            .is_mine()
+            .try_hold()
             .await
             .inspect_err(|reason| self.warn(reason))
             != Ok(mine)
@@ -91,7 +91,7 @@ impl Reader {
     }
 
     /// And a little longer, so that parked messages are tried while the broker is away.
-    async fn until_failed(&self, work: impl Future<Output = Result<Infallible, Trouble>>) {
+    async fn until_failed(&self, work: impl Future<Output = Result<Infallible, BoxError>>) {
         let Err(reason) = work.await;
         self.warn(&*reason);
         sleep(RELAY_PAUSE).await;
@@ -106,7 +106,7 @@ impl Reader {
         tracing::warn!(subscription, ?broker, %reason, "could not receive messages; will retry");
     }
 
-    async fn read(&self) -> Result<Infallible, Trouble> {
+    async fn read(&self) -> Result<Infallible, BoxError> {
         let mut receiver = self
             .broker
             .receiver(self.receive.topic(), &self.subscription)
@@ -136,7 +136,7 @@ impl Reader {
         }
     }
 
-    async fn resume(&self, receiver: &mut dyn Receiver) -> Result<(), Trouble> {
+    async fn resume(&self, receiver: &mut dyn Receiver) -> Result<(), BoxError> {
         // Databases of older versions do not have the table, and go on as they did.
         if !self.tables.has("accede_position").await? {
             tracing::warn!(
@@ -168,10 +168,10 @@ impl Reader {
         messages: &[MessageDelivery],
         mut is_behind: bool,
     ) -> Result<(), PhaseTwoError> {
-        let _room = self.room.acquire().await;
+        let _permit = self.limiter.acquire().await;
         for message in messages {
             let handled = match is_behind {
-                true => Err(Setback::BEHIND),
+                true => Err(ParkReason::BEHIND),
                 false => self.attempt(message, 0).await,
             };
             if let Err(setback) = handled {
@@ -184,12 +184,12 @@ impl Reader {
         Ok(())
     }
 
-    async fn retry_parked(&self) -> Result<Infallible, Trouble> {
+    async fn retry_parked(&self) -> Result<Infallible, BoxError> {
         loop {
             let begun = clock::now();
             let due = self.tables.due(&self.subscription, None).await?;
             if due.is_empty() {
-                sleep(RELAY_IDLE_LONGEST.max((clock::now() - begun) * RELAY_IDLE_SHARE)).await;
+                sleep(RELAY_IDLE_LONGEST.max((clock::now() - begun) * RELAY_IDLE_FACTOR)).await;
             }
             let work = due.into_iter().map(|first| self.retry_key(first));
             join_all(work)
@@ -201,7 +201,7 @@ impl Reader {
 
     /// Works off the parked messages of one key for a while; then the other keys get their turn.
     async fn retry_key(&self, first: Due) -> Result<(), PhaseTwoError> {
-        let _room = self.room.acquire().await;
+        let _permit = self.limiter.acquire().await;
         let (key, until) = (key_id(&first.message), clock::now() + RELAY_PAUSE);
         let mut next = Some(first);
         while let Some(due) = next.filter(|_| clock::now() < until) {
@@ -214,7 +214,7 @@ impl Reader {
         Ok(())
     }
 
-    async fn attempt(&self, message: &MessageDelivery, failures: u32) -> Result<(), Setback> {
+    async fn attempt(&self, message: &MessageDelivery, failures: u32) -> Result<(), ParkReason> {
         let payload = message.encode_to_vec();
         let handled = handled_within(self.limit, self.receive.receive(None, &payload)).await;
         let Err(error) = handled else {
@@ -229,7 +229,7 @@ impl Reader {
 }
 
 /// By the budget and the pauses that the coordinator has for its own deliveries.
-fn setback(error: PhaseTwoError, before: u32, in_outage: bool) -> Setback {
+fn setback(error: PhaseTwoError, before: u32, in_outage: bool) -> ParkReason {
     let (failures, problem, pause) = match error {
         PhaseTwoError::Unavailable { reason } => (before, reason, Some(RELAY_PAUSE)),
         PhaseTwoError::Failed { reason } if in_outage => {
@@ -243,7 +243,7 @@ fn setback(error: PhaseTwoError, before: u32, in_outage: bool) -> Setback {
             (before + 1, reason, None)
         }
     };
-    Setback {
+    ParkReason {
         failures,
         problem,
         pause,

@@ -18,21 +18,21 @@ use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Trouble, lease::Lease};
+use super::{BoxError, lease::Lease};
 use crate::{
     agent::limits::{
-        RELAY_BATCH, RELAY_BATCH_BYTES, RELAY_CLOSED, RELAY_DELETE_AFTER, RELAY_IDLE_FIRST,
-        RELAY_IDLE_LONGEST, RELAY_IDLE_SHARE, RELAY_LEAVING, RELAY_NO_TABLE, RELAY_PAUSE,
-        RELAY_QUICK_LOOK, RELAY_THOROUGH,
+        RELAY_BATCH, RELAY_BATCH_BYTES, RELAY_DELETE_AFTER, RELAY_FAST_POLL,
+        RELAY_FULL_READ_PERIOD, RELAY_IDLE_FACTOR, RELAY_IDLE_FIRST, RELAY_IDLE_LONGEST,
+        RELAY_MAX_PENDING_DELETES, RELAY_NO_TABLE, RELAY_PAUSE, RELAY_TOPIC_PAUSE,
     },
     agent::resource::{RelayProblem, Resource},
     clock,
     store::phase_two::finish::PhaseTwoError,
     store::tables::messages::{
         MessageTables, RowKey,
-        lease::Applicant,
+        lease::LeaseCandidate,
         no_table,
-        outbox::{Fate, Waiting},
+        outbox::{Disposition, Waiting},
         refusal::WriteError,
     },
 };
@@ -44,16 +44,16 @@ pub(super) type Outcomes = Vec<Result<(), MessageRefused>>;
 #[async_trait]
 pub(super) trait Transport: Send {
     /// Comes before each look at the table.
-    async fn ready(&mut self, lease: &mut Lease) -> Result<(), Trouble>;
+    async fn ready(&mut self, lease: &mut Lease) -> Result<(), BoxError>;
 
     /// When one is refused, so are the later ones of its key.
-    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, Trouble>;
+    async fn send(&mut self, messages: Vec<OutgoingMessage>) -> Result<Outcomes, BoxError>;
 }
 
 /// The topic and the key of messages that must stay in order.
-pub(super) type Line = (String, String);
+pub(super) type OrderingKey = (String, String);
 
-pub(super) fn line(message: &OutgoingMessage) -> Option<Line> {
+pub(super) fn ordering_key(message: &OutgoingMessage) -> Option<OrderingKey> {
     message.key.clone().map(|key| (message.topic.clone(), key))
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Relay {
     /// Until when a glance is not tried, because the last one was not enough.
     thorough_until: Instant,
     /// Rows of earlier passes that are not deleted yet. One DELETE for many passes costs far less.
-    leaving: Vec<RowKey>,
+    pending_deletes: Vec<RowKey>,
     deleted_at: Instant,
     /// The database has passed the check for deletes, and has not failed since.
     can_delete: bool,
@@ -89,7 +89,7 @@ enum Passed {
 /// What a pass has left behind. Later messages of the same lines wait for the next pass.
 #[derive(Debug, Default)]
 struct Pass {
-    held: HashSet<Line>,
+    held: HashSet<OrderingKey>,
     closed: Vec<String>,
     /// Rows that were sent or dropped, and are not deleted yet.
     gone: Vec<RowKey>,
@@ -102,7 +102,7 @@ impl Relay {
         transport: Box<dyn Transport>,
         agent: &str,
     ) -> Self {
-        let lease = Lease::new(Arc::clone(&tables), Applicant::new(agent, None));
+        let lease = Lease::new(Arc::clone(&tables), LeaseCandidate::new(agent, None));
         Self {
             database,
             tables,
@@ -110,7 +110,7 @@ impl Relay {
             lease,
             closed: HashMap::new(),
             thorough_until: clock::now(),
-            leaving: Vec::new(),
+            pending_deletes: Vec::new(),
             deleted_at: clock::now(),
             can_delete: false,
             was_refused: false,
@@ -121,7 +121,7 @@ impl Relay {
     pub(super) async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(self.keep_sending()).await;
         // Otherwise the next agent sends them again, which does no harm.
-        let _ = timeout(RELAY_PAUSE, self.delete_leaving()).await;
+        let _ = timeout(RELAY_PAUSE, self.flush_deletes()).await;
         self.lease.hand_over().await;
     }
 
@@ -153,8 +153,8 @@ impl Relay {
                 Ok(Passed::NotMine) => sleep(RELAY_IDLE_LONGEST).await,
                 Ok(Passed::Nothing) => {
                     // Where much waits that cannot be sent, a look takes long.
-                    if let Some(slow) = (clock::now() - begun).checked_sub(RELAY_QUICK_LOOK) {
-                        sleep((slow * RELAY_IDLE_SHARE).min(RELAY_CLOSED)).await;
+                    if let Some(slow) = (clock::now() - begun).checked_sub(RELAY_FAST_POLL) {
+                        sleep((slow * RELAY_IDLE_FACTOR).min(RELAY_TOPIC_PAUSE)).await;
                     }
                     pause = match timeout(pause, self.tables.written()).await {
                         // It may still have to be committed, or decided.
@@ -176,16 +176,16 @@ impl Relay {
         }
     }
 
-    async fn ready(&mut self) -> Result<(), Trouble> {
+    async fn ready(&mut self) -> Result<(), BoxError> {
         self.check_delete().await?;
         self.transport.ready(&mut self.lease).await
     }
 
     /// Comes before anything is sent. The role of a service that sends no messages needs no privileges.
-    async fn check_delete(&mut self) -> Result<(), Trouble> {
+    async fn check_delete(&mut self) -> Result<(), BoxError> {
         let is_due = self.was_refused || self.database.needs_relay.load(Ordering::Relaxed);
         if is_due && !self.can_delete {
-            self.delete_leaving().await?;
+            self.flush_deletes().await?;
             self.tables.check_delete().await?;
             self.can_delete = true;
         }
@@ -193,11 +193,11 @@ impl Relay {
     }
 
     /// Publishes the result of an attempt for probes, and logs it. A stop is logged only once.
-    fn report(&self, trouble: Option<&Trouble>) {
-        let problem = trouble.map(|trouble| RelayProblem {
-            reason: trouble.to_string(),
+    fn report(&self, error: Option<&BoxError>) {
+        let problem = error.map(|error| RelayProblem {
+            reason: error.to_string(),
             is_stopped: matches!(
-                trouble.downcast_ref::<WriteError>(),
+                error.downcast_ref::<WriteError>(),
                 Some(WriteError::Refused(_))
             ),
         });
@@ -220,7 +220,7 @@ impl Relay {
         }
     }
 
-    async fn look(&mut self, is_idle: bool) -> Result<Passed, Trouble> {
+    async fn look(&mut self, is_idle: bool) -> Result<Passed, BoxError> {
         if is_idle && self.tables.is_empty().await? {
             return Ok(Passed::Nothing);
         }
@@ -233,7 +233,7 @@ impl Relay {
     /// 1. The first page is read while row 5 is not committed.
     /// 2. Row 5 commits, and then row 900, the next one of its key.
     /// 3. The second page has row 900, which overtakes row 5.
-    async fn pass(&mut self) -> Result<Passed, Trouble> {
+    async fn pass(&mut self) -> Result<Passed, BoxError> {
         let closed = self
             .closed
             .iter()
@@ -246,12 +246,12 @@ impl Relay {
         let mut page = self.first_page(&pass.closed).await?;
         let end = page.first().and_then(|first| first.newest.clone());
         let mut passed = Passed::Nothing;
-        // The rows of the previous page, which are also the last ones in `leaving`.
+        // The rows of the previous page, which are also the last ones in `pending_deletes`.
         let mut gone: Vec<RowKey> = Vec::new();
         while let Some(last) = page.last().map(|last| last.row.id) {
             self.database.needs_relay.store(true, Ordering::Relaxed);
             self.check_delete().await?;
-            if !self.lease.is_mine().await? {
+            if !self.lease.try_hold().await? {
                 passed = Passed::NotMine;
                 break;
             }
@@ -268,11 +268,12 @@ impl Relay {
             let (sent, next, deleted) =
                 tokio::join!(self.send_page(page, &mut pass), next, tables.delete(&gone));
             if deleted.is_ok() {
-                self.leaving.truncate(self.leaving.len() - gone.len());
+                self.pending_deletes
+                    .truncate(self.pending_deletes.len() - gone.len());
             }
             // Whatever has failed, these rows must not be sent again.
             gone = std::mem::take(&mut pass.gone);
-            self.leaving.extend_from_slice(&gone);
+            self.pending_deletes.extend_from_slice(&gone);
             deleted?;
             sent?;
             page = next?;
@@ -280,52 +281,58 @@ impl Relay {
                 passed = Passed::Moved;
             }
         }
-        let is_due = self.leaving.len() >= RELAY_LEAVING
+        let is_due = self.pending_deletes.len() >= RELAY_MAX_PENDING_DELETES
             || clock::now() - self.deleted_at >= RELAY_DELETE_AFTER;
         if is_due || passed == Passed::NotMine {
-            self.delete_leaving().await?;
+            self.flush_deletes().await?;
         }
         Ok(passed)
     }
 
-    async fn first_page(&mut self, closed: &[String]) -> Result<Vec<Waiting>, Trouble> {
+    async fn first_page(&mut self, closed: &[String]) -> Result<Vec<Waiting>, BoxError> {
         if clock::now() >= self.thorough_until {
             let page = self
                 .tables
-                .glance(RELAY_BATCH, closed, &self.leaving)
+                .read_fast(RELAY_BATCH, closed, &self.pending_deletes)
                 .await?;
-            if page.len() < RELAY_BATCH && page.iter().all(|waiting| waiting.fate == Fate::Send) {
+            if page.len() < RELAY_BATCH
+                && page
+                    .iter()
+                    .all(|waiting| waiting.disposition == Disposition::Send)
+            {
                 return Ok(page);
             }
-            self.thorough_until = clock::now() + RELAY_THOROUGH;
+            self.thorough_until = clock::now() + RELAY_FULL_READ_PERIOD;
         }
-        self.delete_leaving().await?;
+        self.flush_deletes().await?;
         Ok(self.tables.read(RELAY_BATCH, closed).await?)
     }
 
-    async fn delete_leaving(&mut self) -> Result<(), Trouble> {
+    async fn flush_deletes(&mut self) -> Result<(), BoxError> {
         self.deleted_at = clock::now();
-        self.tables.delete(&self.leaving).await?;
-        self.leaving.clear();
+        self.tables.delete(&self.pending_deletes).await?;
+        self.pending_deletes.clear();
         Ok(())
     }
 
     /// Sends what can be sent, in requests of a sensible size.
-    async fn send_page(&mut self, page: Vec<Waiting>, pass: &mut Pass) -> Result<(), Trouble> {
+    async fn send_page(&mut self, page: Vec<Waiting>, pass: &mut Pass) -> Result<(), BoxError> {
         let (mut request, mut bytes) = (Vec::new(), 0);
         for waiting in page {
-            let line = line(&waiting.message);
-            let is_held = line.as_ref().is_some_and(|line| pass.held.contains(line));
-            if waiting.fate == Fate::Drop {
+            let ordering_key = ordering_key(&waiting.message);
+            let is_held = ordering_key
+                .as_ref()
+                .is_some_and(|ordering_key| pass.held.contains(ordering_key));
+            if waiting.disposition == Disposition::Drop {
                 pass.gone.push(waiting.row);
-            } else if waiting.fate == Fate::Wait
+            } else if waiting.disposition == Disposition::Wait
                 || is_held
                 || pass.closed.contains(&waiting.message.topic)
             {
-                pass.held.extend(line);
+                pass.held.extend(ordering_key);
             } else if let Some(defect) = &waiting.defect {
                 self.set_aside(&waiting.row, defect).await?;
-                pass.held.extend(line);
+                pass.held.extend(ordering_key);
             } else {
                 bytes += waiting.message.encoded_len();
                 request.push(waiting);
@@ -338,7 +345,7 @@ impl Relay {
         self.send(request, pass).await
     }
 
-    async fn send(&mut self, request: Vec<Waiting>, pass: &mut Pass) -> Result<(), Trouble> {
+    async fn send(&mut self, request: Vec<Waiting>, pass: &mut Pass) -> Result<(), BoxError> {
         if request.is_empty() {
             return Ok(());
         }
@@ -351,7 +358,7 @@ impl Relay {
                 pass.gone.push(row);
                 continue;
             };
-            pass.held.extend(line(&message));
+            pass.held.extend(ordering_key(&message));
             match refused.code() {
                 Code::NeverPossible => impossible.push((row, refused.reason)),
                 Code::BehindAnother => {}
@@ -369,7 +376,7 @@ impl Relay {
         Ok(())
     }
 
-    async fn set_aside(&mut self, row: &RowKey, reason: &str) -> Result<(), Trouble> {
+    async fn set_aside(&mut self, row: &RowKey, reason: &str) -> Result<(), BoxError> {
         tracing::error!(
             resource = %self.database.name,
             row = row.id,
@@ -383,7 +390,7 @@ impl Relay {
     /// Leaves a topic alone for a while.
     fn close(&mut self, topic: &str, refused: &MessageRefused) {
         let pause = match refused.retry_after_ms {
-            0 => RELAY_CLOSED,
+            0 => RELAY_TOPIC_PAUSE,
             pause => Duration::from_millis(pause.into()),
         };
         let again = clock::now() + pause;

@@ -11,7 +11,10 @@ use accede_link::session::{
 };
 use accede_proto::{
     Xid,
-    v1::{BranchWithdrawn, RequestId, branch_event::Body as Answer, branch_request::Body as Ask},
+    v1::{
+        BranchWithdrawn, RequestId, branch_event::Body as EventBody,
+        branch_request::Body as RequestBody,
+    },
 };
 use tokio::time::timeout;
 
@@ -55,7 +58,7 @@ impl Drop for Withdrawal {
 
 impl Branch {
     pub(super) fn withdraw(self, xid: Option<Xid>) {
-        let body = Ask::Withdrawn(BranchWithdrawn {
+        let body = RequestBody::Withdrawn(BranchWithdrawn {
             xid: xid.map_or(OUTSIDE, Xid::as_u64),
             request: Some(self.request),
             resource: self.resource.as_ref().to_owned(),
@@ -64,7 +67,7 @@ impl Branch {
     }
 }
 
-pub(super) fn deliver(slot: Slot, body: Ask, xid: Option<Xid>) {
+pub(super) fn deliver(slot: Slot, body: RequestBody, xid: Option<Xid>) {
     if let Err(error) = slot.deliver(body) {
         // Without the message the coordinator never counts the branch as done:
         // the transaction rolls back, at its deadline at the latest.
@@ -127,8 +130,8 @@ impl SessionRegistrar {
         xid: Option<Xid>,
         resource: &Arc<str>,
         wait_limit: Duration,
-        body: impl FnOnce(RequestId, u32) -> Ask,
-    ) -> Result<(Answer, Withdrawal), Refused> {
+        body: impl FnOnce(RequestId, u32) -> RequestBody,
+    ) -> Result<(EventBody, Withdrawal), Refused> {
         let patience = wait_limit.saturating_add(ANSWER_MARGIN);
         let started = clock::now();
         let (session, slot) = timeout(patience, self.admit(resource))

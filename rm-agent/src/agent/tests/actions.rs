@@ -32,14 +32,14 @@ impl Finish for Recorder {
     }
 }
 
-struct Served {
+struct ServedParticipant {
     _agent: Agent,
     connection: Connection,
     recorder: Arc<Recorder>,
     shown: Vec<(String, usize)>,
 }
 
-async fn served(database: &Arc<Fake>) -> Served {
+async fn served(database: &Arc<Fake>) -> ServedParticipant {
     let recorder = Arc::new(Recorder {
         asked: Mutex::default(),
         result: Mutex::new(Ok(Ended::Finished)),
@@ -69,7 +69,7 @@ async fn served(database: &Arc<Fake>) -> Served {
         .map(|shown| (shown.name, shown.database_id.len()))
         .collect();
     shown.sort();
-    Served {
+    ServedParticipant {
         _agent: agent,
         connection,
         recorder,

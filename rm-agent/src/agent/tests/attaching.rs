@@ -138,7 +138,7 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
     loop {
         let mut connection = agent.coordinator.session().await;
         let request = connection.next().await;
-        let Some(Ask::Open(open)) = request.body else {
+        let Some(RequestBody::Open(open)) = request.body else {
             panic!("expected the opening frame, got {request:?}");
         };
         if open.resources.iter().any(|shown| shown.name == "freeze") {
@@ -149,7 +149,7 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
                 ..Refusal::default()
             };
             connection
-                .answer(request.tag, Answer::Refusal(refusal))
+                .answer(request.tag, EventBody::Refusal(refusal))
                 .await;
             break;
         }
@@ -191,7 +191,7 @@ async fn a_name_that_the_coordinator_refuses_is_left_out() {
 #[tokio::test]
 async fn a_database_that_was_claimed_meanwhile_is_taken_back() {
     let (ours, snatched) = (Fake::new(1), Fake::new(2));
-    *snatched.snatched_by.lock() = Some([9; 16]);
+    *snatched.claimed_first_by.lock() = Some([9; 16]);
     let mut agent = start(
         &[("stock-db", &ours), ("other-db", &snatched)],
         quick(),

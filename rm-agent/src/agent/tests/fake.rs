@@ -14,7 +14,7 @@ use super::super::database::{
 use crate::{Error, store::phase_two::finish::Ended};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Done {
+pub(super) enum Operation {
     Deleted(Vec<BranchKey>),
     RolledBack(BranchKey, bool, UndoPolicy),
     RolledBackTogether(Vec<BranchKey>),
@@ -32,12 +32,12 @@ pub(super) struct Fake {
     /// How many steps of phase two have been begun.
     begun: watch::Sender<usize>,
     pub(super) result: Mutex<Result<(), PhaseTwoError>>,
-    pub(super) done: Mutex<Vec<Done>>,
+    pub(super) done: Mutex<Vec<Operation>>,
     pub(super) left: Mutex<Vec<Leftover>>,
     /// Whether it can undo branches together, all but these.
-    pub(super) together_but: Mutex<Option<Vec<BranchKey>>>,
+    pub(super) batch_undo_except: Mutex<Option<Vec<BranchKey>>>,
     /// The cluster that somebody else ties it to right before the agent can.
-    pub(super) snatched_by: Mutex<Option<[u8; 16]>>,
+    pub(super) claimed_first_by: Mutex<Option<[u8; 16]>>,
 }
 
 impl Fake {
@@ -53,8 +53,8 @@ impl Fake {
             result: Mutex::new(Ok(())),
             done: Mutex::default(),
             left: Mutex::default(),
-            together_but: Mutex::default(),
-            snatched_by: Mutex::default(),
+            batch_undo_except: Mutex::default(),
+            claimed_first_by: Mutex::default(),
         })
     }
 
@@ -67,7 +67,7 @@ impl Fake {
     }
 
     /// Throws it away and makes another one in its place.
-    pub(super) fn make_anew(&self, id: u8) {
+    pub(super) fn recreate(&self, id: u8) {
         *self.meta.lock() = Meta {
             database_id: Uuid::from_bytes([id; 16]),
             cluster_id: None,
@@ -106,7 +106,7 @@ impl Fake {
         });
     }
 
-    async fn step(&self, done: Done) -> Result<(), PhaseTwoError> {
+    async fn step(&self, done: Operation) -> Result<(), PhaseTwoError> {
         self.begun.send_modify(|begun| *begun += 1);
         let mut open = self.open.subscribe();
         open.wait_for(|open| *open).await.expect("lives");
@@ -134,7 +134,7 @@ impl Database for Fake {
         Box::pin(async move {
             let ours = Uuid::from_bytes(cluster);
             let mut meta = self.meta.lock();
-            if let Some(other) = self.snatched_by.lock().take() {
+            if let Some(other) = self.claimed_first_by.lock().take() {
                 meta.cluster_id = Some(Uuid::from_bytes(other));
             }
             match *meta.cluster_id.get_or_insert(ours) {
@@ -162,7 +162,7 @@ impl Database for Fake {
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
         Box::pin(async {
-            self.step(Done::Deleted(branches.to_vec()))
+            self.step(Operation::Deleted(branches.to_vec()))
                 .await
                 .map(|()| Vec::new())
         })
@@ -174,18 +174,18 @@ impl Database for Fake {
         was_done: bool,
         policy: UndoPolicy,
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
-        Box::pin(self.step(Done::RolledBack(branch, was_done, policy)))
+        Box::pin(self.step(Operation::RolledBack(branch, was_done, policy)))
     }
 
-    fn roll_back_together<'a>(
+    fn roll_back_batch<'a>(
         &'a self,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
         Box::pin(async move {
-            let Some(but) = self.together_but.lock().clone() else {
+            let Some(but) = self.batch_undo_except.lock().clone() else {
                 return Ok(Vec::new());
             };
-            self.step(Done::RolledBackTogether(branches.to_vec()))
+            self.step(Operation::RolledBackTogether(branches.to_vec()))
                 .await?;
             let simple = branches.iter().filter(|branch| !but.contains(branch));
             Ok(simple.copied().collect())
@@ -197,7 +197,7 @@ impl Database for Fake {
         branch: BranchKey,
         _payload: &'a [u8],
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        Box::pin(self.step(Done::CommittedPrepared(branch)))
+        Box::pin(self.step(Operation::CommittedPrepared(branch)))
     }
 
     fn prepare_open<'a>(
@@ -206,7 +206,7 @@ impl Database for Fake {
         _payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
         Box::pin(async move {
-            self.step(Done::Prepared(branch)).await?;
+            self.step(Operation::Prepared(branch)).await?;
             Ok(Ended::Prepared)
         })
     }
@@ -240,7 +240,7 @@ impl Database for Fake {
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
         Box::pin(async move {
-            self.done.lock().push(Done::Purged(branches.to_vec()));
+            self.done.lock().push(Operation::Purged(branches.to_vec()));
             self.left
                 .lock()
                 .retain(|leftover| !branches.contains(&leftover.key));

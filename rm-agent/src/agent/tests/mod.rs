@@ -3,13 +3,13 @@
 mod fake;
 
 mod actions;
-mod alone;
 mod attaching;
-mod cuts;
+mod disconnects;
 mod orders;
 mod registering;
 mod resets;
 mod sweeping;
+mod three_phase_timeout;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,8 +17,8 @@ use accede_link::session::{SessionLimits, SessionOptions, SessionStatus};
 use accede_proto::{
     Xid,
     v1::{
-        Action, BranchFinished, BranchRequest, Mode, Order, branch_event::Body as Answer,
-        branch_finished::Result as End, branch_request::Body as Ask,
+        Action, BranchFinished, BranchRequest, Mode, Order, branch_event::Body as EventBody,
+        branch_finished::Result as End, branch_request::Body as RequestBody,
     },
 };
 
@@ -26,7 +26,7 @@ use super::{
     AgentLimits, ResourceState,
     participant::Participant,
     registrar::SessionRegistrar,
-    running::{Prepared, Rooms, Running, Served},
+    running::{Limiters, Prepared, Running, ServedParticipant},
 };
 use crate::Error;
 use accede_test_servers::scripted::{CLUSTER, Connection, Coordinator, SOON, soon};
@@ -81,9 +81,9 @@ async fn start_with(
     let registrar = Arc::clone(prepared.registrar());
     let served = resources
         .into_iter()
-        .map(|(_, participant)| Served {
+        .map(|(_, participant)| ServedParticipant {
             participant,
-            rooms: Rooms::new(limits.rollbacks, limits.steps),
+            limiters: Limiters::new(limits.rollbacks, limits.steps),
             keeps_fences: false,
         })
         .collect();
@@ -182,12 +182,12 @@ fn order(number: u64, action: Action, attempt: u32) -> Order {
 }
 
 async fn give(connection: &Connection, order: Order) {
-    connection.answer(0, Answer::Order(order)).await;
+    connection.answer(0, EventBody::Order(order)).await;
 }
 
 fn finished(request: BranchRequest) -> BranchFinished {
     match request.body {
-        Some(Ask::Finished(finished)) => finished,
+        Some(RequestBody::Finished(finished)) => finished,
         other => panic!("expected a finished branch, got {other:?}"),
     }
 }

@@ -1,8 +1,8 @@
 //! Tests that orders are batched, run concurrently, reported once and never lost.
 
 use super::{
-    super::{database::*, limits::XA_BEHIND},
-    fake::Done,
+    super::{database::*, limits::XA_MAX_BACKLOG},
+    fake::Operation,
     *,
 };
 use crate::registrar::Registrar as _;
@@ -52,14 +52,14 @@ async fn a_lone_commit_does_not_wait_and_those_behind_it_share_a_delete() {
     let (agent, mut connection, fake) = attached(limits, session_limits()).await;
     give(&connection, order(1, Action::Commit, 1)).await;
     finished(connection.next().await);
-    for (number, in_hand) in [(2, 1), (3, 2)] {
+    for (number, in_flight) in [(2, 1), (3, 2)] {
         give(&connection, order(number, Action::Commit, 1)).await;
-        agent.until_in_hand(in_hand).await;
+        agent.until_in_hand(in_flight).await;
     }
     give(&connection, order(4, Action::Commit, 1)).await;
     finished(connection.next().await);
     let deleted = [vec![key(1)], vec![key(2), key(3), key(4)]];
-    assert_eq!(*fake.done.lock(), deleted.map(Done::Deleted));
+    assert_eq!(*fake.done.lock(), deleted.map(Operation::Deleted));
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn a_batch_has_a_bound() {
     }
     for done in fake.done.lock().iter() {
         assert!(
-            matches!(done, Done::Deleted(keys) if keys.len() <= 10),
+            matches!(done, Operation::Deleted(keys) if keys.len() <= 10),
             "{done:?}"
         );
     }
@@ -134,8 +134,8 @@ async fn another_order_for_the_same_branch_runs_after_a_failure() {
     assert_eq!(
         *fake.done.lock(),
         [
-            Done::RolledBack(key(1), true, UndoPolicy::Check),
-            Done::RolledBack(key(1), true, UndoPolicy::Forced)
+            Operation::RolledBack(key(1), true, UndoPolicy::Check),
+            Operation::RolledBack(key(1), true, UndoPolicy::Forced)
         ]
     );
 }
@@ -280,7 +280,7 @@ async fn rollbacks_that_came_meanwhile_share_a_transaction_and_the_rest_is_undon
         ..quick()
     };
     let (agent, mut connection, fake) = attached(limits, session_limits()).await;
-    *fake.together_but.lock() = Some(vec![key(5)]);
+    *fake.batch_undo_except.lock() = Some(vec![key(5)]);
     fake.hold();
     give(&connection, order(1, Action::RollBack, 1)).await;
     soon(fake.until_begun(1)).await;
@@ -302,7 +302,7 @@ async fn rollbacks_that_came_meanwhile_share_a_transaction_and_the_rest_is_undon
     let mut together: Vec<_> = done
         .iter()
         .filter_map(|done| match done {
-            Done::RolledBackTogether(branches) => Some(branches.clone()),
+            Operation::RolledBackTogether(branches) => Some(branches.clone()),
             _ => None,
         })
         .collect();
@@ -310,7 +310,7 @@ async fn rollbacks_that_came_meanwhile_share_a_transaction_and_the_rest_is_undon
     assert!(together.iter().all(|branches| branches.len() <= 10));
     let shared: Vec<_> = together.concat();
     assert_eq!(shared, (3..=14).map(key).collect::<Vec<_>>());
-    let alone = |number, policy| Done::RolledBack(key(number), true, policy);
+    let alone = |number, policy| Operation::RolledBack(key(number), true, policy);
     assert!(done.contains(&alone(2, UndoPolicy::Forced)));
     assert!(done.contains(&alone(5, UndoPolicy::Check)));
     assert_eq!(done.len(), together.len() + 3);
@@ -321,7 +321,7 @@ async fn rollbacks_that_came_meanwhile_share_a_transaction_and_the_rest_is_undon
 #[tokio::test]
 async fn an_error_of_many_is_nobodys() {
     let (_agent, mut connection, fake) = attached(quick(), session_limits()).await;
-    *fake.together_but.lock() = Some(Vec::new());
+    *fake.batch_undo_except.lock() = Some(Vec::new());
     *fake.result.lock() = Err(PhaseTwoError::stuck("changed behind its back"));
     give(&connection, order(1, Action::RollBack, 1)).await;
     let answer = finished(connection.next().await);
@@ -329,8 +329,8 @@ async fn an_error_of_many_is_nobodys() {
     assert_eq!(
         *fake.done.lock(),
         [
-            Done::RolledBackTogether(vec![key(1)]),
-            Done::RolledBack(key(1), true, UndoPolicy::Check)
+            Operation::RolledBackTogether(vec![key(1)]),
+            Operation::RolledBack(key(1), true, UndoPolicy::Check)
         ]
     );
 }
@@ -385,25 +385,25 @@ async fn a_new_branch_waits_while_prepared_ones_pile_up() {
         mode: Mode::Xa.into(),
         ..order(number, Action::Commit, 1)
     };
-    let in_hand = XA_BEHIND as u64;
+    let in_flight = XA_MAX_BACKLOG as u64;
     fake.hold();
     // What waits to be prepared is not behind.
     let prepare = Action::Prepare;
-    for ask in (1..in_hand).map(of_xa).chain([Order {
+    for ask in (1..in_flight).map(of_xa).chain([Order {
         action: prepare.into(),
-        ..of_xa(in_hand)
+        ..of_xa(in_flight)
     }]) {
         give(&connection, ask).await;
     }
-    agent.until_in_hand(XA_BEHIND).await;
+    agent.until_in_hand(XA_MAX_BACKLOG).await;
     caught_up().await;
-    give(&connection, of_xa(in_hand + 1)).await;
-    agent.until_in_hand(XA_BEHIND + 1).await;
+    give(&connection, of_xa(in_flight + 1)).await;
+    agent.until_in_hand(XA_MAX_BACKLOG + 1).await;
     let mut waiting = caught_up();
     assert!(futures_util::poll!(&mut waiting).is_pending());
     fake.release();
     soon(waiting).await;
-    for _ in 0..=in_hand {
+    for _ in 0..=in_flight {
         finished(connection.next().await);
     }
 }

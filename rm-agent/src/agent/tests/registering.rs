@@ -42,7 +42,7 @@ fn register(agent: &Agent, number: u64, wait_limit: Duration) -> Registering {
 async fn asked(connection: &mut Connection) -> (u64, RegisterBranch) {
     let request = connection.next().await;
     match request.body {
-        Some(Ask::Register(register)) => (request.tag, register),
+        Some(RequestBody::Register(register)) => (request.tag, register),
         other => panic!("expected a registration, got {other:?}"),
     }
 }
@@ -50,7 +50,7 @@ async fn asked(connection: &mut Connection) -> (u64, RegisterBranch) {
 async fn withdrawn(connection: &mut Connection) -> (u64, BranchWithdrawn) {
     let request = connection.next().await;
     match request.body {
-        Some(Ask::Withdrawn(withdrawn)) => (request.tag, withdrawn),
+        Some(RequestBody::Withdrawn(withdrawn)) => (request.tag, withdrawn),
         other => panic!("expected a withdrawal, got {other:?}"),
     }
 }
@@ -61,11 +61,11 @@ async fn grant(connection: &Connection, tag: u64, branch: u32) {
         give_up_ms: 9000,
         keep_open: false,
     };
-    connection.answer(tag, Answer::Registered(granted)).await;
+    connection.answer(tag, EventBody::Registered(granted)).await;
 }
 
 async fn accept(connection: &Connection, tag: u64) {
-    connection.answer(tag, Answer::Accepted(Empty {})).await;
+    connection.answer(tag, EventBody::Accepted(Empty {})).await;
 }
 
 /// Registers a branch and answers the request that did it.
@@ -97,7 +97,9 @@ async fn a_branch_registers_and_its_done_is_sent_until_acknowledged() {
     agent.registrar.done(xid(5), 1);
     assert_eq!(agent.running.status().open_branches, 0);
     let first = connection.next().await;
-    assert!(matches!(&first.body, Some(Ask::Done(done)) if done.xid == 5 && done.branch == 1));
+    assert!(
+        matches!(&first.body, Some(RequestBody::Done(done)) if done.xid == 5 && done.branch == 1)
+    );
     connection.fail("cut").await;
 
     let mut connection = agent.coordinator.session().await;
@@ -190,7 +192,7 @@ async fn withdrawn_and_doomed_name_the_branch() {
     registered(&agent, &mut connection, 6).await;
     agent.registrar.doomed(xid(6), 1, "é".repeat(5000));
     let request = connection.next().await;
-    let Some(Ask::Doomed(BranchDoomed { xid, detail, .. })) = request.body else {
+    let Some(RequestBody::Doomed(BranchDoomed { xid, detail, .. })) = request.body else {
         panic!("expected a doomed branch, got {request:?}");
     };
     assert_eq!(xid, 6);
@@ -284,9 +286,11 @@ async fn lock_checks_are_asked_and_withdrawn_like_registrations() {
     };
     let checking = check(Some(5));
     let request = connection.next().await;
-    assert!(matches!(&request.body, Some(Ask::CheckLocks(check)) if check.row_locks.len() == 2));
+    assert!(
+        matches!(&request.body, Some(RequestBody::CheckLocks(check)) if check.row_locks.len() == 2)
+    );
     connection
-        .answer(request.tag, Answer::LocksFree(LocksFree {}))
+        .answer(request.tag, EventBody::LocksFree(LocksFree {}))
         .await;
     soon(checking).await.expect("ran").expect("free");
 
@@ -294,7 +298,7 @@ async fn lock_checks_are_asked_and_withdrawn_like_registrations() {
     let request = connection.next().await;
     checking.abort();
     let (_, withdrawal) = withdrawn(&mut connection).await;
-    let Some(Ask::CheckLocks(asked)) = request.body else {
+    let Some(RequestBody::CheckLocks(asked)) = request.body else {
         panic!("expected a check, got {request:?}");
     };
     assert_eq!(withdrawal.request, asked.request);
@@ -360,7 +364,7 @@ async fn news_of_a_blocked_transaction_goes_out_now_or_not_at_all() {
     let request = connection.next().await;
     assert_eq!(request.tag, 0, "nobody waits for an answer");
     match request.body {
-        Some(Ask::Blocked(blocked)) => assert_eq!(blocked.xid, 5),
+        Some(RequestBody::Blocked(blocked)) => assert_eq!(blocked.xid, 5),
         other => panic!("expected news, got {other:?}"),
     }
     connection.fail("cut").await;

@@ -10,8 +10,8 @@ use crate::{
     schema::Adoption,
 };
 
-fn is_taken(retry_after_ms: u32) -> Answer {
-    Answer::Refusal(Refusal {
+fn is_taken(retry_after_ms: u32) -> EventBody {
+    EventBody::Refusal(Refusal {
         code: Code::ResourceMismatch.into(),
         message: "the name belongs to another database".into(),
         resource: "stock-db".into(),
@@ -44,16 +44,16 @@ async fn a_refused_name_is_asked_for_until_it_is_free() {
         ResourceState::Known,
         "it is only a matter of time"
     );
-    for answer in [is_taken(0), is_taken(0), Answer::Accepted(Empty {})] {
+    for answer in [is_taken(0), is_taken(0), EventBody::Accepted(Empty {})] {
         let asked = connection.next().await;
-        let Some(Ask::AskName(name)) = &asked.body else {
+        let Some(RequestBody::AskName(name)) = &asked.body else {
             panic!("{asked:?}");
         };
         assert_eq!(
             (name.name.as_str(), name.database_id.as_ref()),
             ("stock-db", &[1; 16][..])
         );
-        let refused = matches!(answer, Answer::Refusal(_));
+        let refused = matches!(answer, EventBody::Refusal(_));
         connection.answer(asked.tag, answer).await;
         if refused {
             let refused = |state: &ResourceState| matches!(state, ResourceState::Refused { .. });
@@ -68,7 +68,7 @@ async fn a_refused_name_is_asked_for_until_it_is_free() {
 #[tokio::test]
 async fn a_database_that_is_made_anew_is_shown_as_what_it_is() {
     let (mut agent, _connection, fake) = attached(quick(), session_limits()).await;
-    fake.make_anew(2);
+    fake.recreate(2);
     let (mut connection, mut shown) = opens(&mut agent).await;
     if shown.is_empty() {
         // The former one went first.

@@ -2,14 +2,14 @@
 
 use accede_proto::v1::{AskEnded, Ended, ended::State};
 
-use super::{super::database::*, fake::Done, *};
+use super::{super::database::*, fake::Operation, *};
 
 const OLD: Duration = Duration::from_secs(7200);
 
 async fn question(connection: &mut Connection) -> (u64, AskEnded) {
     let request = connection.next().await;
     match request.body {
-        Some(Ask::AskEnded(asked)) => (request.tag, asked),
+        Some(RequestBody::AskEnded(asked)) => (request.tag, asked),
         other => panic!("expected a question, got {other:?}"),
     }
 }
@@ -27,7 +27,7 @@ async fn answer(connection: &mut Connection) -> AskEnded {
         })
         .collect();
     connection
-        .answer(tag, Answer::Ended(Ended { states }))
+        .answer(tag, EventBody::Ended(Ended { states }))
         .await;
     asked
 }
@@ -70,7 +70,7 @@ async fn markers_of_ended_transactions_go_and_orphans_are_counted() {
     assert_eq!(status.sweeps, 2);
     let done = fake.done.lock();
     assert!(
-        matches!(&done[..], [Done::Purged(keys)] if keys.len() == 1 && keys[0].xid == xid(22)),
+        matches!(&done[..], [Operation::Purged(keys)] if keys.len() == 1 && keys[0].xid == xid(22)),
         "{done:?}"
     );
 }
@@ -118,7 +118,7 @@ async fn an_answer_of_the_wrong_length_decides_nothing() {
     let ended = Ended {
         states: vec![State::Ended.into()],
     };
-    connection.answer(tag, Answer::Ended(ended)).await;
+    connection.answer(tag, EventBody::Ended(ended)).await;
     let (_, again) = question(&mut connection).await;
     assert_eq!(again.xids, [22, 32]);
     assert!(fake.done.lock().is_empty());

@@ -93,7 +93,7 @@ impl Input {
         Ok(image)
     }
 
-    pub(super) fn way(
+    pub(super) fn history(
         &mut self,
         width: usize,
         after: Option<&RowImage>,

@@ -38,21 +38,21 @@ fn record() -> UndoRecord {
                     before: image([value(&[0, 0, 0, 1]), value(b"{}"), None]),
                     after: image([value(&[0, 0, 0, 1]), None, value(&[9])]),
                     escrow: false,
-                    way: None,
+                    history: None,
                 },
                 UndoRow {
                     order: 1,
                     before: None,
                     after: image([value(&[2]), value(b""), None]),
                     escrow: false,
-                    way: None,
+                    history: None,
                 },
                 UndoRow {
                     order: 2,
                     before: image([value(&[3]), None, None]),
                     after: None,
                     escrow: false,
-                    way: None,
+                    history: None,
                 },
             ],
         }],
@@ -68,7 +68,7 @@ fn version_one_stays_readable() {
     assert_eq!(record().encode(), bytes);
 }
 
-fn record_with_ways() -> UndoRecord {
+fn record_with_histories() -> UndoRecord {
     let mut record = record();
     let image = |values: [Value; 3]| {
         Some(RowImage {
@@ -77,7 +77,7 @@ fn record_with_ways() -> UndoRecord {
     };
     let state = |image, left| State { image, left };
     let rows = &mut record.tables[0].rows;
-    rows[0].way = Some(RowHistory {
+    rows[0].history = Some(RowHistory {
         began: 3,
         states: vec![
             state(image([value(&[0, 0, 0, 1]), value(b"y"), None]), 4),
@@ -85,7 +85,7 @@ fn record_with_ways() -> UndoRecord {
             state(image([value(&[0, 0, 0, 1]), value(b"x"), value(&[9])]), 300),
         ],
     });
-    rows[2].way = Some(RowHistory {
+    rows[2].history = Some(RowHistory {
         began: 2,
         states: Vec::new(),
     });
@@ -94,7 +94,7 @@ fn record_with_ways() -> UndoRecord {
         before: None,
         after: None,
         escrow: false,
-        way: Some(RowHistory {
+        history: Some(RowHistory {
             began: 1,
             states: vec![state(image([value(&[4]), None, None]), 5)],
         }),
@@ -107,8 +107,8 @@ fn record_with_ways() -> UndoRecord {
 #[test]
 fn version_three_stays_readable() {
     let bytes = include_bytes!("../../../tests/golden/undo_v3.bin");
-    assert_eq!(UndoRecord::decode(bytes), Ok(record_with_ways()));
-    assert_eq!(record_with_ways().encode(), bytes);
+    assert_eq!(UndoRecord::decode(bytes), Ok(record_with_histories()));
+    assert_eq!(record_with_histories().encode(), bytes);
     for length in 0..bytes.len() {
         assert!(UndoRecord::decode(&bytes[..length]).is_err(), "{length}");
     }
@@ -125,7 +125,7 @@ fn version_four_stays_readable() {
     let bytes = include_bytes!("../../../tests/golden/undo_v4.bin");
     let record = UndoRecord {
         without_triggers: true,
-        ..record_with_ways()
+        ..record_with_histories()
     };
     assert_eq!(record.encode(), bytes);
     assert_eq!(UndoRecord::decode(bytes), Ok(record));
@@ -248,7 +248,7 @@ fn any_table() -> impl Strategy<Value = UndoTable> {
                 before: (kind != 0).then_some(before),
                 after: (kind != 1).then_some(after),
                 escrow: kind == 3,
-                way: None,
+                history: None,
             },
         );
         (proptest::collection::vec(row, 0..5), "[a-zé]{0,8}").prop_map(move |(rows, name)| {
@@ -286,7 +286,7 @@ proptest! {
 
     #[test]
     fn damaged_records_never_panic(at in 0_usize..200, byte: u8) {
-        for record in [record(), record_with_ways(), record_with_definition()] {
+        for record in [record(), record_with_histories(), record_with_definition()] {
             let mut bytes = record.encode();
             let at = at % bytes.len();
             bytes[at] = byte;

@@ -124,18 +124,18 @@ impl Reader<'_> {
             Statement::Insert(insert) => self.insert(insert, body_end)?,
             Statement::Update(update) => self.update(update, body_end)?,
             Statement::Delete(delete) => self.delete(delete, body_end)?,
-            _ => return Err(self.seen_differently()),
+            _ => return Err(self.parser_mismatch()),
         };
         let all = self.clause(0..self.end());
         write.parameters = all.parameters;
         write.expected = Expected::of(&statement);
         let own = write.insert.as_ref().map_or(&[][..], |insert| &insert.own);
         for own in own {
-            if let OwnValue::Told(column) | OwnValue::Kept(column) = own {
+            if let OwnValue::LastInsertId(column) | OwnValue::Kept(column) = own {
                 write.assigned.retain(|name| name != column);
             }
             // `id = LAST_INSERT_ID(id)` changes nothing but what the driver is told.
-            if let OwnValue::Told(_) = own {
+            if let OwnValue::LastInsertId(_) = own {
                 uses.functions.retain(|name| name != "last_insert_id");
             }
         }
@@ -230,7 +230,7 @@ impl Reader<'_> {
                 "it combines IGNORE with ON DUPLICATE KEY UPDATE",
                 "remove one of the two",
             )),
-            _ => Err(self.seen_differently()),
+            _ => Err(self.parser_mismatch()),
         }
     }
 
@@ -239,7 +239,7 @@ impl Reader<'_> {
         let before = &self.tokens[..until.unwrap_or(self.tokens.len())];
         let mut words = before.iter().rev();
         let word = words.find(|t| t.depth == 0 && t.is_word(self.sql, "AS"));
-        Ok(word.ok_or_else(|| self.seen_differently())?.span.start)
+        Ok(word.ok_or_else(|| self.parser_mismatch())?.span.start)
     }
 }
 

@@ -29,7 +29,7 @@ impl Reader<'_> {
                 "remove the modifier",
             ));
         }
-        let set = self.find(1, "SET").ok_or_else(|| self.seen_differently())?;
+        let set = self.find(1, "SET").ok_or_else(|| self.parser_mismatch())?;
         if update.from.is_some() || self.find(1, "PORTION").is_some_and(|found| found < set) {
             return Err(xa(
                 "UPDATE … FOR PORTION OF and UPDATE … FROM are not supported",
@@ -94,7 +94,7 @@ impl Reader<'_> {
             let equals = part.iter().position(|t| t.is_symbol('='));
             let value = equals.map_or(&part[..0], |equals| &part[equals + 1..]);
             let (Some(first), Some(last)) = (value.first(), value.last()) else {
-                return Err(self.seen_differently());
+                return Err(self.parser_mismatch());
             };
             values.push(Assigned {
                 clause: self.clause(first.span.start..last.span.end),
@@ -102,7 +102,7 @@ impl Reader<'_> {
             });
         }
         if values.len() != count {
-            return Err(self.seen_differently());
+            return Err(self.parser_mismatch());
         }
         Ok(values)
     }
@@ -208,7 +208,7 @@ impl Reader<'_> {
         let limit = before_end(self.find(from, "LIMIT"));
         let clauses = [condition, order, limit];
         if clauses.map(|clause| clause.is_some()) != seen || !clauses.iter().flatten().is_sorted() {
-            return Err(self.seen_differently());
+            return Err(self.parser_mismatch());
         }
         let start = |index: usize| self.tokens[index].span.start;
         let after_order = limit.map_or(end, start);

@@ -324,7 +324,7 @@ pub(crate) fn is_harmless(name: &str, has_arguments: bool) -> bool {
 }
 
 /// Whether a function that not every server has is known to be harmless on MySQL, or else on MariaDB.
-pub(crate) fn is_harmless_there(name: &str, on_mysql: bool) -> bool {
+pub(crate) fn is_harmless_on_server(name: &str, on_mysql: bool) -> bool {
     let there = if on_mysql {
         HARMLESS_ON_MYSQL
     } else {

@@ -33,7 +33,7 @@ pub(crate) enum OwnValue {
     /// `id = VALUES(id)`, `id = new.id`: the value with which the row was met.
     OfNewRow(String),
     /// `id = LAST_INSERT_ID(id)`: the one that it has, of which the driver is told.
-    Told(String),
+    LastInsertId(String),
     /// `id = id`: nothing is to change.
     Kept(String),
 }
@@ -113,7 +113,7 @@ pub(super) fn own_value(assignment: &Assignment, new: &NewRow) -> Option<OwnValu
     match name.as_str() {
         _ if !named.eq_ignore_ascii_case(&column) => None,
         "values" | "value" => Some(OwnValue::OfNewRow(column)),
-        "last_insert_id" => Some(OwnValue::Told(column)),
+        "last_insert_id" => Some(OwnValue::LastInsertId(column)),
         _ => None,
     }
 }
@@ -163,11 +163,11 @@ pub(super) fn insert_parts(
         let columns: Option<Vec<String>> = columns
             .map(|name| name.0.last().and_then(|part| part.as_ident()).map(ident))
             .collect();
-        let columns = columns.ok_or_else(|| reader.seen_differently())?;
+        let columns = columns.ok_or_else(|| reader.parser_mismatch())?;
         let rows = match insert.source.as_deref().map(|source| &*source.body) {
             Some(SetExpr::Values(values)) => Some(rows(reader, until, values.rows.len())?),
             Some(_) => None,
-            None => return Err(reader.seen_differently()),
+            None => return Err(reader.parser_mismatch()),
         };
         ((!columns.is_empty()).then_some(columns), rows)
     } else {
@@ -175,7 +175,7 @@ pub(super) fn insert_parts(
         let columns = assigned(&insert.assignments)?;
         let columns: Vec<String> = columns.into_iter().map(|(_, name)| name).collect();
         if row.len() != columns.len() {
-            return Err(reader.seen_differently());
+            return Err(reader.parser_mismatch());
         }
         (Some(columns), Some(vec![row]))
     };
@@ -191,12 +191,12 @@ pub(super) fn insert_parts(
 /// The row of `INSERT … SET`.
 fn row_of_set(reader: &Reader<'_>, until: usize) -> Result<Vec<Cell>, Unsupported> {
     let set = reader.find(1, "SET");
-    let set = set.ok_or_else(|| reader.seen_differently())?;
+    let set = set.ok_or_else(|| reader.parser_mismatch())?;
     let cells = split(&reader.tokens[set + 1..until], 0)
         .into_iter()
         .map(|part| {
             let equals = part.iter().position(|t| t.is_symbol('='));
-            let equals = equals.ok_or_else(|| reader.seen_differently())?;
+            let equals = equals.ok_or_else(|| reader.parser_mismatch())?;
             cell(reader, &part[equals + 1..])
         });
     cells.collect()
@@ -205,14 +205,14 @@ fn row_of_set(reader: &Reader<'_>, until: usize) -> Result<Vec<Cell>, Unsupporte
 /// The rows after VALUES, of which the parser has seen so many.
 fn rows(reader: &Reader<'_>, until: usize, parsed: usize) -> Result<Vec<Vec<Cell>>, Unsupported> {
     let word = reader.find(1, "VALUES").or_else(|| reader.find(1, "VALUE"));
-    let word = word.ok_or_else(|| reader.seen_differently())?;
+    let word = word.ok_or_else(|| reader.parser_mismatch())?;
     let mut rows = Vec::with_capacity(parsed);
     for row in split(&reader.tokens[word + 1..until], 0) {
         let [open, inside @ .., close] = row else {
-            return Err(reader.seen_differently());
+            return Err(reader.parser_mismatch());
         };
         if !(open.is_symbol('(') && close.is_symbol(')')) {
-            return Err(reader.seen_differently());
+            return Err(reader.parser_mismatch());
         }
         let cells: Result<Vec<Cell>, Unsupported> = split(inside, 1)
             .into_iter()
@@ -221,7 +221,7 @@ fn rows(reader: &Reader<'_>, until: usize, parsed: usize) -> Result<Vec<Vec<Cell
         rows.push(cells?);
     }
     if rows.len() != parsed {
-        return Err(reader.seen_differently());
+        return Err(reader.parser_mismatch());
     }
     Ok(rows)
 }
@@ -238,7 +238,7 @@ fn split(tokens: &[Token], depth: usize) -> Vec<&[Token]> {
 
 fn cell(reader: &Reader<'_>, tokens: &[Token]) -> Result<Cell, Unsupported> {
     let (Some(first), Some(last)) = (tokens.first(), tokens.last()) else {
-        return Err(reader.seen_differently());
+        return Err(reader.parser_mismatch());
     };
     let absent = tokens.len() == 1
         && (first.is_word(reader.sql, "DEFAULT") || first.is_word(reader.sql, "NULL"));

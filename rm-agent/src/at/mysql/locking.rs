@@ -84,7 +84,7 @@ impl Reader<'_> {
         self.no_reserved_names()?;
         let (statement, uses) = self.parse(&self.sql[..self.tokens[start].span.start])?;
         let Statement::Query(query) = &statement else {
-            return Err(self.seen_differently());
+            return Err(self.parser_mismatch());
         };
         let (SetExpr::Select(select), None) = (&*query.body, &query.with) else {
             return Err(refuse("the locking read is not a plain SELECT"));
@@ -94,7 +94,7 @@ impl Reader<'_> {
         }
         let tables = locked_tables(select, &clauses)?;
         let from = self.find(0, "SELECT").and_then(|at| self.find(at, "FROM"));
-        let from = from.ok_or_else(|| self.seen_differently())?;
+        let from = from.ok_or_else(|| self.parser_mismatch())?;
         Ok(Some(Locking {
             tables,
             expected: Expected::of_condition(select.selection.as_ref()),

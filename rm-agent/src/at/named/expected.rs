@@ -5,13 +5,13 @@ use sqlparser::ast::{
     SqliteOnConflict, Statement, TableFactor, TableObject, UnaryOperator,
 };
 
-use super::Which;
+use super::RowSelection;
 use crate::at::names::identifier;
 
 /// What a statement names, and with how many rows it has missed none of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expected {
-    pub(crate) which: Which,
+    pub(crate) which: RowSelection,
     pub(crate) rows: usize,
 }
 
@@ -35,7 +35,7 @@ impl Expected {
     /// Of a statement that looks for rows.
     pub(crate) fn of_condition(condition: Option<&Expr>) -> Self {
         Self {
-            which: Which::Sought,
+            which: RowSelection::Sought,
             rows: condition.map_or(1, listed),
         }
     }
@@ -57,7 +57,11 @@ impl Expected {
         // Whether it changes a row that it meets may depend on what that one holds.
         let updates = matches!(&insert.on, Some(OnInsert::OnConflict(on))
             if matches!(on.action, OnConflictAction::DoUpdate(_)));
-        let which = if updates { Which::Met } else { Which::Made };
+        let which = if updates {
+            RowSelection::Met
+        } else {
+            RowSelection::Made
+        };
         Self { which, rows }
     }
 }

@@ -11,7 +11,7 @@ use sqlparser::{
     tokenizer::{Token, Tokenizer},
 };
 
-use super::{Column, Given, Named, Source, Which, named, parse_counted};
+use super::{Column, Given, Named, RowSelection, Source, named, parse_counted};
 use crate::at::{
     mysql::{
         NO_LIMIT, quote, quote_qualified,
@@ -39,7 +39,7 @@ pub(crate) struct NamedImages {
 /// index as a whole.
 pub(crate) fn named_images(
     sql: &str,
-    which: Which,
+    which: RowSelection,
     (table, visible): (&Table, &[String]),
     row: &[usize],
 ) -> Option<NamedImages> {
@@ -48,7 +48,7 @@ pub(crate) fn named_images(
 
 fn read(
     sql: &str,
-    which: Which,
+    which: RowSelection,
     (table, visible): (&Table, &[String]),
     row: &[usize],
 ) -> Option<NamedImages> {
@@ -72,7 +72,7 @@ fn read(
         let mut outgoing = table.outgoing.iter();
         if indexes.is_empty() {
             // The row that it refers to may be missing.
-            let refers = which == Which::Made && outgoing.any(|key| makes(&key.columns));
+            let refers = which == RowSelection::Made && outgoing.any(|key| makes(&key.columns));
             return refers.then(|| NamedImages {
                 sql: query.sql(),
                 parameters,
@@ -82,7 +82,7 @@ fn read(
         }
         // The row that has the value now may be another one than the statement looks for, and be
         // that one again.
-        if which == Which::Sought {
+        if which == RowSelection::Sought {
             found = row.to_vec();
             query.find(table, &indexes, row);
         }

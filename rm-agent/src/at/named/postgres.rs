@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Column, Named, Source, Which, named};
+use super::{Column, Named, RowSelection, Source, named};
 use crate::at::{
     nesting,
     postgres::{analysis::parse, rewrite::image_of},
@@ -11,14 +11,14 @@ use crate::at::{
 
 /// A query for the images of the rows that a statement names; what it does not give is NULL there.
 /// `None`: the text gives no key or value of a unique index as a whole.
-pub(crate) fn named_images(sql: &str, which: Which, table: &Table) -> Option<String> {
+pub(crate) fn named_images(sql: &str, which: RowSelection, table: &Table) -> Option<String> {
     nesting::read_again(sql, || {
         named(&parse(sql)?, which, table.columns.len())?.query(which, table)
     })
 }
 
 impl Named {
-    fn query(&self, which: Which, table: &Table) -> Option<String> {
+    fn query(&self, which: RowSelection, table: &Table) -> Option<String> {
         let composite = quote_qualified(&table.schema, &table.name);
         let mut given = BTreeSet::new();
         let mut rows = Vec::with_capacity(self.rows.len());
@@ -33,7 +33,7 @@ impl Named {
                 given.extend(position);
             }
             let is_given = |column: usize| values[column] != "NULL";
-            let refers = which == Which::Made && refers(table, is_given);
+            let refers = which == RowSelection::Made && refers(table, is_given);
             if refers || is_known(table, is_given) {
                 rows.push(format!("ROW({})::{composite}", values.join(", ")));
             }
@@ -51,12 +51,12 @@ impl Named {
             image("accede_named")
         );
         match (which, same_values(table, &given, which)) {
-            (Which::Free, same) => same.map(|same| {
+            (RowSelection::Free, same) => same.map(|same| {
                 format!("{named} WHERE NOT EXISTS (SELECT FROM {composite} AS accede_found WHERE {same})")
             }),
             // The row that has the value now may be another one than the statement looks for, and be
             // that one again.
-            (Which::Sought | Which::Met, Some(same)) => Some(format!(
+            (RowSelection::Sought | RowSelection::Met, Some(same)) => Some(format!(
                 "{named} UNION ALL SELECT {} FROM {source} AS accede_named JOIN {composite} AS \
                  accede_found ON {same}",
                 image("accede_found")
@@ -68,9 +68,9 @@ impl Named {
 
 /// The condition that two rows have the same value in a unique index. `None`: the text gives
 /// nothing that is in an index by itself, or the statement looks for a row by its key.
-fn same_values(table: &Table, given: &BTreeSet<usize>, which: Which) -> Option<String> {
+fn same_values(table: &Table, given: &BTreeSet<usize>, which: RowSelection) -> Option<String> {
     let has_key = table.key.iter().all(|column| given.contains(column));
-    if has_key && which == Which::Sought {
+    if has_key && which == RowSelection::Sought {
         return None;
     }
     let equal = |column: &usize| {
@@ -83,8 +83,10 @@ fn same_values(table: &Table, given: &BTreeSet<usize>, which: Which) -> Option<S
         is_known.then(|| format!("({})", terms.collect::<Vec<_>>().join(" AND ")))
     };
     // Rows may have the same value, and one of them is not in the index.
-    let counts = |index: &&UniqueIndex| which != Which::Free || index.depends_on.is_empty();
-    let key = (which == Which::Free).then(|| same(&table.key)).flatten();
+    let counts = |index: &&UniqueIndex| which != RowSelection::Free || index.depends_on.is_empty();
+    let key = (which == RowSelection::Free)
+        .then(|| same(&table.key))
+        .flatten();
     let indexes = table.unique.iter().filter(counts);
     let indexes = indexes.filter_map(|index| same(&index.columns));
     let indexes: Vec<String> = key.into_iter().chain(indexes).collect();
@@ -159,7 +161,7 @@ mod tests {
     }
 
     /// The rows as the query makes them.
-    fn rows(sql: &str, which: Which) -> Option<String> {
+    fn rows(sql: &str, which: RowSelection) -> Option<String> {
         let query = named_images(sql, which, &table())?;
         let (_, from) = query.split_once(" FROM ").expect("a source");
         let (from, _) = from.split_once(" AS accede_named").unwrap_or((from, ""));
@@ -168,8 +170,12 @@ mod tests {
 
     #[test]
     fn conditions_name_rows() {
-        let sought =
-            |condition: &str| rows(&format!("DELETE FROM t WHERE {condition}"), Which::Sought);
+        let sought = |condition: &str| {
+            rows(
+                &format!("DELETE FROM t WHERE {condition}"),
+                RowSelection::Sought,
+            )
+        };
         let one = |row: &str| Some(format!("unnest(ARRAY[ROW({row})])"));
         assert_eq!(sought("id = $1"), one("$1, NULL, NULL"));
         assert_eq!(sought("t.id = $1 AND note = 'x'"), one("$1, NULL, 'x'"));
@@ -215,13 +221,13 @@ mod tests {
         let terms = crate::limits::MAX_EXPRESSION / 4 - 10;
         let condition = vec!["id = 7"; terms].join(" OR ");
         let sql = format!("DELETE FROM t WHERE {condition}");
-        let query = named_images(&sql, Which::Sought, &table()).expect("it names rows");
+        let query = named_images(&sql, RowSelection::Sought, &table()).expect("it names rows");
         assert_eq!(query.matches("ROW(7,").count(), terms);
     }
 
     #[test]
     fn inserts_and_updates_name_what_they_make() {
-        let made = |sql: &str| rows(sql, Which::Made);
+        let made = |sql: &str| rows(sql, RowSelection::Made);
         assert_eq!(
             made(
                 "INSERT INTO t (email, id) VALUES ($1, 5), (DEFAULT, now()), ('b', DEFAULT) \

@@ -5,7 +5,7 @@ use sqlparser::{
     dialect::SQLiteDialect,
 };
 
-use super::{Column, Expected, Given, Source, Which, named, parse_counted};
+use super::{Column, Expected, Given, RowSelection, Source, named, parse_counted};
 use crate::at::{names::identifier, nesting};
 
 /// What the database makes of a value when it stores it.
@@ -107,11 +107,15 @@ pub(crate) struct NamedValues {
     pub(crate) given: Vec<usize>,
 }
 
-pub(crate) fn named_values(sql: &str, which: Which, table: Columns<'_>) -> Option<NamedValues> {
+pub(crate) fn named_values(
+    sql: &str,
+    which: RowSelection,
+    table: Columns<'_>,
+) -> Option<NamedValues> {
     nesting::read_again(sql, || read(sql, which, table))
 }
 
-fn read(sql: &str, which: Which, table: Columns<'_>) -> Option<NamedValues> {
+fn read(sql: &str, which: RowSelection, table: Columns<'_>) -> Option<NamedValues> {
     let (statement, _) = parse_counted(&SQLiteDialect {}, sql)?;
     let named = named(&statement, which, table.visible.len())?;
     let position = |column: &Column| match column {

@@ -169,7 +169,7 @@ impl Reader<'_> {
         if using.is_some() != delete.using.is_some()
             || condition.is_some() != delete.selection.is_some()
         {
-            return Err(self.seen_differently());
+            return Err(self.parser_mismatch());
         }
         let span = |index: usize| &self.tokens[index].span;
         let before_condition = condition.map_or(write.body.end, |c| span(c).start);
@@ -193,7 +193,7 @@ impl Reader<'_> {
         self.no_reserved_names()?;
         let returning = self.find(main, "RETURNING");
         if returning.is_some() != returns {
-            return Err(self.seen_differently());
+            return Err(self.parser_mismatch());
         }
         let body_end = returning.map_or(self.end(), |r| self.tokens[r].span.start);
         Ok(WriteStatement {
@@ -218,7 +218,7 @@ impl Reader<'_> {
     }
 
     pub(in crate::at) fn main_keyword(&self, word: &str) -> Result<usize, Unsupported> {
-        self.find(0, word).ok_or_else(|| self.seen_differently())
+        self.find(0, word).ok_or_else(|| self.parser_mismatch())
     }
 
     /// The parser reads ONLY as a table's name.

@@ -65,10 +65,10 @@ impl Reader<'_> {
                 && self.word_at(i + 1, "UPDATE")
                 && self.word_at(i + 2, "SET")
         });
-        let action = action.ok_or_else(|| self.seen_differently())?;
+        let action = action.ok_or_else(|| self.parser_mismatch())?;
         let condition = self.find(action, "WHERE");
         if condition.is_some() != update.selection.is_some() {
-            return Err(self.seen_differently());
+            return Err(self.parser_mismatch());
         }
         if let Some(condition) = condition {
             let span = &self.tokens[condition].span;

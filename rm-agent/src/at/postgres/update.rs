@@ -25,7 +25,7 @@ impl Reader<'_> {
         let (table, reference) = single_table(&update.table)?;
         let set = self
             .find(main, "SET")
-            .ok_or_else(|| self.seen_differently())?;
+            .ok_or_else(|| self.parser_mismatch())?;
         let from = self.find_from(set);
         let condition = self.find(set, "WHERE");
         let returning = self.find(set, "RETURNING");
@@ -35,7 +35,7 @@ impl Reader<'_> {
             || returning.is_some() != update.returning.is_some()
             || !clauses.iter().flatten().is_sorted()
         {
-            return Err(self.seen_differently());
+            return Err(self.parser_mismatch());
         }
         let start = |index: usize| self.tokens[index].span.start;
         let end = |index: usize| self.tokens[index].span.end;

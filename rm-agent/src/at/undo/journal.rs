@@ -45,7 +45,7 @@ impl Changes {
 
     /// Takes back what came after the mark: images and lock keys. The mark stays;
     /// later ones must be released.
-    pub(crate) fn take_back(&mut self, mark: Mark) {
+    pub(crate) fn roll_back_to_mark(&mut self, mark: Mark) {
         self.moved.clear();
         self.moving = 0;
         while self.journal.len() > mark.journal {
@@ -61,8 +61,8 @@ impl Changes {
                         row.order = previous.order;
                         row.after.clone_from(&previous.after);
                         row.escrow = previous.escrow;
-                        if let Some(way) = &mut row.way {
-                            way.go_back_to(mark.order);
+                        if let Some(history) = &mut row.history {
+                            history.truncate_after(mark.order);
                         }
                         slim.leave(previous.left_out.clone());
                     } else {

@@ -214,13 +214,13 @@ fn table_of_places() -> Arc<Table> {
     Arc::new(table)
 }
 
-fn ways(record: &UndoRecord) -> Vec<RowHistory> {
+fn histories(record: &UndoRecord) -> Vec<RowHistory> {
     let rows = record.tables.iter().flat_map(|table| &table.rows);
-    rows.filter_map(|row| row.way.clone()).collect()
+    rows.filter_map(|row| row.history.clone()).collect()
 }
 
 /// A way with one state in between.
-fn way(began: u32, left: u32, image: Option<RowImage>) -> RowHistory {
+fn history(began: u32, left: u32, image: Option<RowImage>) -> RowHistory {
     let states = vec![State { image, left }];
     RowHistory { began, states }
 }
@@ -228,7 +228,7 @@ fn way(began: u32, left: u32, image: Option<RowImage>) -> RowHistory {
 #[test]
 fn a_row_that_made_way_for_another_keeps_its_way() {
     let table = table_of_places();
-    let mut changes = Changes::default().keep_ways();
+    let mut changes = Changes::default().keep_histories();
     let mut record = |before, after| {
         let recorded = changes.record(&table, before, after, false);
         recorded
@@ -242,7 +242,7 @@ fn a_row_that_made_way_for_another_keeps_its_way() {
     let undo = changes.take_record();
     assert_eq!(undo.ends, [1, 2, 3, 4]);
     // The second row's only change says it all.
-    assert_eq!(ways(&undo), [way(1, 4, row([1, 9, 0, 5]))]);
+    assert_eq!(histories(&undo), [history(1, 4, row([1, 9, 0, 5]))]);
     assert_eq!(UndoRecord::decode(&undo.encode()), Ok(undo));
 }
 
@@ -251,7 +251,11 @@ fn a_record_has_no_ways_where_none_is_needed() {
     let table = table_of_places();
     let record = |keep: bool, rows: &[(Option<RowImage>, Option<RowImage>)]| {
         let changes = Changes::default();
-        let mut changes = if keep { changes.keep_ways() } else { changes };
+        let mut changes = if keep {
+            changes.keep_histories()
+        } else {
+            changes
+        };
         for (before, after) in rows {
             let recorded = changes.record(&table, before.clone(), after.clone(), false);
             recorded
@@ -280,7 +284,7 @@ fn a_record_has_no_ways_where_none_is_needed() {
 #[test]
 fn what_a_savepoint_takes_back_was_on_no_way() {
     let table = table_of_places();
-    let mut changes = Changes::default().keep_ways();
+    let mut changes = Changes::default().keep_histories();
     let record = |changes: &mut Changes, before, after| {
         let recorded = changes.record(&table, before, after, false);
         recorded
@@ -292,12 +296,12 @@ fn what_a_savepoint_takes_back_was_on_no_way() {
     record(&mut changes, row([1, 9, 0, 0]), row([1, 8, 0, 0]));
     record(&mut changes, row([1, 8, 0, 0]), None);
     record(&mut changes, row([2, 2, 0, 0]), row([2, 1, 0, 0]));
-    changes.take_back(mark);
+    changes.roll_back_to_mark(mark);
     record(&mut changes, row([1, 9, 0, 0]), row([1, 3, 0, 0]));
     changes.release(1);
     let undo = changes.take_record();
     assert_eq!(undo.ends, [1, 2]);
-    assert_eq!(ways(&undo), [way(1, 2, row([1, 9, 0, 0]))]);
+    assert_eq!(histories(&undo), [history(1, 2, row([1, 9, 0, 0]))]);
     assert_eq!(undo.tables[0].rows.len(), 1);
 }
 
@@ -332,7 +336,7 @@ fn only_what_is_recorded_counts() {
     let mark = changes.mark();
     let mut delete = |id| changes.record(&table, document(id, 2, 7, LONG), None, false);
     assert!(matches!(delete(2), Err(Error::TooLarge { .. })));
-    changes.take_back(mark);
+    changes.roll_back_to_mark(mark);
     changes.release(1);
     let record = changes.take_record();
     let [gone, changed] = &record.tables[..] else {

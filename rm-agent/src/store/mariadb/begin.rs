@@ -30,41 +30,43 @@ impl AtConnection {
         }
         // In whole seconds; rather too long than none at all.
         let seconds = branch.remaining().as_secs().max(1);
-        let loan = self.held.loans();
+        let checkout = self.pooled.checkouts();
         let row = match (branch.ending, branch.xid) {
             (Ending::Prepared, Some(xid)) => {
                 let message = |name: &_| session::begin_beside_at(seconds, name);
-                xa::begin(&self.pool, &mut self.held, xid, message).await?
+                xa::begin(&self.pool, &mut self.pooled, xid, message).await?
             }
             _ => {
                 let modes = self.modes;
-                let send = self.held.first(self.pool.sqlx_pool(), |connection, known| {
-                    let message = match known.still_checked(loan) {
-                        Some(_) => session::begin_unchecked(seconds),
-                        None => session::begin(seconds),
-                    };
-                    Box::pin(session::send(connection, with_modes(message, modes)))
-                });
+                let send = self
+                    .pooled
+                    .first(self.pool.sqlx_pool(), |connection, known| {
+                        let message = match known.still_checked(checkout) {
+                            Some(_) => session::begin_unchecked(seconds),
+                            None => session::begin(seconds),
+                        };
+                        Box::pin(session::send(connection, with_modes(message, modes)))
+                    });
                 send.await?
             }
         };
         // A lost connection has been replaced by one from the pool.
-        let loan = self.held.loans();
-        let unchanged = self.held.session().still_checked(loan);
-        self.held.session().checked = None;
+        let checkout = self.pooled.checkouts();
+        let unchanged = self.pooled.session().still_checked(checkout);
+        self.pooled.session().checked = None;
         let session = match row {
             Some(row) => session::read(&row, self.pool.database())?,
             None => unchanged.ok_or(sqlx::Error::RowNotFound)?,
         };
-        self.held.session().checked = Some((session.again(), loan));
+        self.pooled.session().checked = Some((session.again(), checkout));
         self.own_branch().begin(session);
         Ok(())
     }
 }
 
 /// Opens a local transaction that is not a branch.
-pub(super) async fn begin_plainly(
-    held: &mut PooledConnection,
+pub(super) async fn begin_non_branch(
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     only_reads: bool,
     modes: Modes,
@@ -75,11 +77,12 @@ pub(super) async fn begin_plainly(
         "START TRANSACTION"
     };
     let message = with_modes(message.to_owned(), modes);
-    held.session().checked = None;
-    held.first(pool.sqlx_pool(), |connection, _| {
-        Box::pin(session::send(connection, message.clone()))
-    })
-    .await?;
-    held.session().only_reads = only_reads;
+    pooled.session().checked = None;
+    pooled
+        .first(pool.sqlx_pool(), |connection, _| {
+            Box::pin(session::send(connection, message.clone()))
+        })
+        .await?;
+    pooled.session().only_reads = only_reads;
     Ok(())
 }

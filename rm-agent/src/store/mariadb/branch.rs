@@ -63,7 +63,7 @@ impl AtConnection {
         self.pool.planner().check_undo(&record)?;
         let written = Written::new(locks, Some(&record))?;
         if let Some(record) = &written.record {
-            record::check_fits(self.held.get(), record).await?;
+            record::check_fits(self.pooled.get(), record).await?;
         }
         Ok(written)
     }
@@ -90,7 +90,7 @@ impl AtConnection {
         let message = session::commit(&insert);
         outcome.sent = true;
         let commit = send_commit(
-            self.held.get(),
+            self.pooled.get(),
             message,
             session::BEFORE_COMMIT,
             branch.backend,
@@ -110,12 +110,12 @@ impl AtConnection {
         let row_locks = branch.changes.locks();
         // What it only locked must stay so.
         if row_locks.is_empty() && !branch.own.locks_rows {
-            let commit = sqlx::AssertSqlSafe(xa::commit_unwritten(&mut self.held));
-            sqlx::raw_sql(commit).execute(self.held.get()).await?;
-            self.held.clean();
+            let commit = sqlx::AssertSqlSafe(xa::commit_unwritten(&mut self.pooled));
+            sqlx::raw_sql(commit).execute(self.pooled.get()).await?;
+            self.pooled.clean();
             return Ok(());
         }
-        xa::prepare(&self.pool, &mut self.held, xid, branch, row_locks).await?;
+        xa::prepare(&self.pool, &mut self.pooled, xid, branch, row_locks).await?;
         Ok(())
     }
 }

@@ -62,7 +62,7 @@ impl Cascading for MySql {
         statement: Statement,
         plan: &'c WritePlan,
     ) -> BoxFuture<'c, Result<Vec<Step>, Failed>> {
-        Box::pin(connection.write_alone(statement, plan))
+        Box::pin(connection.write_without_cascades(statement, plan))
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
     session::{COMMIT_PLAIN, COMMIT_READING, ROLLBACK, Session, XA_SETTINGS},
     xa::XaName,
 };
-use crate::store::pool::connection::{self, Lendable};
+use crate::store::pool::connection::{self, Poolable};
 
 pub(super) type PooledConnection = connection::PooledConnection<MySql>;
 
@@ -28,9 +28,9 @@ pub(in crate::store) struct SessionState {
 impl SessionState {
     /// The checked settings, if only branches have used the connection since. They refuse SET and
     /// USE, but any other borrower may have run either.
-    pub(super) fn still_checked(&self, loan: u32) -> Option<Session> {
+    pub(super) fn still_checked(&self, checkout: u32) -> Option<Session> {
         let (session, checked_in) = self.checked.as_ref()?;
-        (loan <= checked_in + 1).then(|| session.again())
+        (checkout <= checked_in + 1).then(|| session.again())
     }
 
     /// The text that commits a transaction that is not a branch.
@@ -43,7 +43,7 @@ impl SessionState {
     }
 }
 
-impl Lendable for MySql {
+impl Poolable for MySql {
     type Session = SessionState;
 
     const CONTINUES: bool = false;

@@ -23,7 +23,7 @@ use crate::{
     context::Kind,
     error::Error,
     store::{
-        dialect::{Dialect, Failed, Joined, Options, Step, Straight, Written},
+        dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::{
             builder::{Connections, Settings},
             url,
@@ -84,36 +84,36 @@ impl Dialect for MySql {
     }
 
     /// Connections on which a branch is prepared are closed for others, the oldest first.
-    fn make_room(pool: &AtPool) {
+    fn free_connections(pool: &AtPool) {
         pool.parked().close_oldest();
     }
 
-    fn run_straight(
+    fn run_direct(
         pool: &AtPool,
         statement: Statement,
         kind: Kind,
-    ) -> BoxFuture<'_, Result<Straight<'_, Self>, sqlx::Error>> {
-        Box::pin(pool.run_straight(statement, kind))
+    ) -> BoxFuture<'_, Result<DirectResult<'_, Self>, sqlx::Error>> {
+        Box::pin(pool.run_direct(statement, kind))
     }
 
-    fn begin_plainly<'c>(
-        held: &'c mut PooledConnection,
+    fn begin_non_branch<'c>(
+        pooled: &'c mut PooledConnection,
         pool: &'c AtPool,
         only_reads: bool,
         modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        Box::pin(begin::begin_plainly(held, pool, only_reads, modes))
+        Box::pin(begin::begin_non_branch(pooled, pool, only_reads, modes))
     }
 
     fn begin(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
         Box::pin(connection.begin_as_branch())
     }
 
-    fn commit_text(held: &mut PooledConnection, is_branch: bool) -> &'static str {
+    fn commit_text(pooled: &mut PooledConnection, is_branch: bool) -> &'static str {
         if is_branch {
             session::COMMIT_WHOLE
         } else {
-            held.session().commit_text()
+            pooled.session().commit_text()
         }
     }
 
@@ -134,10 +134,10 @@ impl Dialect for MySql {
         statement: &'c Statement,
     ) -> BoxFuture<'c, Result<Arc<Plan>, sqlx::Error>> {
         Box::pin(async move {
-            let AtConnection { pool, held, .. } = connection;
+            let AtConnection { pool, pooled, .. } = connection;
             Ok(pool
                 .planner()
-                .plan(statement.sql.as_str(), held.get())
+                .plan(statement.sql.as_str(), pooled.get())
                 .await?)
         })
     }
@@ -185,8 +185,8 @@ impl Dialect for MySql {
         }
     }
 
-    fn fails_alone(error: &sqlx::Error) -> bool {
-        failure::fails_alone(error)
+    fn is_statement_level_error(error: &sqlx::Error) -> bool {
+        failure::is_statement_level_error(error)
     }
 
     fn refuses_write(error: &sqlx::Error, _: bool) -> bool {

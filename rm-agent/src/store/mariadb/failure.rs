@@ -4,7 +4,7 @@ use super::codes::{self, error_number};
 
 /// Whether a statement that failed like this took back what it did, and nothing else: the
 /// transaction can go on without it.
-pub(super) fn fails_alone(error: &sqlx::Error) -> bool {
+pub(super) fn is_statement_level_error(error: &sqlx::Error) -> bool {
     match error_number(error) {
         // Locks, a full table of locks, an older snapshot: the database rolls back
         // everything, or may do so.
@@ -20,7 +20,7 @@ pub(super) fn fails_alone(error: &sqlx::Error) -> bool {
 }
 
 /// Whether a limit or KILL QUERY stopped a statement, which says nothing about its values.
-pub(super) fn was_cut_short(error: &sqlx::Error) -> bool {
+pub(super) fn was_interrupted(error: &sqlx::Error) -> bool {
     matches!(
         error_number(error),
         Some(

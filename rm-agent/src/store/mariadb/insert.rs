@@ -7,7 +7,7 @@
 //! the conflicting rows are saved as the statement runs.
 
 mod by_key;
-mod met;
+mod conflicting;
 mod replace;
 mod returned;
 mod tally;
@@ -16,7 +16,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use sqlx::{MySqlConnection, mysql::MySqlQueryResult};
 
-use self::{by_key::ByKey, met::Met, replace::Clearing, returned::Returned};
+use self::{
+    by_key::ByKey, conflicting::ConflictingInsert, replace::ReplacePlan, returned::Returned,
+};
 use super::{
     Branch, Statement, Step,
     catalog::TableInfo,
@@ -64,7 +66,7 @@ pub(in crate::store) struct InsertPlan {
     pub(super) visible: Vec<String>,
     pub(super) misses: Misses,
     /// REPLACE: deletes the rows that it meets; what is left is an INSERT.
-    clearing: Option<Clearing>,
+    clearing: Option<ReplacePlan>,
     images: Images,
 }
 
@@ -72,7 +74,7 @@ pub(in crate::store) struct InsertPlan {
 enum Images {
     Returned(Returned),
     ByKey(ByKey),
-    Met(Met),
+    ConflictingInsert(ConflictingInsert),
 }
 
 impl Images {
@@ -111,7 +113,7 @@ impl Images {
                 ByKey::new(sql, write, parts, info).map(Self::ByKey)
             }
             OnConflict::Ignore | OnConflict::Update(_) => {
-                Met::new(sql, write, parts, info).map(Self::Met)
+                ConflictingInsert::new(sql, write, parts, info).map(Self::ConflictingInsert)
             }
         }
     }
@@ -138,7 +140,7 @@ impl InsertPlan {
         let mut sql = sql.to_owned();
         let mut clearing = None;
         if let OnConflict::Replace(word) = &parts.conflict {
-            clearing = Some(Clearing::new(&sql, write, parts, info, cascade)?);
+            clearing = Some(ReplacePlan::new(&sql, write, parts, info, cascade)?);
             // As long as the word that it takes the place of.
             sql.replace_range(word.clone(), "INSERT ");
         }
@@ -213,7 +215,9 @@ impl InsertPlan {
                 plan.run(connection, statement, branch, progress, keys)
                     .await
             }
-            Images::Met(plan) => plan.run(connection, statement, branch, progress).await,
+            Images::ConflictingInsert(plan) => {
+                plan.run(connection, statement, branch, progress).await
+            }
         }
     }
 }

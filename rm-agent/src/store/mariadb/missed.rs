@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     AtConnection, Statement, Step,
     codes::{self, error_number},
-    failure::{fails_alone, was_cut_short},
+    failure::{is_statement_level_error, was_interrupted},
     images,
     locking::{LockingPlan, lock_columns},
     plan::{Plan, WritePlan},
@@ -16,7 +16,7 @@ use crate::{
         image::RowImage,
         lock_key::{LockKeys, named_keys},
         named::{
-            Which,
+            RowSelection,
             mysql::{NamedImages, named_images},
         },
         statement::Wait,
@@ -24,21 +24,21 @@ use crate::{
     },
     store::{
         dialect::Failed,
-        transaction::missed::{self, NamedRows, Unmet},
+        transaction::missed::{self, ConstraintFailure, NamedRows},
     },
 };
 
 pub(super) type Misses = missed::Misses<Arc<NamedImages>>;
 
-fn unmet(error: &sqlx::Error) -> Option<Unmet> {
+fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailure> {
     match error_number(error) {
-        Some(codes::DUP_ENTRY) => Some(Unmet::Unique),
+        Some(codes::DUP_ENTRY) => Some(ConstraintFailure::Unique),
         Some(
             codes::NO_REFERENCED_ROW
             | codes::ROW_IS_REFERENCED
             | codes::ROW_IS_REFERENCED_2
             | codes::NO_REFERENCED_ROW_2,
-        ) => Some(Unmet::ForeignKey),
+        ) => Some(ConstraintFailure::ForeignKey),
         _ => None,
     }
 }
@@ -51,21 +51,21 @@ impl AtConnection {
         plan: &Plan,
     ) -> Result<Vec<Step>, Failed> {
         let done = match plan {
-            Plan::Read => statement.run(self.held.get(), true, |_| Ok(())).await,
+            Plan::Read => statement.run(self.pooled.get(), true, |_| Ok(())).await,
             Plan::Locking(plan) => self.run_locking(&statement, plan).await,
-            Plan::Write(plan) => return self.write_alone(statement, plan).await,
+            Plan::Write(plan) => return self.write_without_cascades(statement, plan).await,
             Plan::WriteReferenced(plan, cascade) => {
                 return self.write_referenced(statement, plan, cascade).await;
             }
         };
         done.map_err(|error| Failed {
-            alone: fails_alone(&error),
+            alone: is_statement_level_error(&error),
             error,
         })
     }
 
     /// Runs a write without following ON UPDATE actions.
-    pub(super) async fn write_alone(
+    pub(super) async fn write_without_cascades(
         &mut self,
         statement: Statement,
         plan: &WritePlan,
@@ -73,7 +73,7 @@ impl AtConnection {
         let mut progress = Progress::default();
         let done = self.run_write(&statement, plan, &mut progress).await;
         done.map_err(|error| Failed {
-            alone: !progress.wrote && fails_alone(&error),
+            alone: !progress.wrote && is_statement_level_error(&error),
             error,
         })
     }
@@ -113,7 +113,7 @@ impl AtConnection {
         let watch = self.watch();
         let branch = self.branch.as_mut().expect("only called for a branch");
         branch.own.locks_rows = true;
-        let connection = self.held.get();
+        let connection = self.pooled.get();
         plan.run(statement, (connection, &watch), &self.pool, branch, found)
             .await
     }
@@ -130,12 +130,14 @@ impl AtConnection {
         let steps = match self.write(statement, plan, progress).await {
             Ok(steps) => steps,
             Err(error) => {
-                if let (Some(unmet), false) = (unmet(&error), progress.wrote) {
+                if let (Some(constraint_failure), false) =
+                    (constraint_failure(&error), progress.wrote)
+                {
                     let mut keys = LockKeys::default();
-                    for &reason in unmet.reasons() {
+                    for &reason in constraint_failure.reasons() {
                         if let Some(query) = named(statement, reason, table, visible) {
                             let named = self.named_locks(statement, &query, table).await?;
-                            keys.merge(unmet.locks(reason, named));
+                            keys.merge(constraint_failure.locks(reason, named));
                         }
                     }
                     self.settle(&keys, Wait::Block).await?;
@@ -171,7 +173,7 @@ impl AtConnection {
     ) -> Result<Vec<Step>, sqlx::Error> {
         let watch = self.watch();
         let branch = self.branch.as_mut().expect("only called for a branch");
-        let writing = run::write(self.held.get(), statement, plan, branch, progress);
+        let writing = run::write(self.pooled.get(), statement, plan, branch, progress);
         watch.over(writing).await
     }
 
@@ -189,7 +191,7 @@ impl AtConnection {
         }
         let naming = statement.with_text(query.sql.clone(), arguments);
         let watch = self.watch();
-        let run = naming.run(self.held.get(), false, |row| {
+        let run = naming.run(self.pooled.get(), false, |row| {
             let mut keys = LockKeys::default();
             let mut add = |columns: &[usize], first: usize| {
                 let mut values = vec![None; table.columns.len()];
@@ -207,7 +209,7 @@ impl AtConnection {
         match watch.over(run).await {
             Ok(_) => Ok(named),
             // The values do not fit the columns.
-            Err(error) if fails_alone(&error) && !was_cut_short(&error) => {
+            Err(error) if is_statement_level_error(&error) && !was_interrupted(&error) => {
                 tracing::debug!(%error, query = query.sql, "cannot determine the rows that a statement names");
                 Ok(Vec::new())
             }
@@ -218,7 +220,7 @@ impl AtConnection {
 
 fn named(
     statement: &Statement,
-    which: Which,
+    which: RowSelection,
     table: &Table,
     visible: &[String],
 ) -> Option<Arc<NamedImages>> {

@@ -11,8 +11,8 @@ use super::{
     branch::{in_time, not_committed, send_commit},
     codes::{self, error_number},
     connection::PooledConnection,
-    failure::{fails_alone, was_cut_short},
-    phase_two::{self, failure, waited_in_vain},
+    failure::{is_statement_level_error, was_interrupted},
+    phase_two::{self, failure, lock_wait_failure},
     session::{self, BEFORE_COMMIT, Session},
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
         phase_two::finish::{BranchKey, PhaseTwoError},
         tables::{
             messages::RowKey,
-            own_tables::{Begun, Opened, OwnTables, Refusal, hex, look_remotely},
+            own_tables::{Begun, Opened, OwnTables, Refusal, hex, look_over_network},
         },
         transaction::outcome::NotCommitted,
     },
@@ -158,7 +158,7 @@ impl OwnTables for MySql {
     }
 
     fn look(pool: &MySqlPool, text: String) -> BoxFuture<'_, Result<Vec<MySqlRow>, sqlx::Error>> {
-        Box::pin(look_remotely(pool, text))
+        Box::pin(look_over_network(pool, text))
     }
 
     fn finish_returning(
@@ -167,7 +167,7 @@ impl OwnTables for MySql {
     ) -> BoxFuture<'_, Result<Vec<MySqlRow>, PhaseTwoError>> {
         Box::pin(async move {
             let done = Self::look(pool.phase_two(), text);
-            done.await.map_err(|error| waited_in_vain(&error))
+            done.await.map_err(|error| lock_wait_failure(&error))
         })
     }
 
@@ -185,31 +185,31 @@ impl OwnTables for MySql {
             codes::OPTION_PREVENTS_STATEMENT
             | codes::CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
             | codes::READ_ONLY_MODE => Some(Refusal::ReadOnly),
-            _ if is_outage || was_cut_short(error) || !fails_alone(error) => None,
+            _ if is_outage || was_interrupted(error) || !is_statement_level_error(error) => None,
             _ => Some(Refusal::Other),
         }
     }
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {
         Box::pin(async move {
-            let lent = pool.lend_to_finish().await;
-            let mut held = lent.map_err(|error| failure(&error))?;
-            held.soil();
-            let row = phase_two::open(&mut held, session::begin_finishing(&text)).await?;
-            Ok((held, row.into_iter().collect()))
+            let acquired = pool.acquire_for_phase_two().await;
+            let mut pooled = acquired.map_err(|error| failure(&error))?;
+            pooled.mark_dirty();
+            let row = phase_two::open(&mut pooled, session::begin_finishing(&text)).await?;
+            Ok((pooled, row.into_iter().collect()))
         })
     }
 
     fn begin_try<'c>(
         pool: &'c AtPool,
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         of: &'c MySqlPool,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
         // In whole seconds; rather too long than none at all.
         let message = session::begin(patience.as_secs().max(1));
         Box::pin(async move {
-            let begin = held.first(of, |connection, _| {
+            let begin = pooled.first(of, |connection, _| {
                 Box::pin(session::send(connection, message.clone()))
             });
             let row = begin
@@ -226,14 +226,14 @@ impl OwnTables for MySql {
     }
 
     fn commit_with<'c>(
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         xid: Xid,
         begun: &'c Begun<Self>,
         insert: String,
     ) -> BoxFuture<'c, Result<(), NotCommitted>> {
         let message = session::commit(&insert);
         Box::pin(async move {
-            let commit = send_commit(held.get(), message, BEFORE_COMMIT, begun.backend);
+            let commit = send_commit(pooled.get(), message, BEFORE_COMMIT, begun.backend);
             commit.await.map_err(|failed| not_committed(xid, failed))
         })
     }
@@ -248,8 +248,8 @@ impl OwnTables for MySql {
     }
 
     /// The settings of connections that finish branches are this library's own: they are closed.
-    fn give_back(held: &mut PooledConnection) -> BoxFuture<'_, ()> {
-        Box::pin(held.close())
+    fn give_back(pooled: &mut PooledConnection) -> BoxFuture<'_, ()> {
+        Box::pin(pooled.close())
     }
 
     fn failure(error: &sqlx::Error) -> PhaseTwoError {

@@ -5,26 +5,28 @@
 //! row lets one of them proceed, and the other then sees the result.
 
 mod apply;
+mod batch;
 mod references;
 mod renamed;
 mod report;
 mod rows;
 mod table;
-mod together;
 mod write;
 mod xa;
 
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use sqlx::{Executor as _, MySql, Row as _, mysql::MySqlRow};
 
-use self::table::Locked;
+use self::table::OnLocked;
 use super::{
     AtPool, codes, connection::PooledConnection, error_number, own_tables::enter, session::send,
 };
 use crate::store::{
     phase_two::{
         Verdict,
-        finish::{BranchKey, DEFENCE, PhaseTwo, PhaseTwoError, UNDONE, UndoPolicy, XaPhaseTwo},
+        finish::{
+            BranchKey, LATE_COMMIT_MARKER, PhaseTwo, PhaseTwoError, UNDONE, UndoPolicy, XaPhaseTwo,
+        },
         judge,
     },
     tables::own_tables::OwnTables as _,
@@ -87,10 +89,10 @@ const fn is_outage(number: u16) -> bool {
 
 /// Sends a message that begins with START TRANSACTION; the row that it shows.
 pub(super) async fn open(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     message: String,
 ) -> Result<Option<MySqlRow>, PhaseTwoError> {
-    let mut steps = held
+    let mut steps = pooled
         .get()
         .fetch_many(sqlx::raw_sql(sqlx::AssertSqlSafe(message)));
     let mut begun = false;
@@ -102,7 +104,7 @@ pub(super) async fn open(
                 shown = step.right().or(shown);
             }
             Ok(None) => return Ok(shown),
-            Err(error) if !begun => return Err(waited_in_vain(&error)),
+            Err(error) if !begun => return Err(lock_wait_failure(&error)),
             Err(error) => return Err(failure(&error)),
         }
     }
@@ -110,7 +112,7 @@ pub(super) async fn open(
 
 /// The same as [`failure`] for a statement that finds no row locked by a branch: if it waited too
 /// long, then mostly for the node of a Galera cluster to apply what others have committed.
-pub(super) fn waited_in_vain(error: &sqlx::Error) -> PhaseTwoError {
+pub(super) fn lock_wait_failure(error: &sqlx::Error) -> PhaseTwoError {
     match error_number(error) {
         Some(codes::LOCK_WAIT_TIMEOUT) => PhaseTwoError::Unavailable {
             reason:
@@ -132,11 +134,11 @@ impl PhaseTwo for MySql {
         Box::pin(roll_back(pool, branch, was_done, policy))
     }
 
-    fn roll_back_together<'a>(
+    fn roll_back_batch<'a>(
         pool: &'a AtPool,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
-        Box::pin(together::roll_back_together(pool, branches))
+        Box::pin(batch::roll_back_batch(pool, branches))
     }
 
     fn prepares(pool: &AtPool) -> Option<&dyn XaPhaseTwo> {
@@ -145,11 +147,11 @@ impl PhaseTwo for MySql {
 }
 
 /// A connection that is closed unless it is declared clean.
-async fn held(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
+async fn phase_two_connection(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
     let connection = pool.phase_two().acquire().await;
-    let mut held = PooledConnection::new(connection.map_err(|error| failure(&error))?);
-    held.soil();
-    Ok(held)
+    let mut pooled = PooledConnection::new(connection.map_err(|error| failure(&error))?);
+    pooled.mark_dirty();
+    Ok(pooled)
 }
 
 /// Undoes a branch. Durable when it returns; a repeat finds the marker and does
@@ -161,19 +163,19 @@ pub(crate) async fn roll_back(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
-    let mut held = held(pool).await?;
-    let result = match roll_back_inside(pool, &mut held, key, was_done, policy).await {
-        Ok(end) => match send(held.get(), end).await {
+    let mut pooled = phase_two_connection(pool).await?;
+    let result = match roll_back_inside(pool, &mut pooled, key, was_done, policy).await {
+        Ok(end) => match send(pooled.get(), end).await {
             Ok(_) => Ok(()),
             Err(error) => Err(failure(&error)),
         },
         Err(error) => Err(error),
     };
     if result.is_ok() {
-        held.clean();
+        pooled.clean();
     } else {
         // The connection is closed: its settings are this library's own.
-        held.close().await;
+        pooled.close().await;
     }
     result
 }
@@ -181,7 +183,7 @@ pub(crate) async fn roll_back(
 /// Does all but the last message, which it returns.
 async fn roll_back_inside(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
@@ -194,24 +196,24 @@ async fn roll_back_inside(
     let (xid, branch) = (key.xid_column(), key.branch_column());
     let insert = format!(
         "INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created) \
-         VALUES ({xid}, {branch}, X'{:032x}', {DEFENCE}, SYSDATE(6))",
+         VALUES ({xid}, {branch}, X'{:032x}', {LATE_COMMIT_MARKER}, SYSDATE(6))",
         u128::from_be_bytes(token),
     );
     let enter = enter(&insert, "undo_log", key, "rollback_info, log_status");
     let begin = format!("START TRANSACTION; {enter}");
-    let row = open(held, begin)
+    let row = open(pooled, begin)
         .await?
         .ok_or_else(|| failure(&sqlx::Error::RowNotFound))?;
     let record: Vec<u8> = row.try_get(0).map_err(|error| failure(&error))?;
     let status: i16 = row.try_get(1).map_err(|error| failure(&error))?;
-    let is_ours = status == DEFENCE && record == token;
+    let is_ours = status == LATE_COMMIT_MARKER && record == token;
     let row = (!is_ours).then_some((status, &record[..]));
     match judge(key, row, was_done, policy)? {
         Verdict::Nothing => return Ok("COMMIT".to_owned()),
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
             let forced = policy == UndoPolicy::Forced;
-            rows::undo(held.get(), pool.planner(), record, forced, Locked::Wait).await?;
+            rows::undo(pooled.get(), pool.planner(), record, forced, OnLocked::Wait).await?;
         }
     }
     Ok(mark(&[key]))

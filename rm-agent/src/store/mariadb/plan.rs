@@ -39,7 +39,7 @@ use crate::{
     limits,
     store::planning::{
         allowed::{Allowed, through_cascade},
-        remembered::Remembered,
+        metadata_cache::MetadataCache,
         renewal::Renewal,
     },
 };
@@ -70,12 +70,12 @@ pub(in crate::store) enum WritePlan {
 #[derive(Debug)]
 pub(super) struct Planner {
     allowed: Allowed,
-    plans: Remembered<Arc<str>, Arc<Plan>>,
-    tables: Remembered<TableName, Arc<TableInfo>>,
+    plans: MetadataCache<Arc<str>, Arc<Plan>>,
+    tables: MetadataCache<TableName, Arc<TableInfo>>,
     /// Tables, and views that call nothing that may write.
-    harmless: Remembered<TableName, ()>,
+    harmless: MetadataCache<TableName, ()>,
     /// By the referenced schema.
-    references: Remembered<String, Arc<References>>,
+    references: MetadataCache<String, Arc<References>>,
     /// The connections on which those three are renewed.
     background: Option<MySqlPool>,
     renewal: Renewal,
@@ -126,10 +126,10 @@ impl Planner {
             allowed,
             background,
             renewal: Renewal::default(),
-            plans: Remembered::new(limits::MAX_REMEMBERED_STATEMENTS),
-            tables: Remembered::new(limits::MAX_REMEMBERED_TABLES),
-            harmless: Remembered::new(limits::MAX_REMEMBERED_TABLES),
-            references: Remembered::new(limits::MAX_REMEMBERED_TABLES),
+            plans: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
+            tables: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
+            harmless: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
+            references: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             guarded: Mutex::default(),
             numbers: Mutex::default(),
             server: OnceLock::new(),
@@ -152,7 +152,7 @@ impl Planner {
     }
 
     /// The remembered plan of a text, if it is fresh. Needs no connection.
-    pub(super) fn remembered(&self, sql: &str) -> Option<Arc<Plan>> {
+    pub(super) fn cached_plan(&self, sql: &str) -> Option<Arc<Plan>> {
         self.plans.peek(sql)
     }
 

@@ -59,7 +59,7 @@ impl AtPool {
         &self.own().planner
     }
 
-    pub(super) async fn run_straight(
+    pub(super) async fn run_direct(
         &self,
         statement: Statement,
         kind: Kind,
@@ -68,7 +68,7 @@ impl AtPool {
             || statement.split(analysis::split).is_none()
                 && self.only_reads(&statement, kind).await?;
         Ok(if goes_straight {
-            Either::Left(self.fetch_straight(statement))
+            Either::Left(self.fetch_direct(statement))
         } else {
             Either::Right(statement)
         })
@@ -76,10 +76,10 @@ impl AtPool {
 
     async fn only_reads(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
         let sql = statement.sql.as_str();
-        let plan = match self.planner().remembered(sql) {
+        let plan = match self.planner().cached_plan(sql) {
             Some(plan) => plan,
             None => {
-                let mut connection = self.lend_for(kind).await?;
+                let mut connection = self.acquire_for(kind).await?;
                 match self.planner().plan(sql, connection.get()).await {
                     // It may be harmless all the same: the database sees to that.
                     Err(_) if matches!(kind, Kind::ReadOnly) => return Ok(false),

@@ -13,7 +13,7 @@ use std::panic::AssertUnwindSafe;
 use futures_util::FutureExt as _;
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _};
 
-use super::failure::fails_alone;
+use super::failure::is_statement_level_error;
 use crate::limits;
 
 /// One for the canceled statement's error, one for stray packets, and one that must succeed.
@@ -49,7 +49,7 @@ async fn probe(connection: &mut MySqlConnection) -> Result<(), String> {
                 }
             }
             // A deadlock, for example, has rolled back more than the canceled statement.
-            Err(error @ sqlx::Error::Database(_)) if !fails_alone(&error) => {
+            Err(error @ sqlx::Error::Database(_)) if !is_statement_level_error(&error) => {
                 return Err(error.to_string());
             }
             Err(_) => {}

@@ -65,7 +65,7 @@ pub(super) async fn write(
     };
     let done = done.and_then(|steps| Ok(branch.changes.end_statement().map(|()| steps)?));
     if done.is_err() {
-        branch.changes.take_back(mark);
+        branch.changes.roll_back_to_mark(mark);
     }
     branch.changes.release(1);
     done

@@ -7,7 +7,7 @@ use crate::{
         mysql::{insert::OnConflict, statement::Write},
         statement::WriteKind,
     },
-    store::planning::fired::{self, DELETE, Events, INSERT, UPDATE},
+    store::planning::trigger_events::{self, DELETE, Events, INSERT, UPDATE},
 };
 
 /// A trigger of the application.
@@ -74,5 +74,5 @@ pub(super) fn by_undo(undo: &UndoTable, info: &TableInfo) -> Events {
     } else {
         0
     };
-    fired::by_undo(undo) | others
+    trigger_events::by_undo(undo) | others
 }

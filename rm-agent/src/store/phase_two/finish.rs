@@ -18,7 +18,7 @@ pub(in crate::store) const UNDOABLE: i16 = LIVE;
 /// `log_status` of a record that was undone.
 pub(in crate::store) const UNDONE: i16 = 1;
 /// `log_status` of a row that keeps a branch from committing late.
-pub(in crate::store) const DEFENCE: i16 = 2;
+pub(in crate::store) const LATE_COMMIT_MARKER: i16 = 2;
 
 /// Names a branch in the undo log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -163,9 +163,9 @@ pub(crate) struct Leftover {
 
 /// The prepared transactions of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PreparedOnes {
+pub(crate) struct PreparedTransactions {
     /// The oldest of this cluster, of those that are older than they should get.
-    pub(crate) old: Vec<PreparedOne>,
+    pub(crate) old: Vec<PreparedTransaction>,
     /// All of this cluster in this database.
     pub(crate) ours: u64,
     /// How old the oldest of these is.
@@ -178,7 +178,7 @@ pub(crate) struct PreparedOnes {
 
 /// A prepared transaction of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PreparedOne {
+pub(crate) struct PreparedTransaction {
     pub(crate) xid: Xid,
     /// Its number, where the name tells it.
     pub(crate) branch: Option<u32>,
@@ -242,7 +242,7 @@ pub(crate) trait PhaseTwo: OwnTables {
 
     /// Durably undoes those of these branches that need neither patience nor explanations, in one
     /// local transaction, and says which.
-    fn roll_back_together<'a>(
+    fn roll_back_batch<'a>(
         pool: &'a AtPool<Self>,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>>;
@@ -264,7 +264,7 @@ pub(crate) trait XaPhaseTwo: Send + Sync {
 
     /// It is another database than before, or another cluster's: prepared transactions get other
     /// names.
-    fn is_another(&self);
+    fn reset_identity(&self);
 
     /// Durably commits a branch, which was registered with this payload.
     fn commit_prepared<'a>(
@@ -302,5 +302,5 @@ pub(crate) trait XaPhaseTwo: Send + Sync {
         &self,
         older_than: Duration,
         limit: usize,
-    ) -> BoxFuture<'_, Result<PreparedOnes, PhaseTwoError>>;
+    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>>;
 }

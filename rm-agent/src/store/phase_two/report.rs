@@ -28,7 +28,7 @@ pub(in crate::store) struct Table<'a> {
 }
 
 /// A value of a row.
-pub(in crate::store) struct Told {
+pub(in crate::store) struct ReportValue {
     /// As people read it.
     pub(in crate::store) shown: String,
     /// As SQL has it.
@@ -36,7 +36,7 @@ pub(in crate::store) struct Told {
 }
 
 /// All values of a row.
-pub(in crate::store) type Row = Vec<Told>;
+pub(in crate::store) type Row = Vec<ReportValue>;
 
 /// What people are told. Ends when it has become long.
 #[derive(Default)]

@@ -15,14 +15,15 @@ use tokio::{
 
 use crate::{clock, limits};
 
-/// A round has one second before [`Remembered::get`](super::remembered::Remembered::get) asks a caller.
+/// A round has one second before [`MetadataCache::get`](super::metadata_cache::MetadataCache::get)
+/// asks a caller.
 const PERIOD: Duration = limits::METADATA_RECHECK.saturating_sub(Duration::from_secs(2));
 
 /// A slow catalog must not be read without a break.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The owner of caches that are renewed in the background.
-pub(in crate::store) trait Renews: Send + Sync + 'static {
+pub(in crate::store) trait RenewsMetadata: Send + Sync + 'static {
     /// Reads the answers that are in use again, on a connection that is not the application's. Returns
     /// false if none is in use.
     fn renew(&self) -> impl Future<Output = bool> + Send;
@@ -40,14 +41,14 @@ impl Default for Renewal {
 
 impl Renewal {
     /// Starts the task unless it is running. It ends when nothing is in use, or the owner is dropped.
-    pub(in crate::store) fn start(&self, owner: &Arc<impl Renews>) {
+    pub(in crate::store) fn start(&self, owner: &Arc<impl RenewsMetadata>) {
         if let Ok(running) = Arc::clone(&self.0).try_acquire_owned() {
             tokio::spawn(run(Arc::downgrade(owner), running));
         }
     }
 }
 
-async fn run(owner: Weak<impl Renews>, _running: OwnedSemaphorePermit) {
+async fn run(owner: Weak<impl RenewsMetadata>, _running: OwnedSemaphorePermit) {
     let mut pause = PERIOD;
     loop {
         sleep(pause).await;

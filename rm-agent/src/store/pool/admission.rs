@@ -69,7 +69,7 @@ struct Kept {
 
 /// A place that a transaction without a branch has.
 #[derive(Debug)]
-pub(in crate::store) struct Place {
+pub(in crate::store) struct Permit {
     permit: Option<OwnedSemaphorePermit>,
     places: Arc<Admission>,
 }
@@ -86,28 +86,28 @@ impl Admission {
         })
     }
 
-    fn place(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Place {
-        Place {
+    fn new_permit(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Permit {
+        Permit {
             permit: Some(permit),
             places: Arc::clone(self),
         }
     }
 
     /// A free place, if there is one and nobody waits for it.
-    pub(in crate::store) fn take_free(self: &Arc<Self>) -> Option<Place> {
+    pub(in crate::store) fn take_free(self: &Arc<Self>) -> Option<Permit> {
         let permit = Arc::clone(&self.free).try_acquire_owned();
-        permit.ok().map(|permit| self.place(permit))
+        permit.ok().map(|permit| self.new_permit(permit))
     }
 
     /// Waits for one, first come, first served. `None`: there was none in time.
-    pub(in crate::store) async fn take(self: &Arc<Self>, within: Duration) -> Option<Place> {
+    pub(in crate::store) async fn take(self: &Arc<Self>, within: Duration) -> Option<Permit> {
         let began = clock::now();
         let mut free = std::pin::pin!(Arc::clone(&self.free).acquire_owned());
         let mut freed = self.freed.load(Ordering::Relaxed);
         loop {
             let left = within.saturating_sub(clock::now().saturating_duration_since(began));
             match timeout(left.min(limits::PLACE_LOOK), &mut free).await {
-                Ok(permit) => return permit.ok().map(|permit| self.place(permit)),
+                Ok(permit) => return permit.ok().map(|permit| self.new_permit(permit)),
                 Err(_) if left <= limits::PLACE_LOOK => return None,
                 Err(_) => {}
             }
@@ -122,7 +122,7 @@ impl Admission {
     }
 
     /// A transaction with a branch had to wait: a place is left free from now on, for a while.
-    pub(in crate::store) fn keep_one(&self) {
+    pub(in crate::store) fn reserve_permit(&self) {
         if self.several {
             self.kept.lock().until = Some(clock::now() + limits::PLACE_KEPT);
             self.keeps.store(true, Ordering::Relaxed);
@@ -138,7 +138,7 @@ impl Admission {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         let places = &self.places;
         places.freed.fetch_add(1, Ordering::Relaxed);
@@ -172,7 +172,7 @@ mod tests {
         let places = Admission::new(2);
         let both = [places.take_free(), places.take_free()];
         assert!(both.iter().all(Option::is_some) && places.take_free().is_none());
-        places.keep_one();
+        places.reserve_permit();
         drop(both);
         let one = places.take_free();
         assert!(one.is_some() && places.take_free().is_none());
@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn the_only_place_is_never_kept() {
         let places = Admission::new(1);
-        places.keep_one();
+        places.reserve_permit();
         for _ in 0..3 {
             drop(places.take_free().expect("free"));
         }

@@ -22,7 +22,7 @@ pub struct AtPoolBuilder<DB: Dialect> {
     options: Result<Options<DB>, String>,
     resource: Option<Arc<str>>,
     lock_wait: Duration,
-    manner: PoolSettings,
+    pool_settings: PoolSettings,
     pub(in crate::store) settings: Settings<DB>,
 }
 
@@ -113,7 +113,7 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
             options,
             resource: None,
             lock_wait: limits::LOCK_WAIT,
-            manner: PoolSettings::default(),
+            pool_settings: PoolSettings::default(),
             settings,
         }
     }
@@ -179,7 +179,7 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
     /// permanently even if the global transaction rolls back. To write outside a global transaction
     /// on purpose, use [`AtPool::begin_plain`], [`AtPool::begin_checked`] or [`AtPool::plain`].
     pub fn require_transaction(mut self) -> Self {
-        self.manner.requires_transaction = true;
+        self.pool_settings.requires_transaction = true;
         self
     }
 
@@ -256,13 +256,13 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
             );
         }
         let connections = DB::connect(self.settings, options)?;
-        let (lock_wait, manner) = (self.lock_wait, self.manner);
+        let (lock_wait, pool_settings) = (self.lock_wait, self.pool_settings);
         Ok(AtPool::new(
             resource,
             connections,
             registrar,
             lock_wait,
-            manner,
+            pool_settings,
         ))
     }
 
@@ -326,7 +326,7 @@ impl<DB: Concurrent> AtPoolBuilder<DB> {
     /// dirty write to any column of the row and becomes stuck, and a repair can restore a row that
     /// another writer deleted. Undo records grow with the size of the rows.
     pub fn full_images(mut self) -> Self {
-        self.manner.full_images = true;
+        self.pool_settings.full_images = true;
         self
     }
 

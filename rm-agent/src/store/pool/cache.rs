@@ -12,7 +12,7 @@ use sqlx::{Connection as _, Pool, pool::PoolConnection};
 
 use super::{
     admission::{Admission, has_branch},
-    connection::{Lendable, PooledConnection},
+    connection::{Poolable, PooledConnection},
 };
 use crate::store::transaction::nesting;
 use crate::{clock, error::Error, limits};
@@ -27,7 +27,7 @@ use crate::{clock, error::Error, limits};
 /// - when a transaction waits for a connection,
 /// - after [`limits::LOANS`] transactions, so that others of the pool have their turn,
 /// - after [`limits::AT_HAND`] without use.
-pub(in crate::store) struct ConnectionCache<DB: Lendable> {
+pub(in crate::store) struct ConnectionCache<DB: Poolable> {
     pool: Pool<DB>,
     /// Off when the application has settings of its own for connections that are given back.
     keeps: bool,
@@ -35,10 +35,10 @@ pub(in crate::store) struct ConnectionCache<DB: Lendable> {
     is_shared: bool,
     /// For transactions that have no branch yet.
     places: Arc<Admission>,
-    shelf: Mutex<Shelf<DB>>,
+    idle_connections: Mutex<IdleConnections<DB>>,
 }
 
-struct Shelf<DB: Lendable> {
+struct IdleConnections<DB: Poolable> {
     /// The one used last is at the end, and is taken first.
     kept: Vec<Kept<DB>>,
     /// Transactions that wait for a connection of the pool.
@@ -47,14 +47,14 @@ struct Shelf<DB: Lendable> {
     tended: bool,
 }
 
-struct Kept<DB: Lendable> {
+struct Kept<DB: Poolable> {
     connection: PoolConnection<DB>,
     session: DB::Session,
-    loans: u32,
+    checkouts: u32,
     since: Instant,
 }
 
-impl<DB: Lendable> ConnectionCache<DB> {
+impl<DB: Poolable> ConnectionCache<DB> {
     pub(in crate::store) fn new(pool: Pool<DB>, keeps: bool) -> Arc<Self> {
         Self::of(pool, keeps, true)
     }
@@ -65,7 +65,7 @@ impl<DB: Lendable> ConnectionCache<DB> {
     }
 
     fn of(pool: Pool<DB>, keeps: bool, is_shared: bool) -> Arc<Self> {
-        let shelf = Shelf {
+        let idle_connections = IdleConnections {
             kept: Vec::new(),
             waiting: 0,
             tended: false,
@@ -75,7 +75,7 @@ impl<DB: Lendable> ConnectionCache<DB> {
             pool,
             keeps,
             is_shared,
-            shelf: Mutex::new(shelf),
+            idle_connections: Mutex::new(idle_connections),
         })
     }
 
@@ -87,26 +87,26 @@ impl<DB: Lendable> ConnectionCache<DB> {
     ///
     /// # Errors
     /// Those of [`Pool::acquire`].
-    pub(in crate::store) async fn lend(
+    pub(in crate::store) async fn acquire_connection(
         self: &Arc<Self>,
     ) -> Result<PooledConnection<DB>, sqlx::Error> {
         let kept = {
-            let mut shelf = self.shelf.lock();
-            let kept = shelf.kept.pop();
-            shelf.waiting += usize::from(kept.is_none());
+            let mut idle_connections = self.idle_connections.lock();
+            let kept = idle_connections.kept.pop();
+            idle_connections.waiting += usize::from(kept.is_none());
             kept
         };
         if let Some(kept) = kept {
-            return Ok(PooledConnection::lent(
+            return Ok(PooledConnection::acquired(
                 self,
                 kept.connection,
                 kept.session,
-                kept.loans,
+                kept.checkouts,
             ));
         }
         let _waiting = Waiting(self);
         let connection = suspend(self.pool.acquire()).await?;
-        Ok(PooledConnection::lent(
+        Ok(PooledConnection::acquired(
             self,
             connection,
             DB::Session::default(),
@@ -119,38 +119,38 @@ impl<DB: Lendable> ConnectionCache<DB> {
     ///
     /// # Errors
     /// Those of [`Pool::acquire`].
-    pub(in crate::store) async fn lend_to(
+    pub(in crate::store) async fn acquire_for_transaction(
         self: &Arc<Self>,
         xid: Option<Xid>,
     ) -> Result<PooledConnection<DB>, sqlx::Error> {
         let began = clock::now();
         if has_branch(xid) {
-            let held = self.lend().await?;
+            let pooled = self.acquire_connection().await?;
             if clock::now().saturating_duration_since(began) >= limits::BLOCKED_AFTER {
-                self.places.keep_one();
+                self.places.reserve_permit();
             }
-            return Ok(held);
+            return Ok(pooled);
         }
-        let (place, held) = match self.places.take_free() {
-            Some(place) => (place, self.lend().await?),
+        let (permit, pooled) = match self.places.take_free() {
+            Some(permit) => (permit, self.acquire_connection().await?),
             None => {
                 let within = self.pool.options().get_acquire_timeout();
-                self.shelf.lock().waiting += 1;
+                self.idle_connections.lock().waiting += 1;
                 let waiting = Waiting(self);
-                let place = self.places.take(within).await;
+                let permit = self.places.take(within).await;
                 drop(waiting);
-                let place = place.ok_or(sqlx::Error::PoolTimedOut)?;
+                let permit = permit.ok_or(sqlx::Error::PoolTimedOut)?;
                 let left = within.saturating_sub(clock::now().saturating_duration_since(began));
-                let lent = tokio::time::timeout(left, self.lend()).await;
-                (place, lent.map_err(|_| sqlx::Error::PoolTimedOut)??)
+                let acquired = tokio::time::timeout(left, self.acquire_connection()).await;
+                (permit, acquired.map_err(|_| sqlx::Error::PoolTimedOut)??)
             }
         };
-        Ok(held.with_place(place))
+        Ok(pooled.with_permit(permit))
     }
 
     /// A transaction waits for a connection of the pool.
-    pub(in crate::store) fn is_waited_for(&self) -> bool {
-        self.shelf.lock().waiting > 0
+    pub(in crate::store) fn has_waiters(&self) -> bool {
+        self.idle_connections.lock().waiting > 0
     }
 
     /// A connection that was lent; if there was none in time, why.
@@ -159,12 +159,12 @@ impl<DB: Lendable> ConnectionCache<DB> {
     /// [`Error::NoConnection`], and what the database said.
     pub(in crate::store) async fn explained(
         &self,
-        lent: Result<PooledConnection<DB>, sqlx::Error>,
+        acquired: Result<PooledConnection<DB>, sqlx::Error>,
         resource: &Arc<str>,
     ) -> Result<PooledConnection<DB>, Error> {
-        match lent {
+        match acquired {
             Err(sqlx::Error::PoolTimedOut) => Err(self.why_none(resource).await),
-            lent => lent.map_err(Error::database("acquiring a connection")),
+            acquired => acquired.map_err(Error::database("acquiring a connection")),
         }
     }
 
@@ -190,32 +190,32 @@ impl<DB: Lendable> ConnectionCache<DB> {
     }
 
     /// Keeps a connection at hand that is at rest, or gives it back to the pool.
-    pub(in crate::store) fn take_back(
+    pub(in crate::store) fn check_in(
         self: &Arc<Self>,
         connection: PoolConnection<DB>,
         session: DB::Session,
-        loans: u32,
+        checkouts: u32,
     ) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             // sqlx cannot take it back without one.
             return drop(connection.detach());
         };
-        if !self.keeps || loans >= limits::LOANS {
+        if !self.keeps || checkouts >= limits::LOANS {
             return self.give_back(connection);
         }
-        let mut shelf = self.shelf.lock();
-        if shelf.waiting > 0 {
+        let mut idle_connections = self.idle_connections.lock();
+        if idle_connections.waiting > 0 {
             // To the pool, after the lock.
-            drop(shelf);
+            drop(idle_connections);
             return self.give_back(connection);
         }
-        shelf.kept.push(Kept {
+        idle_connections.kept.push(Kept {
             connection,
             session,
-            loans,
+            checkouts,
             since: clock::now(),
         });
-        if !std::mem::replace(&mut shelf.tended, true) {
+        if !std::mem::replace(&mut idle_connections.tended, true) {
             runtime.spawn(tend(Arc::downgrade(self)));
         }
     }
@@ -230,13 +230,17 @@ impl<DB: Lendable> ConnectionCache<DB> {
     /// Gives back what nobody has used for a while; false if nothing is left.
     fn give_back_unused(&self) -> bool {
         let now = clock::now();
-        let mut shelf = self.shelf.lock();
+        let mut idle_connections = self.idle_connections.lock();
         let unused = |kept: &Kept<DB>| now.duration_since(kept.since) >= limits::AT_HAND;
-        let count = shelf.kept.iter().take_while(|kept| unused(kept)).count();
-        let unused: Vec<Kept<DB>> = shelf.kept.drain(..count).collect();
-        shelf.tended = !shelf.kept.is_empty();
-        let tended = shelf.tended;
-        drop(shelf);
+        let count = idle_connections
+            .kept
+            .iter()
+            .take_while(|kept| unused(kept))
+            .count();
+        let unused: Vec<Kept<DB>> = idle_connections.kept.drain(..count).collect();
+        idle_connections.tended = !idle_connections.kept.is_empty();
+        let tended = idle_connections.tended;
+        drop(idle_connections);
         for kept in unused {
             self.give_back(kept.connection);
         }
@@ -244,30 +248,30 @@ impl<DB: Lendable> ConnectionCache<DB> {
     }
 }
 
-impl<DB: Lendable> Drop for ConnectionCache<DB> {
+impl<DB: Poolable> Drop for ConnectionCache<DB> {
     fn drop(&mut self) {
         // Perhaps without a runtime; closed like the idle ones of a pool that is dropped.
-        for kept in self.shelf.get_mut().kept.drain(..) {
+        for kept in self.idle_connections.get_mut().kept.drain(..) {
             drop(kept.connection.detach());
         }
     }
 }
 
-async fn tend<DB: Lendable>(lender: Weak<ConnectionCache<DB>>) {
+async fn tend<DB: Poolable>(connection_cache: Weak<ConnectionCache<DB>>) {
     loop {
         tokio::time::sleep(limits::AT_HAND).await;
-        match lender.upgrade() {
-            Some(lender) if lender.give_back_unused() => {}
+        match connection_cache.upgrade() {
+            Some(connection_cache) if connection_cache.give_back_unused() => {}
             _ => return,
         }
     }
 }
 
 /// Counts a transaction that waits for the pool.
-struct Waiting<'a, DB: Lendable>(&'a ConnectionCache<DB>);
+struct Waiting<'a, DB: Poolable>(&'a ConnectionCache<DB>);
 
-impl<DB: Lendable> Drop for Waiting<'_, DB> {
+impl<DB: Poolable> Drop for Waiting<'_, DB> {
     fn drop(&mut self) {
-        self.0.shelf.lock().waiting -= 1;
+        self.0.idle_connections.lock().waiting -= 1;
     }
 }

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use sqlx::{Either, Pool, SqlStr, pool::PoolConnection};
 use sqlx_core::describe::Describe;
 
-use super::{admission::Place, cache::ConnectionCache};
+use super::{admission::Permit, cache::ConnectionCache};
 use crate::store::{
     dialect::{Driver, Steps},
     transaction::{state::State, statement::Statement},
@@ -14,7 +14,7 @@ use crate::store::{
 use crate::{error::Error, limits};
 
 /// What differs between databases when a connection is given back.
-pub(in crate::store) trait Lendable: Driver {
+pub(in crate::store) trait Poolable: Driver {
     /// What is known of a connection from one loan to the next, as long as it stays at hand.
     type Session: Default + Send;
 
@@ -34,7 +34,7 @@ pub(in crate::store) trait Lendable: Driver {
     }
 
     /// Whether a setting is not as it was, so that the connection must not be used again.
-    fn is_spoilt(_: &Self::Session) -> bool {
+    fn is_poisoned(_: &Self::Session) -> bool {
         false
     }
 
@@ -50,54 +50,54 @@ pub(in crate::store) trait Lendable: Driver {
 
 /// A connection on loan. Unless it was marked clean when it is dropped, it is
 /// closed instead of being given back.
-pub(in crate::store) struct PooledConnection<DB: Lendable> {
+pub(in crate::store) struct PooledConnection<DB: Poolable> {
     connection: Option<PoolConnection<DB>>,
     clean: bool,
     /// Something was sent since it was last known to be at rest.
     touched: bool,
-    lender: Option<Arc<ConnectionCache<DB>>>,
+    connection_cache: Option<Arc<ConnectionCache<DB>>>,
     session: DB::Session,
     /// How often it was lent without a visit to the pool.
-    loans: u32,
+    checkouts: u32,
     /// What the transaction gives back after the connection.
-    place: Option<Place>,
+    permit: Option<Permit>,
     /// A call on it was dropped half-way.
     interrupted: bool,
 }
 
-impl<DB: Lendable> PooledConnection<DB> {
+impl<DB: Poolable> PooledConnection<DB> {
     /// One that goes back to its pool.
     pub(in crate::store) fn new(connection: PoolConnection<DB>) -> Self {
         Self {
             connection: Some(connection),
             clean: true,
             touched: false,
-            lender: None,
+            connection_cache: None,
             session: DB::Session::default(),
-            loans: 0,
-            place: None,
+            checkouts: 0,
+            permit: None,
             interrupted: false,
         }
     }
 
-    /// One that goes back to its lender. `loans`: how often it was lent without a visit to the
+    /// One that goes back to its lender. `checkouts`: how often it was lent without a visit to the
     /// pool.
-    pub(in crate::store) fn lent(
-        lender: &Arc<ConnectionCache<DB>>,
+    pub(in crate::store) fn acquired(
+        connection_cache: &Arc<ConnectionCache<DB>>,
         connection: PoolConnection<DB>,
         session: DB::Session,
-        loans: u32,
+        checkouts: u32,
     ) -> Self {
-        let mut held = Self::new(connection);
-        held.lender = Some(Arc::clone(lender));
-        held.session = session;
-        held.loans = loans;
-        held
+        let mut pooled = Self::new(connection);
+        pooled.connection_cache = Some(Arc::clone(connection_cache));
+        pooled.session = session;
+        pooled.checkouts = checkouts;
+        pooled
     }
 
-    /// `place`: what the transaction gives back after the connection.
-    pub(in crate::store) fn with_place(mut self, place: Place) -> Self {
-        self.place = Some(place);
+    /// `permit`: what the transaction gives back after the connection.
+    pub(in crate::store) fn with_permit(mut self, permit: Permit) -> Self {
+        self.permit = Some(permit);
         self
     }
 
@@ -107,8 +107,8 @@ impl<DB: Lendable> PooledConnection<DB> {
     }
 
     /// How often it has been lent since it came from the pool.
-    pub(in crate::store) fn loans(&self) -> u32 {
-        self.loans
+    pub(in crate::store) fn checkouts(&self) -> u32 {
+        self.checkouts
     }
 
     /// The connection itself.
@@ -138,7 +138,7 @@ impl<DB: Lendable> PooledConnection<DB> {
     ) -> Result<T, sqlx::Error> {
         let mut renewals = pool.size();
         loop {
-            self.soil();
+            self.mark_dirty();
             self.touched = true;
             let connection = self
                 .connection
@@ -224,7 +224,7 @@ impl<DB: Lendable> PooledConnection<DB> {
             return Err(Error::Broken { reason });
         } else if self.can_go_on() {
             return Ok(());
-        } else if DB::is_spoilt(&self.session) {
+        } else if DB::is_poisoned(&self.session) {
             Err("it left a setting changed".to_owned())
         } else {
             DB::resync(self.get()).await
@@ -254,11 +254,11 @@ impl<DB: Lendable> PooledConnection<DB> {
 
     /// Whether the driver can send something else.
     fn can_go_on(&self) -> bool {
-        (DB::CONTINUES || !self.interrupted) && !DB::is_spoilt(&self.session)
+        (DB::CONTINUES || !self.interrupted) && !DB::is_poisoned(&self.session)
     }
 
     /// From now on there may be an open transaction.
-    pub(in crate::store) fn soil(&mut self) {
+    pub(in crate::store) fn mark_dirty(&mut self) {
         self.clean = false;
     }
 
@@ -304,7 +304,7 @@ impl<DB: Lendable> PooledConnection<DB> {
         self.connection = Some(crate::suspend(pool.acquire()).await?);
         self.clean();
         self.session = DB::Session::default();
-        self.loans = 0;
+        self.checkouts = 0;
         Ok(())
     }
 
@@ -322,10 +322,10 @@ impl<DB: Lendable> PooledConnection<DB> {
             connection: self.connection.take(),
             clean: std::mem::replace(&mut self.clean, true),
             touched: true,
-            lender: self.lender.take(),
+            connection_cache: self.connection_cache.take(),
             session: std::mem::take(&mut self.session),
-            loans: self.loans,
-            place: self.place.take(),
+            checkouts: self.checkouts,
+            permit: self.permit.take(),
             interrupted: self.interrupted,
         }
     }
@@ -336,14 +336,14 @@ impl<DB: Lendable> PooledConnection<DB> {
         if self.clean {
             return;
         }
-        let mut held = self.take();
-        if held.connection.is_none() {
+        let mut pooled = self.take();
+        if pooled.connection.is_none() {
             return;
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 let rollback =
-                    tokio::time::timeout(limits::DROP_ROLLBACK_TIMEOUT, held.roll_back());
+                    tokio::time::timeout(limits::DROP_ROLLBACK_TIMEOUT, pooled.roll_back());
                 if !matches!(rollback.await, Ok(Ok(()))) {
                     tracing::debug!("closing a connection whose rollback did not finish");
                 }
@@ -352,27 +352,27 @@ impl<DB: Lendable> PooledConnection<DB> {
     }
 }
 
-impl<DB: Lendable> Drop for PooledConnection<DB> {
+impl<DB: Poolable> Drop for PooledConnection<DB> {
     fn drop(&mut self) {
         let Some(mut connection) = self.connection.take() else {
             return;
         };
         if !self.clean {
             connection.close_on_drop();
-        } else if let (Some(lender), false) = (&self.lender, self.touched) {
+        } else if let (Some(connection_cache), false) = (&self.connection_cache, self.touched) {
             let session = std::mem::take(&mut self.session);
-            lender.take_back(connection, session, self.loans + 1);
-        } else if let Some(lender) = &self.lender {
-            lender.give_back(connection);
+            connection_cache.check_in(connection, session, self.checkouts + 1);
+        } else if let Some(connection_cache) = &self.connection_cache {
+            connection_cache.give_back(connection);
         }
     }
 }
 
-impl<DB: Lendable> std::fmt::Debug for PooledConnection<DB> {
+impl<DB: Poolable> std::fmt::Debug for PooledConnection<DB> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Held")
             .field("clean", &self.clean)
-            .field("loans", &self.loans)
+            .field("loans", &self.checkouts)
             .finish_non_exhaustive()
     }
 }

@@ -47,7 +47,9 @@ impl AtConnection {
         self.pool.renew_metadata();
         let own = self.own_planner().await?;
         let planner = own.as_deref().unwrap_or(self.pool.planner());
-        planner.plan(statement.sql.as_str(), self.held.get()).await
+        planner
+            .plan(statement.sql.as_str(), self.pooled.get())
+            .await
     }
 
     /// BEGIN and the lock timeout in one message. What is not known of the session is asked for
@@ -58,7 +60,7 @@ impl AtConnection {
         let lock_timeout = remaining.max(limits::MIN_LOCK_TIMEOUT).as_millis();
         // Where sessions are lent, this is another one than the last time.
         if !self.pool.sessions_stay() {
-            *self.held.session() = Session::default();
+            *self.pooled.session() = Session::default();
         }
         let begin = with_modes(self.pool.begins(), self.modes);
         let snapshot = match self.own_branch().basis.needs_snapshot() {
@@ -73,9 +75,9 @@ impl AtConnection {
                  set_config('lock_timeout', '{lock_timeout}', true){snapshot}"
             ),
         };
-        let answer = first_message(&mut self.held, &self.pool, message).await?;
+        let answer = first_message(&mut self.pooled, &self.pool, message).await?;
         self.keep_snapshot(&answer);
-        let session = self.held.session();
+        let session = self.pooled.session();
         if let Some(row) = answer.first().filter(|row| row.len() > 1) {
             session.backend = row.try_get::<i32, _>(0).ok().map(i64::from);
             session.undo_prepared = row.try_get(1)?;
@@ -87,7 +89,7 @@ impl AtConnection {
             .map(|level| !level.ends_with("COMMITTED"));
         let keeps_snapshot = level.unwrap_or(session.keeps_snapshots);
         let (backend, begun) = (session.backend, clock::now());
-        let tracking = self.pool.undo_tracking().is_installed(self.held.get());
+        let tracking = self.pool.undo_tracking().is_installed(self.pooled.get());
         let tracks_undos = tracking.await?;
         let branch = self.own_branch();
         (branch.own.tracks_undos, branch.own.keeps_snapshot) = (tracks_undos, keeps_snapshot);
@@ -98,30 +100,30 @@ impl AtConnection {
 }
 
 /// Opens a local transaction that is not a branch.
-pub(super) async fn begin_plainly(
-    held: &mut PooledConnection,
+pub(super) async fn begin_non_branch(
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     only_reads: bool,
     modes: Modes,
 ) -> Result<(), sqlx::Error> {
     // What the application does to its session is not looked at. If it takes the statement for
     // messages away, one commit fails, as sqlx's own statements would.
-    *held.session() = Session {
-        message_prepared: held.session().message_prepared,
+    *pooled.session() = Session {
+        message_prepared: pooled.session().message_prepared,
         ..Session::default()
     };
     let begin = begins(pool, only_reads, modes);
-    first_message(held, pool, |_| begin.clone()).await?;
+    first_message(pooled, pool, |_| begin.clone()).await?;
     Ok(())
 }
 
 /// Sends the message that opens the local transaction.
 async fn first_message(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     message: impl Fn(Session) -> String + Sync,
 ) -> Result<Vec<PgRow>, sqlx::Error> {
-    let send = held.first(pool.sqlx_pool(), |connection, session| {
+    let send = pooled.first(pool.sqlx_pool(), |connection, session| {
         let text = sqlx::AssertSqlSafe(message(*session));
         Box::pin(sqlx::raw_sql(text).fetch_all(connection))
     });

@@ -157,10 +157,10 @@ impl AtConnection {
         outcome: &mut Outcome,
     ) -> Result<(), NotCommitted> {
         // What a failed message leaves in the session is asked for the next time.
-        let session = std::mem::take(self.held.session());
+        let session = std::mem::take(self.pooled.session());
         let message = branch.commit_message(&joined, session);
         outcome.sent = true;
-        let commit = commit::send(self.held.get(), joined.xid, message);
+        let commit = commit::send(self.pooled.get(), joined.xid, message);
         let committed = Watch::new(&self.pool, Some(joined.xid), branch.backend)
             .over(commit)
             .await;
@@ -170,7 +170,7 @@ impl AtConnection {
             ..failed
         })?;
         if self.pool.sessions_stay() {
-            *self.held.session() = Session {
+            *self.pooled.session() = Session {
                 undo_prepared: session.undo_prepared || branch.own.row_keys.is_some(),
                 ..session
             };
@@ -186,17 +186,17 @@ impl AtConnection {
         branch: &Branch,
     ) -> Result<(), sqlx::Error> {
         let row_locks = branch.changes.locks();
-        if row_locks.is_empty() && !xa::has_written(&mut self.held).await? {
-            sqlx::raw_sql("COMMIT").execute(self.held.get()).await?;
-            self.held.clean();
+        if row_locks.is_empty() && !xa::has_written(&mut self.pooled).await? {
+            sqlx::raw_sql("COMMIT").execute(self.pooled.get()).await?;
+            self.pooled.clean();
             return Ok(());
         }
         let back = branch.own.names.back().to_owned();
         if !back.is_empty() {
             let back = sqlx::raw_sql(sqlx::AssertSqlSafe(back));
-            back.execute(self.held.get()).await?;
+            back.execute(self.pooled.get()).await?;
         }
-        xa::prepare(&self.pool, &mut self.held, xid, branch, row_locks).await?;
+        xa::prepare(&self.pool, &mut self.pooled, xid, branch, row_locks).await?;
         Ok(())
     }
 }

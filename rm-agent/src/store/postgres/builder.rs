@@ -4,7 +4,7 @@ use sqlx::{Postgres, postgres::PgConnectOptions};
 
 use super::{
     AtPoolBuilder,
-    plan::{Planner, Renewed},
+    plan::{Planner, RenewalTarget},
     pool,
 };
 use crate::{
@@ -93,7 +93,7 @@ pub(super) fn connect(
     let options = adapted(options);
     let sees_all = undoer.as_ref().unwrap_or(&phase_two).clone();
     let planner = Planner::new(std::mem::take(&mut settings.allowed), sees_all);
-    let metadata = Renewed {
+    let metadata = RenewalTarget {
         planner,
         connections: phase_two.clone(),
     };

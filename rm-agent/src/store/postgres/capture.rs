@@ -18,7 +18,7 @@ use self::report::Report;
 use super::{
     AtConnection, Branch,
     plan::{INSTALL_CAPTURE, Plan},
-    settings::{ASK_NAMES, Names, restore_names},
+    settings::{NAMES_QUERY, Names, restore_names},
 };
 use crate::{error::Error, store::transaction::watch::Watch};
 
@@ -77,13 +77,13 @@ impl AtConnection {
         if self.own_branch().own.capture.is_some() {
             return Ok(());
         }
-        let is_current = self.pool.current_capture().is_installed(self.held.get());
+        let is_current = self.pool.current_capture().is_installed(self.pooled.get());
         let mut capture = Capture {
             is_outdated: !is_current.await?,
             ..Capture::default()
         };
-        let start = AssertSqlSafe(format!("{ASK_NAMES}; {}", capture.switch_on()));
-        let rows = sqlx::raw_sql(start).fetch_all(self.held.get()).await?;
+        let start = AssertSqlSafe(format!("{NAMES_QUERY}; {}", capture.switch_on()));
+        let rows = sqlx::raw_sql(start).fetch_all(self.pooled.get()).await?;
         let own = &mut self.own_branch().own;
         capture.restore_names = match &own.names {
             Names::OfSession => restore_names(rows.first().ok_or(sqlx::Error::RowNotFound)?)?,
@@ -96,7 +96,7 @@ impl AtConnection {
     /// Records the changes of statements that the agent does not see.
     pub(super) async fn capture_everything(&mut self) -> Result<(), sqlx::Error> {
         let is_on = self.own_branch().own.capture.is_some();
-        if !is_on && !Setup::read(self.held.get()).await?.installed {
+        if !is_on && !Setup::read(self.pooled.get()).await?.installed {
             return Err(Error::Statement {
                 part: "COPY and other statements on sqlx's own connection can be undone only with \
                        the capture"
@@ -124,7 +124,8 @@ impl AtConnection {
     /// A rollback to an earlier savepoint switches it off.
     pub(super) async fn resume_capture(&mut self) -> Result<(), sqlx::Error> {
         let capture = self.own_branch().own.capture.as_ref();
-        let resume = sqlx::raw_sql(capture.map_or("", Capture::switch_on)).execute(self.held.get());
+        let resume =
+            sqlx::raw_sql(capture.map_or("", Capture::switch_on)).execute(self.pooled.get());
         resume.await.map(drop)
     }
 
@@ -145,7 +146,7 @@ impl AtConnection {
             if *is_outdated { "" } else { ", true" }
         );
         branch.own.names = Names::OfSession;
-        let take = sqlx::raw_sql(AssertSqlSafe(take)).fetch_all(self.held.get());
+        let take = sqlx::raw_sql(AssertSqlSafe(take)).fetch_all(self.pooled.get());
         let watch = Watch::new(&self.pool, branch.xid, branch.backend);
         let rows = watch.over(take).await;
         let rows = rows.map_err(Error::database("committing the branch"))?;
@@ -157,7 +158,7 @@ impl AtConnection {
         let kinds: Result<Vec<_>, _> = kinds.collect();
         let kinds = kinds.map_err(Error::database("reading the captured rows"))?;
         let report = Report::read(&self.pool, &kinds, branch.publishes).await?;
-        let (planner, connection) = (self.pool.planner(), self.held.get());
+        let (planner, connection) = (self.pool.planner(), self.pooled.get());
         notes::record(planner, connection, &report, branch).await?;
         for (probe, refusal) in kept::probes(planner, connection, &report, &branch.changes).await? {
             let found = sqlx::raw_sql(AssertSqlSafe(probe))

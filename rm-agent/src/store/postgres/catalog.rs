@@ -24,7 +24,7 @@ use crate::{
 use super::triggers::Trigger;
 use constraints::{ValueKind, read_incoming, read_indexes, read_outgoing};
 pub(super) use described::{Described, DescribedColumn, describe};
-pub(super) use functions::{HARMLESS_BUILT_INS, Writes, functions_behind, what_they_write};
+pub(super) use functions::{HARMLESS_BUILT_INS, Writes, view_functions, write_effects};
 pub(super) use queries::key_join;
 use queries::{COLUMNS_SQL, TABLE_SQL};
 
@@ -51,7 +51,7 @@ pub(super) struct TableInfo {
     /// Enabled triggers of the application.
     pub(super) triggers: Vec<Trigger>,
     /// Functions that its defaults and checks call.
-    pub(super) functions: Vec<Called>,
+    pub(super) functions: Vec<CalledFunction>,
     /// It is a view or a partition: the capture records writes to it under another table.
     pub(super) is_alias: bool,
     /// The oids of its row type, and of the array of that type.
@@ -60,7 +60,7 @@ pub(super) struct TableInfo {
 
 /// A function that runs when a row is written.
 #[derive(Debug, serde::Deserialize)]
-pub(super) struct Called {
+pub(super) struct CalledFunction {
     pub(super) function: String,
     /// The column whose default calls it; `None` for a check or a generated column.
     pub(super) column: Option<String>,

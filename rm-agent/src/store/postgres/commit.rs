@@ -30,7 +30,7 @@ pub(super) const ID: &str = "pg_catalog.pg_current_xact_id()::text AS accede_id"
 const ATTEMPTS: usize = 3;
 
 /// A commit that has returned an error.
-pub(super) struct Inquiry {
+pub(super) struct CommitInquiry {
     xid: Xid,
     error: sqlx::Error,
     /// The id, while the status is still to be asked for.
@@ -39,7 +39,7 @@ pub(super) struct Inquiry {
     took_effect: Option<bool>,
 }
 
-impl Inquiry {
+impl CommitInquiry {
     /// `id` is what the statement before the commit has returned.
     pub(super) fn new(xid: Xid, error: sqlx::Error, id: Option<&str>) -> Self {
         let is_orderly = leaves_session(&error);
@@ -105,7 +105,7 @@ pub(super) async fn send(
         }
     };
     drop(steps);
-    let mut inquiry = Inquiry::new(xid, error, id.as_deref());
+    let mut inquiry = CommitInquiry::new(xid, error, id.as_deref());
     while let Some(question) = inquiry.question() {
         let rows = sqlx::raw_sql(AssertSqlSafe(question)).fetch_all(&mut *connection);
         let rows = rows.await;

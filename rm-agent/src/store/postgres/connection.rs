@@ -5,7 +5,7 @@ use sqlx::{PgConnection, Postgres};
 
 use crate::{
     error::sql_state,
-    store::pool::connection::{self, Lendable},
+    store::pool::connection::{self, Poolable},
 };
 
 pub(super) type PooledConnection = connection::PooledConnection<Postgres>;
@@ -40,7 +40,7 @@ pub(in crate::store) enum XaSession {
     },
 }
 
-impl Lendable for Postgres {
+impl Poolable for Postgres {
     type Session = Session;
 
     fn is_lost(error: &sqlx::Error) -> bool {

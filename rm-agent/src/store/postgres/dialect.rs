@@ -16,7 +16,7 @@ use crate::{
     context::Kind,
     error::{Error, sql_state},
     store::{
-        dialect::{Dialect, Failed, Joined, Options, Step, Straight, Written},
+        dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::{
             builder::{Connections, Settings},
             url,
@@ -32,7 +32,7 @@ impl Dialect for Postgres {
     type Plan = Plan;
     type Settings = builder::PgBuilderState;
 
-    const KEEPS_WAYS: bool = true;
+    const KEEPS_HISTORIES: bool = true;
 
     fn read_url(url: &str) -> Result<Options<Self>, String> {
         url::read(url)
@@ -61,12 +61,12 @@ impl Dialect for Postgres {
         })
     }
 
-    fn run_straight(
+    fn run_direct(
         pool: &AtPool,
         statement: Statement,
         kind: Kind,
-    ) -> BoxFuture<'_, Result<Straight<'_, Self>, sqlx::Error>> {
-        Box::pin(pool.run_straight(statement, kind))
+    ) -> BoxFuture<'_, Result<DirectResult<'_, Self>, sqlx::Error>> {
+        Box::pin(pool.run_direct(statement, kind))
     }
 
     /// A pooler may change the session between the two messages of a statement with parameters.
@@ -78,13 +78,13 @@ impl Dialect for Postgres {
         Box::pin(connection.capture_everything())
     }
 
-    fn begin_plainly<'c>(
-        held: &'c mut PooledConnection,
+    fn begin_non_branch<'c>(
+        pooled: &'c mut PooledConnection,
         pool: &'c AtPool,
         only_reads: bool,
         modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        Box::pin(begin::begin_plainly(held, pool, only_reads, modes))
+        Box::pin(begin::begin_non_branch(pooled, pool, only_reads, modes))
     }
 
     fn begin(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {

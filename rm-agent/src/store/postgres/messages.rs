@@ -40,7 +40,7 @@ pub(super) fn write<'c>(
 
 pub(super) async fn defer(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     message: &Message,
 ) -> Result<Option<String>, sqlx::Error> {
     let texts = [Some(&message.topic), message.key.as_ref()];
@@ -48,9 +48,9 @@ pub(super) async fn defer(
     if !pool.sessions_stay() || texts.iter().flatten().any(|text| text.contains('\0')) {
         return Ok(None);
     }
-    if !held.session().message_prepared {
-        prepare(held.get()).await?;
-        held.session().message_prepared = true;
+    if !pooled.session().message_prepared {
+        prepare(pooled.get()).await?;
+        pooled.session().message_prepared = true;
     }
     let [topic, key] = texts.map(literal);
     Ok(Some(format!(

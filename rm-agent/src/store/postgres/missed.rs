@@ -8,27 +8,29 @@ use super::{AtConnection, Statement, codes, images::image, values::for_table};
 use crate::{
     at::{
         lock_key::{LockKeys, named_keys},
-        named::{Which, postgres::named_images},
+        named::{RowSelection, postgres::named_images},
         statement::Wait,
         table::Table,
     },
     error::{Error, sql_state},
-    store::transaction::missed::{self, NamedRows, Unmet},
+    store::transaction::missed::{self, ConstraintFailure, NamedRows},
 };
 
 pub(super) type Misses = missed::Misses<Arc<str>>;
 
-pub(super) fn unmet(error: &sqlx::Error) -> Option<Unmet> {
+pub(super) fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailure> {
     match sql_state(error).as_deref() {
-        Some(codes::UNIQUE_VIOLATION | codes::EXCLUSION_VIOLATION) => Some(Unmet::Unique),
-        Some(codes::FOREIGN_KEY_VIOLATION) => Some(Unmet::ForeignKey),
+        Some(codes::UNIQUE_VIOLATION | codes::EXCLUSION_VIOLATION) => {
+            Some(ConstraintFailure::Unique)
+        }
+        Some(codes::FOREIGN_KEY_VIOLATION) => Some(ConstraintFailure::ForeignKey),
         _ => None,
     }
 }
 
 /// The query for the rows that a statement names. It takes all of the statement's parameters, so two
 /// statements that name rows alike must not share it.
-fn naming(statement: &Statement, which: Which, table: &Table) -> Option<Arc<str>> {
+fn naming(statement: &Statement, which: RowSelection, table: &Table) -> Option<Arc<str>> {
     let sql = statement.sql.as_str();
     Some(for_table(named_images(sql, which, table)?, table, sql).into())
 }
@@ -58,10 +60,10 @@ impl AtConnection {
             return Ok(false);
         }
         match misses.which() {
-            Which::Sought => Ok(true),
-            Which::Made => Ok(!self.are_in_the_way(statement, table).await?),
+            RowSelection::Sought => Ok(true),
+            RowSelection::Made => Ok(!self.are_in_the_way(statement, table).await?),
             // The database has locked the rows that it met: they are as they were.
-            Which::Met | Which::Free => Ok(false),
+            RowSelection::Met | RowSelection::Free => Ok(false),
         }
     }
 
@@ -72,7 +74,7 @@ impl AtConnection {
         statement: &Statement,
         table: &Table,
     ) -> Result<bool, Error> {
-        let Some(query) = naming(statement, Which::Free, table) else {
+        let Some(query) = naming(statement, RowSelection::Free, table) else {
             return Ok(false);
         };
         // The branch itself may have made them.
@@ -88,17 +90,17 @@ impl AtConnection {
     ///
     /// # Errors
     /// The refusals of a wait for a row lock.
-    pub(super) async fn settle_unmet(
+    pub(super) async fn settle_constraint_failure(
         &self,
         statement: &Statement,
         table: &Table,
-        unmet: Unmet,
+        constraint_failure: ConstraintFailure,
     ) -> Result<(), Error> {
         let mut keys = LockKeys::default();
-        for &reason in unmet.reasons() {
+        for &reason in constraint_failure.reasons() {
             if let Some(query) = naming(statement, reason, table) {
                 let named = self.named(statement, query, table).await?;
-                keys.merge(unmet.locks(reason, named));
+                keys.merge(constraint_failure.locks(reason, named));
             }
         }
         self.settle(&keys, Wait::Block).await.map(drop)

@@ -4,27 +4,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
-use crate::{clock, store::planning::remembered::Remembered};
+use crate::{clock, store::planning::metadata_cache::MetadataCache};
 
 /// A function without which the library works as it did before.
 #[derive(Debug)]
-pub(super) struct Optional {
+pub(super) struct OptionalFunction {
     name: &'static str,
     /// What the log says, once, if it is missing.
     warning: &'static str,
     is_installed: AtomicBool,
     has_warned: AtomicBool,
-    missing: Remembered<(), ()>,
+    missing: MetadataCache<(), ()>,
 }
 
-impl Optional {
+impl OptionalFunction {
     pub(super) fn new(name: &'static str, warning: &'static str) -> Self {
         Self {
             name,
             warning,
             is_installed: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
-            missing: Remembered::new(1),
+            missing: MetadataCache::new(1),
         }
     }
 

@@ -14,7 +14,7 @@ use super::{
     connection::{PooledConnection, Session},
     messages,
     phase_two::{self, give_back, is_of_branches},
-    pooler::TO_FINISH,
+    pooler::PHASE_TWO_SETTINGS,
 };
 use crate::{
     clock,
@@ -25,7 +25,7 @@ use crate::{
         phase_two::finish::{BranchKey, PhaseTwoError},
         tables::{
             messages::{RowKey, outbox::NewRow},
-            own_tables::{Begun, Opened, OwnTables, Refusal, answered, hex, look_remotely},
+            own_tables::{Begun, Opened, OwnTables, Refusal, answered, hex, look_over_network},
         },
         transaction::outcome::NotCommitted,
     },
@@ -127,22 +127,25 @@ impl OwnTables for Postgres {
     }
 
     fn look(pool: &PgPool, text: String) -> BoxFuture<'_, Result<Vec<PgRow>, sqlx::Error>> {
-        Box::pin(look_remotely(pool, format!("{}; {text}", *TO_FINISH)))
+        Box::pin(look_over_network(
+            pool,
+            format!("{}; {text}", *PHASE_TWO_SETTINGS),
+        ))
     }
 
     fn finish_returning(
         pool: &AtPool,
         text: String,
     ) -> BoxFuture<'_, Result<Vec<PgRow>, PhaseTwoError>> {
-        let text = AssertSqlSafe(format!("{}; {text}", *TO_FINISH));
+        let text = AssertSqlSafe(format!("{}; {text}", *PHASE_TWO_SETTINGS));
         Box::pin(async move {
-            let mut held = PooledConnection::new(pool.phase_two().acquire().await?);
-            held.soil();
-            let rows = answered(sqlx::raw_sql(text).fetch_all(held.get())).await;
+            let mut pooled = PooledConnection::new(pool.phase_two().acquire().await?);
+            pooled.mark_dirty();
+            let rows = answered(sqlx::raw_sql(text).fetch_all(pooled.get())).await;
             let rows = rows.map_err(|error| phase_two::failure(&error));
             match &rows {
-                Ok(_) => held.clean(),
-                Err(error) => give_back(&mut held, error).await,
+                Ok(_) => pooled.clean(),
+                Err(error) => give_back(&mut pooled, error).await,
             }
             rows
         })
@@ -158,10 +161,10 @@ impl OwnTables for Postgres {
 
     fn defer_message<'c>(
         pool: &'c AtPool,
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         message: &'c Message,
     ) -> BoxFuture<'c, Result<Option<String>, sqlx::Error>> {
-        Box::pin(messages::defer(pool, held, message))
+        Box::pin(messages::defer(pool, pooled, message))
     }
 
     fn is_no_table(error: &sqlx::Error) -> bool {
@@ -188,24 +191,24 @@ impl OwnTables for Postgres {
     }
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {
-        let message = format!("{}; {}; {text}", pool.begins(), *TO_FINISH);
+        let message = format!("{}; {}; {text}", pool.begins(), *PHASE_TWO_SETTINGS);
         Box::pin(async move {
-            let mut held = pool.lend_to_finish().await?;
-            held.soil();
-            let rows = sqlx::raw_sql(AssertSqlSafe(message)).fetch_all(held.get());
+            let mut pooled = pool.acquire_for_phase_two().await?;
+            pooled.mark_dirty();
+            let rows = sqlx::raw_sql(AssertSqlSafe(message)).fetch_all(pooled.get());
             let rows = rows.await?;
-            Ok((held, rows))
+            Ok((pooled, rows))
         })
     }
 
     fn begin_try<'c>(
         pool: &'c AtPool,
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         of: &'c PgPool,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
         // What the handler does to its session is not looked at.
-        *held.session() = Session::default();
+        *pooled.session() = Session::default();
         let timeout = patience.max(limits::MIN_LOCK_TIMEOUT).as_millis();
         // What is reported as done must outlive a crash of the database.
         let message = format!(
@@ -215,7 +218,7 @@ impl OwnTables for Postgres {
             pool.begins()
         );
         Box::pin(async move {
-            let send = held.first(of, |connection, _| {
+            let send = pooled.first(of, |connection, _| {
                 Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).fetch_all(connection))
             });
             let answer = send
@@ -231,13 +234,13 @@ impl OwnTables for Postgres {
     }
 
     fn commit_with<'c>(
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         xid: Xid,
         _: &'c Begun<Self>,
         insert: String,
     ) -> BoxFuture<'c, Result<(), NotCommitted>> {
         let message = format!("{insert}; SELECT {ID}; COMMIT");
-        Box::pin(commit::send(held.get(), xid, message))
+        Box::pin(commit::send(pooled.get(), xid, message))
     }
 
     fn failure(error: &sqlx::Error) -> PhaseTwoError {

@@ -5,6 +5,7 @@
 //! row lets one of them proceed, and the other then sees the result.
 
 mod apply;
+mod batch;
 mod constraints;
 mod lock;
 mod migration;
@@ -13,24 +14,23 @@ mod row_history;
 mod rows;
 mod sets;
 mod table;
-mod together;
 mod xa;
 
 use futures_util::future::BoxFuture;
 use sqlx::{Postgres, Row as _, error::ErrorKind, postgres::PgRow};
 
-pub(crate) use together::roll_back_together;
+pub(crate) use batch::roll_back_batch;
 #[cfg(test)]
-pub(super) use together::{MARK, RECORDS};
+pub(super) use batch::{MARK, RECORDS};
 
 use self::{
     apply::{Failure, UndoStrategy},
-    migration::{ALTERED_MEANWHILE, Undoing},
+    migration::{ALTERED_MEANWHILE, UndoContext},
 };
 use super::{
     AtPool, codes,
     connection::PooledConnection,
-    pooler::TO_FINISH,
+    pooler::PHASE_TWO_SETTINGS,
     values::{is_malformed_parameter, is_rejected_value},
 };
 pub(crate) use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
@@ -38,7 +38,7 @@ use crate::{
     error::sql_state,
     store::phase_two::{
         Verdict,
-        finish::{DEFENCE, PhaseTwo, UNDONE, XaPhaseTwo},
+        finish::{LATE_COMMIT_MARKER, PhaseTwo, UNDONE, XaPhaseTwo},
         judge,
     },
 };
@@ -136,11 +136,11 @@ impl PhaseTwo for Postgres {
         Box::pin(roll_back(pool, branch, was_done, policy))
     }
 
-    fn roll_back_together<'a>(
+    fn roll_back_batch<'a>(
         pool: &'a AtPool,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
-        Box::pin(roll_back_together(pool, branches))
+        Box::pin(roll_back_batch(pool, branches))
     }
 
     fn prepares(pool: &AtPool) -> Option<&dyn XaPhaseTwo> {
@@ -158,11 +158,13 @@ pub(crate) async fn roll_back(
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
     let mut obstacle = None;
-    for manner in UndoStrategy::ALL {
-        match roll_back_once(pool, key, was_done, policy, manner).await {
+    for strategy in UndoStrategy::ALL {
+        match roll_back_once(pool, key, was_done, policy, strategy).await {
             // On the way that the branch took, only what others did can be in the way.
-            Err(Failure::InTheWay(why)) if manner == UndoStrategy::SameWay => obstacle = Some(why),
-            Err(Failure::InTheWay(why)) => _ = obstacle.get_or_insert(why),
+            Err(Failure::Obstructed(why)) if strategy == UndoStrategy::Replay => {
+                obstacle = Some(why)
+            }
+            Err(Failure::Obstructed(why)) => _ = obstacle.get_or_insert(why),
             result => return Ok(result?),
         }
     }
@@ -171,27 +173,27 @@ pub(crate) async fn roll_back(
 
 /// Gives a connection back on which something failed. After a switch-over one to the old primary
 /// lives on, and can only read: closed, it makes room for one that may lead to the new primary.
-pub(super) async fn give_back(held: &mut PooledConnection, why: &PhaseTwoError) {
+pub(super) async fn give_back(pooled: &mut PooledConnection, why: &PhaseTwoError) {
     if matches!(why, PhaseTwoError::Unavailable { .. }) {
-        held.close().await;
+        pooled.close().await;
     } else {
         // The connection is closed if this fails, which rolls back as well.
-        let _ = held.roll_back().await;
+        let _ = pooled.roll_back().await;
     }
 }
 
 /// Begins a local transaction that changes rows back, with further settings of its own.
 async fn begin(pool: &AtPool, settings: &str) -> Result<PooledConnection, sqlx::Error> {
-    let mut held = PooledConnection::new(pool.undoer().acquire().await?);
-    held.soil();
+    let mut pooled = PooledConnection::new(pool.undoer().acquire().await?);
+    pooled.mark_dirty();
     let begin = format!(
         "{}; {}; SET CONSTRAINTS ALL DEFERRED{settings}",
         pool.begins(),
-        *TO_FINISH
+        *PHASE_TWO_SETTINGS
     );
     let begin = sqlx::raw_sql(sqlx::AssertSqlSafe(begin));
-    begin.execute(held.get()).await?;
-    Ok(held)
+    begin.execute(pooled.get()).await?;
+    Ok(pooled)
 }
 
 async fn roll_back_once(
@@ -199,19 +201,19 @@ async fn roll_back_once(
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
-    manner: UndoStrategy,
+    strategy: UndoStrategy,
 ) -> Result<(), Failure> {
-    let mut held = begin(pool, "").await?;
-    match roll_back_inside(&mut held, key, was_done, policy, manner).await {
+    let mut pooled = begin(pool, "").await?;
+    match roll_back_inside(&mut pooled, key, was_done, policy, strategy).await {
         Ok(end) => {
             let end = sqlx::raw_sql(sqlx::AssertSqlSafe(end));
-            end.execute(held.get()).await?;
-            held.clean();
+            end.execute(pooled.get()).await?;
+            pooled.clean();
             Ok(())
         }
         Err(failure) => {
-            let (Failure::InTheWay(why) | Failure::Final(why)) = &failure;
-            give_back(&mut held, why).await;
+            let (Failure::Obstructed(why) | Failure::Final(why)) = &failure;
+            give_back(&mut pooled, why).await;
             Err(failure)
         }
     }
@@ -224,11 +226,11 @@ fn written_by(row: &PgRow, column: usize) -> Result<u32, sqlx::Error> {
 
 /// Does all but the last message, which it returns.
 async fn roll_back_inside(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
-    manner: UndoStrategy,
+    strategy: UndoStrategy,
 ) -> Result<String, Failure> {
     // Waits for a branch that is committing at this moment: its undo row's key
     // is taken until its transaction ends. A row of ours makes it fail later.
@@ -238,8 +240,8 @@ async fn roll_back_inside(
     )
     .bind(key.xid_column())
     .bind(key.branch_column())
-    .bind(DEFENCE)
-    .execute(&mut *held.get())
+    .bind(LATE_COMMIT_MARKER)
+    .execute(&mut *pooled.get())
     .await?
     .rows_affected()
         == 1;
@@ -252,7 +254,7 @@ async fn roll_back_inside(
         )
         .bind(key.xid_column())
         .bind(key.branch_column())
-        .fetch_optional(&mut *held.get())
+        .fetch_optional(&mut *pooled.get())
         .await?;
         Some(row.ok_or_else(|| PhaseTwoError::Failed {
             reason: "the undo record disappeared while it was being read".to_owned(),
@@ -269,12 +271,12 @@ async fn roll_back_inside(
         Verdict::Nothing => return Ok("COMMIT".to_owned()),
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
-            let undoing = Undoing {
+            let undoing = UndoContext {
                 forced: policy == UndoPolicy::Forced,
                 without_triggers: record.without_triggers,
                 written_by,
             };
-            rows::undo(held.get(), (key, record), undoing, manner).await?;
+            rows::undo(pooled.get(), (key, record), undoing, strategy).await?;
         }
     }
     Ok(format!(

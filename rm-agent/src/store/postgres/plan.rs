@@ -38,13 +38,13 @@ use crate::{
     limits,
     store::planning::{
         allowed::{Allowed, table_refusal},
-        remembered::Remembered,
+        metadata_cache::MetadataCache,
     },
 };
 
 pub(super) use names::Sets;
 use reached::Reached;
-pub(super) use renewal::Renewed;
+pub(super) use renewal::RenewalTarget;
 pub(super) use restorable::rejected;
 pub(super) use write::WritePlan;
 
@@ -82,11 +82,11 @@ pub(super) struct Planner {
     shared: Arc<Shared>,
     /// Statements run under the role and the search path of the session.
     is_of_session: bool,
-    plans: Remembered<Arc<str>, Arc<Plan>>,
-    tables: Remembered<TableName, Arc<TableInfo>>,
+    plans: MetadataCache<Arc<str>, Arc<Plan>>,
+    tables: MetadataCache<TableName, Arc<TableInfo>>,
     reached: Reached,
     /// The functions behind each view; none for a table.
-    behind: Remembered<TableName, Arc<[String]>>,
+    behind: MetadataCache<TableName, Arc<[String]>>,
     /// Those for statements under other roles and search paths.
     others: Mutex<HashMap<String, Arc<Planner>>>,
 }
@@ -97,12 +97,12 @@ struct Shared {
     allowed: Allowed,
     /// The connections that undo rows.
     undoer: PgPool,
-    functions: Remembered<String, Writes>,
-    setup: Remembered<(), Arc<Setup>>,
+    functions: MetadataCache<String, Writes>,
+    setup: MetadataCache<(), Arc<Setup>>,
     /// The tables that the capture has reported.
-    written: Remembered<TableId, Arc<TableInfo>>,
+    written: MetadataCache<TableId, Arc<TableInfo>>,
     /// The answers to queries on `undoer`, by their text.
-    undoer_answers: Remembered<String, Option<(String, String)>>,
+    undoer_answers: MetadataCache<String, Option<(String, String)>>,
     /// The tables that have triggers.
     with_triggers: Mutex<HashMap<TableName, Arc<TableInfo>>>,
     /// The tables and triggers that the log has warned of.
@@ -134,10 +134,10 @@ impl Planner {
         let shared = Shared {
             allowed,
             undoer,
-            functions: Remembered::new(limits::MAX_REMEMBERED_FUNCTIONS),
-            setup: Remembered::new(1),
-            written: Remembered::new(limits::MAX_REMEMBERED_TABLES),
-            undoer_answers: Remembered::new(limits::MAX_REMEMBERED_TABLES),
+            functions: MetadataCache::new(limits::MAX_REMEMBERED_FUNCTIONS),
+            setup: MetadataCache::new(1),
+            written: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
+            undoer_answers: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             with_triggers: Mutex::default(),
             warned: Mutex::default(),
         };
@@ -148,16 +148,16 @@ impl Planner {
         Self {
             shared,
             is_of_session,
-            plans: Remembered::new(limits::MAX_REMEMBERED_STATEMENTS),
-            tables: Remembered::new(limits::MAX_REMEMBERED_TABLES),
+            plans: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
+            tables: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             reached: Reached::default(),
-            behind: Remembered::new(limits::MAX_REMEMBERED_TABLES),
+            behind: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             others: Mutex::default(),
         }
     }
 
     /// The remembered plan of a text, if it is fresh. Needs no connection.
-    pub(super) fn remembered(&self, sql: &str) -> Option<Arc<Plan>> {
+    pub(super) fn cached_plan(&self, sql: &str) -> Option<Arc<Plan>> {
         self.plans.peek(sql)
     }
 
@@ -314,13 +314,13 @@ impl Planning<'_> {
     }
 
     async fn setup(&mut self) -> Result<Arc<Setup>, Error> {
-        let remembered = &self.planner.shared.setup;
-        let (setup, read) = if let Some(known) = remembered.get(&()) {
+        let cache = &self.planner.shared.setup;
+        let (setup, read) = if let Some(known) = cache.get(&()) {
             known
         } else {
             let read = clock::now();
             let setup = Arc::new(Setup::read(self.connection).await.map_err(catalog_error)?);
-            remembered.insert((), Arc::clone(&setup), read);
+            cache.insert((), Arc::clone(&setup), read);
             (setup, read)
         };
         self.since = self.since.min(read);

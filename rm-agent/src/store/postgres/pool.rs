@@ -10,8 +10,8 @@ use sqlx::{Connection as _, Either, PgPool, Postgres};
 use super::{
     AtPool, Statement,
     codes::is_of_other_session,
-    optional::Optional,
-    plan::{Planner, Renewed},
+    optional::OptionalFunction,
+    plan::{Planner, RenewalTarget},
     pooler, start_check, undone,
 };
 use crate::{
@@ -32,15 +32,15 @@ pub(in crate::store) struct PgPoolState {
     /// The connections that undo rows, if they are not those that finish branches.
     undoer: Option<PgPool>,
     xa: XaState<Postgres>,
-    metadata: Arc<Renewed>,
+    metadata: Arc<RenewalTarget>,
     renewal: Renewal,
     /// A connection is the same session of the database from one transaction to the next. It is
     /// not behind a pooler that lends sessions by the transaction.
     sessions_stay: AtomicBool,
     /// It is behind one that knows nothing of prepared statements.
     behind_pooler: bool,
-    undo_tracking: Optional,
-    current_capture: Optional,
+    undo_tracking: OptionalFunction,
+    current_capture: OptionalFunction,
 }
 
 const NO_UNDO_TRACKING: &str = "the database lacks migration 0008, so a branch can overwrite a row \
@@ -50,7 +50,11 @@ const OLD_CAPTURE: &str = "the capture is that of an earlier version, which over
     that cannot be undone; run `accede schema capture URL`";
 
 impl PgPoolState {
-    pub(super) fn new(undoer: Option<PgPool>, metadata: Renewed, behind_pooler: bool) -> Self {
+    pub(super) fn new(
+        undoer: Option<PgPool>,
+        metadata: RenewalTarget,
+        behind_pooler: bool,
+    ) -> Self {
         Self {
             undoer,
             xa: XaState::default(),
@@ -58,8 +62,8 @@ impl PgPoolState {
             renewal: Renewal::default(),
             sessions_stay: AtomicBool::new(!behind_pooler),
             behind_pooler,
-            undo_tracking: Optional::new(undone::CHECK, NO_UNDO_TRACKING),
-            current_capture: Optional::new("accede_capture.start", OLD_CAPTURE),
+            undo_tracking: OptionalFunction::new(undone::CHECK, NO_UNDO_TRACKING),
+            current_capture: OptionalFunction::new("accede_capture.start", OLD_CAPTURE),
         }
     }
 }
@@ -85,11 +89,11 @@ impl AtPool {
         }
     }
 
-    pub(super) fn undo_tracking(&self) -> &Optional {
+    pub(super) fn undo_tracking(&self) -> &OptionalFunction {
         &self.own().undo_tracking
     }
 
-    pub(super) fn current_capture(&self) -> &Optional {
+    pub(super) fn current_capture(&self) -> &OptionalFunction {
         &self.own().current_capture
     }
 
@@ -122,7 +126,7 @@ impl AtPool {
     /// How a local transaction begins.
     pub(super) fn begins(&self) -> &'static str {
         if self.is_behind_pooler() {
-            pooler::BEGIN_AFRESH
+            pooler::BEGIN_AND_DEALLOCATE
         } else {
             pooler::BEGIN
         }
@@ -133,7 +137,7 @@ impl AtPool {
         let options = self.phase_two().connect_options();
         let look = async {
             let mut probe = pooler::connect(&options).await?;
-            if self.sessions_stay() && pooler::lends_sessions(&mut probe, &options).await? {
+            if self.sessions_stay() && pooler::shares_sessions(&mut probe, &options).await? {
                 self.doubt_sessions();
             }
             // It has served its purpose, whether or not it closes well.
@@ -148,7 +152,7 @@ impl AtPool {
         }
     }
 
-    pub(super) async fn run_straight(
+    pub(super) async fn run_direct(
         &self,
         statement: Statement,
         kind: Kind,
@@ -157,7 +161,7 @@ impl AtPool {
             if let Some(xid) = kind.xid() {
                 self.note_read(xid).await?;
             }
-            Either::Left(self.fetch_straight(statement))
+            Either::Left(self.fetch_direct(statement))
         } else {
             Either::Right(statement)
         })
@@ -173,10 +177,10 @@ impl AtPool {
             return Ok(false);
         }
         let sql = statement.sql.as_str();
-        let plan = match self.planner().remembered(sql) {
+        let plan = match self.planner().cached_plan(sql) {
             Some(plan) => Ok(plan),
             None => {
-                let mut connection = self.lend_for(kind).await?;
+                let mut connection = self.acquire_for(kind).await?;
                 self.planner().plan(sql, connection.get()).await
             }
         };

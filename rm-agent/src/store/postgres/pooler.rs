@@ -24,11 +24,12 @@ pub(super) const BEGIN: &str = "BEGIN";
 /// The same where the pooler knows nothing of the driver's prepared statements: others have left
 /// theirs under the same names. It also refuses the setting with which the driver connects, so
 /// that numbers come with all their digits.
-pub(super) const BEGIN_AFRESH: &str = "BEGIN; DEALLOCATE ALL; SET LOCAL extra_float_digits = 2";
+pub(super) const BEGIN_AND_DEALLOCATE: &str =
+    "BEGIN; DEALLOCATE ALL; SET LOCAL extra_float_digits = 2";
 
 /// What finishing branches relies on: first words of a local transaction, behind its `BEGIN` if it
 /// has one.
-pub(super) static TO_FINISH: LazyLock<String> = LazyLock::new(|| {
+pub(super) static PHASE_TWO_SETTINGS: LazyLock<String> = LazyLock::new(|| {
     let settings = [
         (
             "lock_timeout",
@@ -96,7 +97,7 @@ pub(super) async fn connect(options: &PgConnectOptions) -> Result<PgConnection, 
 ///
 /// # Errors
 /// [`Error::Configuration`] if the pooler knows nothing of the driver's prepared statements.
-pub(super) async fn lends_sessions(
+pub(super) async fn shares_sessions(
     one: &mut PgConnection,
     options: &PgConnectOptions,
 ) -> Result<bool, Error> {

@@ -19,7 +19,7 @@ use tokio::{sync::OnceCell, time::timeout};
 
 pub use self::duplicate::Duplicate;
 use super::{
-    AtPool, Branch, begin::begin_plainly, capture::report::unknown_format,
+    AtPool, Branch, begin::begin_non_branch, capture::report::unknown_format,
     connection::PooledConnection, undone,
 };
 use crate::{
@@ -302,12 +302,12 @@ impl Proxied {
     /// A connection for reading the catalog. Behind a pooler, only a transaction keeps its session.
     async fn catalog(&self) -> Result<PooledConnection, Error> {
         self.pool.renew_metadata();
-        let mut held = self.pool.lend().await?;
+        let mut pooled = self.pool.acquire_connection().await?;
         if !self.sessions_stay() {
-            let begun = begin_plainly(&mut held, &self.pool, true, Default::default()).await;
+            let begun = begin_non_branch(&mut pooled, &self.pool, true, Default::default()).await;
             begun.map_err(Error::database("reading the catalog"))?;
         }
-        Ok(held)
+        Ok(pooled)
     }
 
     async fn release(&self, mut catalog: PooledConnection) -> Result<(), Error> {

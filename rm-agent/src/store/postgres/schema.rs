@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, PgPool, postgres::PgConnectOptions};
 
 pub(crate) use self::proxy::check as check_proxy;
 pub(crate) use super::capture::install::migration as print_capture;
-use super::{capture::install, plan::Planner, pooler::BEGIN_AFRESH, start_check};
+use super::{capture::install, plan::Planner, pooler::BEGIN_AND_DEALLOCATE, start_check};
 use crate::{
     error::Error,
     schema::{CaptureStatus, Captured, OtherRole, TableSupport},
@@ -124,7 +124,7 @@ pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
         for sql in &samples.statements {
             // Behind a pooler, only a transaction keeps its session.
             let failed = || Error::database("planning a statement");
-            sqlx::raw_sql(BEGIN_AFRESH)
+            sqlx::raw_sql(BEGIN_AND_DEALLOCATE)
                 .execute(&mut *connection)
                 .await
                 .map_err(failed())?;

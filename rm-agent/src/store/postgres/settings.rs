@@ -48,10 +48,10 @@ pub(super) fn literal(value: &str) -> String {
 }
 
 /// Asks for the search path and the role.
-pub(super) const ASK_NAMES: &str =
+pub(super) const NAMES_QUERY: &str =
     "SELECT pg_catalog.current_setting('search_path'), pg_catalog.current_setting('role')";
 
-/// The statement that restores what [`ASK_NAMES`] returned.
+/// The statement that restores what [`NAMES_QUERY`] returned.
 pub(super) fn restore_names(row: &PgRow) -> Result<String, sqlx::Error> {
     let [path, role] = [row.try_get(0)?, row.try_get(1)?].map(literal);
     Ok(format!(
@@ -68,13 +68,13 @@ impl AtConnection {
         sets: Sets,
     ) -> Result<Vec<Step>, sqlx::Error> {
         if sets.names && matches!(self.own_branch().own.names, Names::OfSession) {
-            let row = self.ask(ASK_NAMES.to_owned()).await?;
+            let row = self.ask(NAMES_QUERY.to_owned()).await?;
             self.own_branch().own.names = Names::Own {
                 back: restore_names(&row)?,
                 planner: None,
             };
         }
-        let steps = statement.run(self.held.get(), true, |_| Ok(())).await?;
+        let steps = statement.run(self.pooled.get(), true, |_| Ok(())).await?;
         if sets.lock_timeout {
             self.limit_lock_timeout().await?;
         }
@@ -87,7 +87,7 @@ impl AtConnection {
 
     pub(super) async fn ask(&mut self, sql: String) -> Result<PgRow, sqlx::Error> {
         let ask = sqlx::raw_sql(AssertSqlSafe(sql));
-        ask.fetch_one(self.held.get()).await
+        ask.fetch_one(self.pooled.get()).await
     }
 
     /// A statement that waits longer than the branch may take, or for ever, would keep others

@@ -7,7 +7,7 @@ use super::{
     cascade::delete,
     images::images,
     locking::LockingStatement,
-    missed::unmet,
+    missed::constraint_failure,
     plan::{INSTALL_CAPTURE, Plan, WritePlan},
 };
 use crate::{
@@ -34,7 +34,7 @@ impl AtConnection {
         let watch = self.watch();
         match plan {
             Plan::Read | Plan::Command => {
-                let run = statement.run(self.held.get(), true, |_| Ok(()));
+                let run = statement.run(self.pooled.get(), true, |_| Ok(()));
                 watch.over(run).await
             }
             Plan::Setting(sets) => self.run_setting(statement, *sets).await,
@@ -105,7 +105,7 @@ impl AtConnection {
                 tables,
                 wait: *wait,
             };
-            read.run((this.held.get(), watch), &this.pool, branch, found)
+            read.run((this.pooled.get(), watch), &this.pool, branch, found)
                 .await
         };
         let mut found = misses.begin();
@@ -134,8 +134,9 @@ impl AtConnection {
                 Ok(steps)
             }
             Err(error) => {
-                if let Some(unmet) = unmet(&error) {
-                    self.settle_unmet(&statement, &plan.table, unmet).await?;
+                if let Some(constraint_failure) = constraint_failure(&error) {
+                    self.settle_constraint_failure(&statement, &plan.table, constraint_failure)
+                        .await?;
                 }
                 Err(error)
             }
@@ -153,14 +154,14 @@ impl AtConnection {
         let records = branch.own.capture.is_none();
         branch.own.hides_writes |= records && plan.hides_writes;
         if let (true, Some(deletion)) = (records, &plan.deletion) {
-            let (connection, changes) = (self.held.get(), &mut branch.changes);
+            let (connection, changes) = (self.pooled.get(), &mut branch.changes);
             let delete = delete(connection, statement, (plan, deletion), changes);
             return watch.over(Box::pin(delete)).await;
         }
         let changes = &mut branch.changes;
         let statement = statement.with_images(&plan.sql);
         let mut found = plan.misses.begin();
-        let run = statement.run(self.held.get(), plan.returns, |row| {
+        let run = statement.run(self.pooled.get(), plan.returns, |row| {
             let (before, after) = images(row, plan)?;
             found.add(&plan.table, before.as_ref().or(after.as_ref()));
             if records {

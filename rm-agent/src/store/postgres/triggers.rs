@@ -17,7 +17,7 @@ use crate::{
     error::Error,
     store::planning::{
         allowed::table_refusal,
-        fired::{self, DELETE, Events, INSERT, UPDATE},
+        trigger_events::{self, DELETE, Events, INSERT, UPDATE},
     },
 };
 
@@ -42,7 +42,7 @@ pub(super) struct Trigger {
 
 /// What is done to the rows of a table.
 #[derive(Clone, Debug)]
-pub(super) struct Done {
+pub(super) struct RowOperation {
     pub(super) events: Events,
     /// What an UPDATE changes.
     changed: BTreeSet<String>,
@@ -88,7 +88,7 @@ impl Trigger {
         self.columns = list.unwrap_or_default();
     }
 
-    fn may_fire(&self, done: &Done) -> bool {
+    fn may_fire(&self, done: &RowOperation) -> bool {
         let events = self.events & done.events;
         let is_changed = |column: &String| done.changed.contains(column.as_str());
         let looks_at = self.columns.is_empty() || self.columns.iter().any(is_changed);
@@ -194,7 +194,7 @@ fn is_stamp(column: &str, value: &str) -> bool {
     counts || !of_row && CLOCKS.iter().any(|clock| value.contains(clock))
 }
 
-impl Done {
+impl RowOperation {
     /// What a statement does itself.
     pub(super) fn by_statement(write: &WriteStatement) -> Self {
         let events = match write.kind {
@@ -220,7 +220,7 @@ impl Done {
     /// What the undo of these rows does.
     pub(super) fn by_undo(undo: &UndoTable, table: &Table) -> Self {
         let mut done = Self {
-            events: fired::by_undo(undo),
+            events: trigger_events::by_undo(undo),
             changed: BTreeSet::new(),
         };
         for row in &undo.rows {

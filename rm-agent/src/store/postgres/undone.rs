@@ -53,7 +53,7 @@ pub(super) fn statement(check: &Check) -> String {
 }
 
 /// Runs a check on one of the pool's own connections, which has a new snapshot.
-pub(super) async fn check_aside(pool: &AtPool, check: &Check) -> Result<(), Error> {
+pub(super) async fn check_on_own_connection(pool: &AtPool, check: &Check) -> Result<(), Error> {
     let checked = sqlx::raw_sql(AssertSqlSafe(statement(check)))
         .execute(pool.phase_two())
         .await;
@@ -81,7 +81,7 @@ impl Branch {
             self.own.check = checks.pop();
         }
         for check in &checks {
-            let checked = check_aside(pool, check).await;
+            let checked = check_on_own_connection(pool, check).await;
             checked.map_err(|error| explain(error, &self.basis))?;
         }
         Ok(())
@@ -147,7 +147,7 @@ impl AtPool {
             Some(current) => Some(current),
             None => {
                 let ask = Statement::own(SNAPSHOT.to_owned(), Default::default());
-                let steps: Vec<_> = self.fetch_straight(ask).try_collect().await?;
+                let steps: Vec<_> = self.fetch_direct(ask).try_collect().await?;
                 let mut rows = steps.into_iter().filter_map(Either::right);
                 rows.find_map(|row| snapshot_in(&row))
             }

@@ -8,7 +8,7 @@ use sqlx::Executor as _;
 
 use super::{
     AtConnection, Branch, FOREIGN_KEY, NOT_NULL, NOT_UNIQUE, Statement, Step,
-    capture::{Capture, LOG, MADE, MET},
+    capture::{CONFLICTING, Capture, LOG, NEW_KEY},
     catalog::{Catalog, TableInfo},
     changes, error_number,
     phase_two::NOW,
@@ -51,9 +51,12 @@ impl AtConnection {
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
         let branch = self.branch.as_ref().expect("only called for a branch");
         let remaining = || branch.remaining();
-        let session = session::begin(&mut self.held, &self.pool, &remaining).await?;
+        let session = session::begin(&mut self.pooled, &self.pool, &remaining).await?;
         let at = clock::now();
-        let catalog = self.pool.catalog(self.held.get(), session.version).await?;
+        let catalog = self
+            .pool
+            .catalog(self.pooled.get(), session.version)
+            .await?;
         let branch = self.own_branch();
         branch.begun = Some(at);
         branch.own = SqliteBranchState(Some(Begun { session, catalog }));
@@ -70,16 +73,16 @@ impl AtConnection {
         };
         let session = &mut branch.own.begun().session;
         // Tables that were watched since then are watched no more.
-        session.capture = Capture::read(self.held.get()).await?;
+        session.capture = Capture::read(self.pooled.get()).await?;
         // What was changed and taken back stays in the count; it goes on from what is left.
         let noted = match session.capture.log_root {
             Some(_) => format!(
-                "(SELECT COUNT(*) + COUNT(*) FILTER (WHERE k NOT IN ({MADE}, {MET})) FROM temp.{LOG})"
+                "(SELECT COUNT(*) + COUNT(*) FILTER (WHERE k NOT IN ({NEW_KEY}, {CONFLICTING})) FROM temp.{LOG})"
             ),
             None => "0".to_owned(),
         };
         let sql = sqlx::AssertSqlSafe(format!("SELECT total_changes() - {noted}"));
-        session.total_changes = sqlx::query_scalar(sql).fetch_one(self.held.get()).await?;
+        session.total_changes = sqlx::query_scalar(sql).fetch_one(self.pooled.get()).await?;
         Ok(())
     }
 
@@ -90,7 +93,7 @@ impl AtConnection {
         let branch = self.branch.as_mut().expect("only called for a branch");
         let begun = branch.own.begun();
         plan(
-            self.held.get(),
+            self.pooled.get(),
             &begun.catalog,
             self.pool.allowed(),
             begun.session.capture.log_root,
@@ -106,7 +109,7 @@ impl AtConnection {
         plan: &Plan,
     ) -> Result<Vec<Step>, sqlx::Error> {
         match plan {
-            Plan::Read => self.held.get().fetch_many(statement).try_collect().await,
+            Plan::Read => self.pooled.get().fetch_many(statement).try_collect().await,
             Plan::Write {
                 tables,
                 replaces,
@@ -128,24 +131,24 @@ impl AtConnection {
         let branch = self.branch.as_mut().expect("only called for a branch");
         let Begun { session, catalog } = branch.own.begun();
         for table in tables {
-            let connection = self.held.get();
+            let connection = self.pooled.get();
             session.capture.watch(connection, catalog, table).await?;
         }
         // Only recursive triggers hear of rows that REPLACE removes; there are no others
         // on these tables that it could make recursive.
         let switch = replaces && !session.recursive_triggers;
         if switch {
-            self.held.session().spoilt = true;
+            self.pooled.session().poisoned = true;
             sqlx::raw_sql("PRAGMA recursive_triggers = ON")
-                .execute(self.held.get())
+                .execute(self.pooled.get())
                 .await?;
         }
-        let result = self.held.get().fetch_many(statement).try_collect().await;
+        let result = self.pooled.get().fetch_many(statement).try_collect().await;
         if switch {
             sqlx::raw_sql("PRAGMA recursive_triggers = OFF")
-                .execute(self.held.get())
+                .execute(self.pooled.get())
                 .await?;
-            self.held.session().spoilt = false;
+            self.pooled.session().poisoned = false;
         }
         result
     }
@@ -156,7 +159,7 @@ impl AtConnection {
         if begun.session.capture.log_root.is_none() {
             return Written::new(RowLocks::default(), None);
         }
-        let connection = self.held.get();
+        let connection = self.pooled.get();
         let net = changes::net(connection, &begun.catalog, self.pool.allowed()).await?;
         let changed: i64 = sqlx::query_scalar("SELECT total_changes()")
             .fetch_one(connection)
@@ -191,7 +194,7 @@ impl AtConnection {
             });
         }
         outcome.sent = true;
-        let committed = sqlx::raw_sql("COMMIT").execute(self.held.get()).await;
+        let committed = sqlx::raw_sql("COMMIT").execute(self.pooled.get()).await;
         committed
             .map(drop)
             .map_err(|error| commit_error(xid, error))
@@ -221,7 +224,7 @@ impl AtConnection {
             .bind(joined.record)
             .bind(began)
             .bind(until(began, left))
-            .execute(self.held.get())
+            .execute(self.pooled.get())
             .await
             .map(drop)
     }

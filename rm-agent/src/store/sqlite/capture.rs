@@ -28,9 +28,9 @@ pub(super) const DELETED: i64 = 1;
 /// A row that an UPDATE is about to change: all of it.
 pub(super) const UPDATED: i64 = 2;
 /// The key that it will have then.
-pub(super) const MADE: i64 = 3;
+pub(super) const NEW_KEY: i64 = 3;
 /// The row that has this key, if it is another one, and has to go: all of it.
-pub(super) const MET: i64 = 4;
+pub(super) const CONFLICTING: i64 = 4;
 
 /// What a connection notes.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +111,7 @@ impl Capture {
                 vec![
                     note(table, UPDATED, "OLD", &all(table)),
                     note_met(table),
-                    note(table, MADE, "NEW", &table.key),
+                    note(table, NEW_KEY, "NEW", &table.key),
                 ],
             ),
         ] {
@@ -176,7 +176,7 @@ fn note_met(table: &TableInfo) -> String {
         differs.push(format!("NEW.{name}{collate} IS NOT OLD.{name}"));
     }
     format!(
-        "{} SELECT {}, {MET}, {} FROM {} r WHERE ({}) AND {}; ",
+        "{} SELECT {}, {CONFLICTING}, {} FROM {} r WHERE ({}) AND {}; ",
         insert(table.columns.len()),
         table.root,
         rows::columns(table, "r."),

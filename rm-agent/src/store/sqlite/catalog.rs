@@ -58,7 +58,7 @@ impl Catalog {
         self.names.get(&name.to_ascii_lowercase())
     }
 
-    pub(super) fn remembered(&self, sql: &str) -> Option<Arc<Plan>> {
+    pub(super) fn cached_plan(&self, sql: &str) -> Option<Arc<Plan>> {
         self.plans.lock().get(sql).map(Arc::clone)
     }
 

@@ -6,7 +6,7 @@ use futures_util::TryStreamExt as _;
 use sqlx::{Row as _, SqliteConnection};
 
 use super::{
-    capture::{DELETED, INSERTED, LOG, MET, UPDATED},
+    capture::{CONFLICTING, DELETED, INSERTED, LOG, UPDATED},
     catalog::{Catalog, SCHEMA, TableInfo},
     identity, rows,
 };
@@ -25,7 +25,7 @@ use crate::{
 
 /// What must be undone, and the rows to lock.
 #[derive(Debug)]
-pub(super) struct Net {
+pub(super) struct NetChanges {
     pub(super) record: UndoRecord,
     pub(super) locks: RowLocks,
     /// Rows that were noted, and changes that they tell of.
@@ -33,7 +33,7 @@ pub(super) struct Net {
     events: i64,
 }
 
-impl Net {
+impl NetChanges {
     /// Whether nothing has changed in the end.
     pub(super) fn is_empty(&self) -> bool {
         self.record.tables.is_empty()
@@ -63,8 +63,8 @@ pub(super) async fn net(
     connection: &mut SqliteConnection,
     catalog: &Catalog,
     allowed: &Allowed,
-) -> Result<Net, Error> {
-    let mut net = Net {
+) -> Result<NetChanges, Error> {
+    let mut net = NetChanges {
         record: UndoRecord::default(),
         locks: RowLocks::default(),
         noted: 0,
@@ -100,7 +100,7 @@ fn unknown(root: i64) -> Error {
 async fn read_notes(
     connection: &mut SqliteConnection,
     catalog: &Catalog,
-    net: &mut Net,
+    net: &mut NetChanges,
     (tables, locks): (&mut BTreeMap<i64, Rows>, &mut LockKeys),
 ) -> Result<(), Error> {
     let mut bytes = 0;
@@ -119,7 +119,7 @@ async fn read_notes(
             return Err(too_many_rows());
         }
         let before = match kind {
-            DELETED | UPDATED | MET => {
+            DELETED | UPDATED | CONFLICTING => {
                 let values = rows::values(&note, 3, table.columns.len()).map_err(failed())?;
                 Some(RowImage { values })
             }
@@ -195,7 +195,7 @@ async fn read_now(
     connection: &mut SqliteConnection,
     table: &TableInfo,
 ) -> Result<BTreeMap<Vec<u8>, RowImage>, sqlx::Error> {
-    let kinds = [DELETED, UPDATED, MET].map(|kind| kind.to_string());
+    let kinds = [DELETED, UPDATED, CONFLICTING].map(|kind| kind.to_string());
     let kinds = kinds.join(", ");
     // Whole rows have their key where its columns are, keys alone at the beginning.
     let keys = |columns: Vec<usize>, condition: String| {
@@ -261,7 +261,7 @@ fn finish(
             before,
             after,
             escrow: false,
-            way: None,
+            history: None,
         });
     }
     net

@@ -3,8 +3,8 @@
 use futures_util::future::BoxFuture;
 use sqlx::{Sqlite, SqliteConnection};
 
-use super::write_queue::Turn;
-use crate::store::pool::connection::{self, Lendable};
+use super::write_queue::WritePermit;
+use crate::store::pool::connection::{self, Poolable};
 
 pub(super) type PooledConnection = connection::PooledConnection<Sqlite>;
 
@@ -12,23 +12,23 @@ pub(super) type PooledConnection = connection::PooledConnection<Sqlite>;
 #[derive(Debug, Default)]
 pub(in crate::store) struct Session {
     /// As long as a transaction may be open that writes.
-    pub(super) turn: Option<Turn>,
+    pub(super) write_permit: Option<WritePermit>,
     /// A setting is not as it was.
-    pub(super) spoilt: bool,
+    pub(super) poisoned: bool,
 }
 
-impl Lendable for Sqlite {
+impl Poolable for Sqlite {
     type Session = Session;
 
     /// ON CONFLICT ROLLBACK makes it do so.
     const ENDS_BY_ITSELF: bool = true;
 
-    fn is_spoilt(session: &Session) -> bool {
-        session.spoilt
+    fn is_poisoned(session: &Session) -> bool {
+        session.poisoned
     }
 
     fn rest(session: &mut Session) {
-        session.turn = None;
+        session.write_permit = None;
     }
 
     fn roll_back<'c>(

@@ -15,7 +15,7 @@ use crate::{
     context::Kind,
     error::Error,
     store::{
-        dialect::{Dialect, Failed, Joined, Options, Step, Straight, Written},
+        dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::{
             builder::{Connections, Settings},
             cache::ConnectionCache,
@@ -63,7 +63,7 @@ impl Dialect for Sqlite {
         Box::pin(std::future::ready(None))
     }
 
-    fn lender(pool: &AtPool, kind: Kind) -> Option<&Arc<ConnectionCache<Self>>> {
+    fn connection_cache(pool: &AtPool, kind: Kind) -> Option<&Arc<ConnectionCache<Self>>> {
         match kind {
             Kind::Plain => None,
             Kind::ReadOnly => Some(pool.reads()),
@@ -71,16 +71,16 @@ impl Dialect for Sqlite {
         }
     }
 
-    fn run_straight(
+    fn run_direct(
         pool: &AtPool,
         statement: Statement,
         kind: Kind,
-    ) -> BoxFuture<'_, Result<Straight<'_, Self>, sqlx::Error>> {
-        Box::pin(pool.run_straight(statement, kind))
+    ) -> BoxFuture<'_, Result<DirectResult<'_, Self>, sqlx::Error>> {
+        Box::pin(pool.run_direct(statement, kind))
     }
 
-    fn begin_plainly<'c>(
-        held: &'c mut PooledConnection,
+    fn begin_non_branch<'c>(
+        pooled: &'c mut PooledConnection,
         _: &'c AtPool,
         only_reads: bool,
         modes: Modes,
@@ -92,8 +92,8 @@ impl Dialect for Sqlite {
             None => "BEGIN",
         };
         Box::pin(async move {
-            held.soil();
-            sqlx::raw_sql(begin).execute(held.get()).await.map(drop)
+            pooled.mark_dirty();
+            sqlx::raw_sql(begin).execute(pooled.get()).await.map(drop)
         })
     }
 

@@ -18,14 +18,14 @@ use crate::{
         image::RowImage,
         lock_key::LockKeys,
         named::{
-            Expected, Which,
+            Expected, RowSelection,
             sqlite::{Affinity, Columns, named_values, target},
         },
         sqlite::value::Collation,
         statement::Wait,
     },
     error::Error,
-    store::transaction::missed::{Misses, NamedRows, Unmet},
+    store::transaction::missed::{ConstraintFailure, Misses, NamedRows},
 };
 
 /// The table that a statement names as what it writes.
@@ -58,7 +58,7 @@ struct Query {
 }
 
 impl Query {
-    fn new(sql: &str, which: Which, table: &TableInfo) -> Option<Self> {
+    fn new(sql: &str, which: RowSelection, table: &TableInfo) -> Option<Self> {
         let columns = table.columns.iter().enumerate();
         let visible = columns.filter(|(_, column)| !column.hidden && !column.generated);
         let visible: Vec<usize> = visible.map(|(position, _)| position).collect();
@@ -76,12 +76,13 @@ impl Query {
             .filter(|index| !index.is_empty() && index.iter().all(|(column, _)| is_given(column)))
             .collect();
         let mut outgoing = table.outgoing.iter();
-        let refers = which == Which::Made && outgoing.any(|key| key.columns.iter().all(is_given));
+        let refers =
+            which == RowSelection::Made && outgoing.any(|key| key.columns.iter().all(is_given));
         if !has_key && known.is_empty() && !refers {
             return None;
         }
         // A row that has the value may be another one than the statement looks for, and be it again.
-        let finds = which == Which::Sought && !has_key || which == Which::Met;
+        let finds = which == RowSelection::Sought && !has_key || which == RowSelection::Met;
         let mut outputs: Vec<String> = named.given.iter().map(|c| format!("accede_c{c}")).collect();
         let mut from = "accede_named".to_owned();
         if finds {
@@ -164,19 +165,21 @@ impl AtConnection {
                     keys.shared.clear();
                 }
                 // SQLite does not say which index made it skip a row.
-                if expected.which != Which::Sought && rows < expected.rows {
+                if expected.which != RowSelection::Sought && rows < expected.rows {
                     keys.merge(table.expression_locks());
                 }
             }
             Err(error) => {
-                let unmet = unmet(error);
-                if unmet == Some(Unmet::Unique) && names_an_index(error) {
+                let constraint_failure = constraint_failure(error);
+                if constraint_failure == Some(ConstraintFailure::Unique) && names_an_index(error) {
                     keys = table.expression_locks();
                 }
-                for &reason in unmet.map_or(&[][..], Unmet::reasons) {
-                    if let (Some(unmet), Some(query)) = (unmet, make(reason)) {
+                for &reason in constraint_failure.map_or(&[][..], ConstraintFailure::reasons) {
+                    if let (Some(constraint_failure), Some(query)) =
+                        (constraint_failure, make(reason))
+                    {
                         let named = self.named_locks(statement, &query, table).await?;
-                        keys.merge(unmet.locks(reason, named));
+                        keys.merge(constraint_failure.locks(reason, named));
                     }
                 }
             }
@@ -189,7 +192,7 @@ impl AtConnection {
     async fn found(&mut self, table: &TableInfo, rows: usize) -> Result<NamedRows, Error> {
         let mut found = NamedRows::default();
         if rows > 0 {
-            for row in last_changed(self.held.get(), table, rows).await? {
+            for row in last_changed(self.pooled.get(), table, rows).await? {
                 found.add_keys(table.named_keys(&row));
             }
         }
@@ -203,8 +206,8 @@ impl AtConnection {
         query: &Query,
         table: &TableInfo,
     ) -> Result<Vec<LockKeys>, Error> {
-        let named = statement.asking(query.sql.clone());
-        let found = match self.held.get().fetch_all(named).await {
+        let named = statement.with_same_parameters(query.sql.clone());
+        let found = match self.pooled.get().fetch_all(named).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::debug!(%error, query = query.sql, "cannot determine the rows that a statement names");
@@ -216,10 +219,10 @@ impl AtConnection {
     }
 }
 
-fn unmet(error: &sqlx::Error) -> Option<Unmet> {
+fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailure> {
     match error_number(error)? {
-        FOREIGN_KEY => Some(Unmet::ForeignKey),
-        number if NOT_UNIQUE.contains(&number) => Some(Unmet::Unique),
+        FOREIGN_KEY => Some(ConstraintFailure::ForeignKey),
+        number if NOT_UNIQUE.contains(&number) => Some(ConstraintFailure::Unique),
         _ => None,
     }
 }

@@ -100,10 +100,10 @@ impl OwnTables for Sqlite {
         text: String,
     ) -> BoxFuture<'_, Result<Vec<SqliteRow>, PhaseTwoError>> {
         Box::pin(async move {
-            let mut held = phase_two::begin(pool).await?;
-            let rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(held.get());
+            let mut pooled = phase_two::begin(pool).await?;
+            let rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(pooled.get());
             let rows = rows.await.map_err(|error| failure(&error))?;
-            phase_two::commit(held).await.map(|()| rows)
+            phase_two::commit(pooled).await.map(|()| rows)
         })
     }
 
@@ -117,16 +117,16 @@ impl OwnTables for Sqlite {
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {
         Box::pin(async move {
-            let mut held = phase_two::begin(pool).await?;
-            let rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(held.get());
+            let mut pooled = phase_two::begin(pool).await?;
+            let rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(pooled.get());
             let rows = rows.await.map_err(|error| failure(&error))?;
-            Ok((held, rows))
+            Ok((pooled, rows))
         })
     }
 
     fn begin_try<'c>(
         pool: &'c AtPool,
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         _: &'c SqlitePool,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
@@ -135,10 +135,10 @@ impl OwnTables for Sqlite {
             move || patience.saturating_sub(clock::now().saturating_duration_since(started));
         Box::pin(async move {
             let begin = async {
-                let turn = pool.write_queue().of_branch(remaining()).await;
-                session::lock(held, turn, &remaining).await?;
+                let write_permit = pool.write_queue().of_branch(remaining()).await;
+                session::lock(pooled, write_permit, &remaining).await?;
                 sqlx::query_scalar(AssertSqlSafe(format!("SELECT {NOW}")))
-                    .fetch_one(held.get())
+                    .fetch_one(pooled.get())
                     .await
             };
             let own = begin
@@ -153,20 +153,20 @@ impl OwnTables for Sqlite {
     }
 
     fn commit_with<'c>(
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         xid: Xid,
         _: &'c Begun<Self>,
         insert: String,
     ) -> BoxFuture<'c, Result<(), NotCommitted>> {
         Box::pin(async move {
-            let inserted = sqlx::raw_sql(AssertSqlSafe(insert)).execute(held.get());
+            let inserted = sqlx::raw_sql(AssertSqlSafe(insert)).execute(pooled.get());
             if let Err(error) = inserted.await {
                 return Err(NotCommitted {
                     error: undo_error(xid, error),
                     certain: true,
                 });
             }
-            let committed = sqlx::raw_sql("COMMIT").execute(held.get()).await;
+            let committed = sqlx::raw_sql("COMMIT").execute(pooled.get()).await;
             committed
                 .map(drop)
                 .map_err(|error| commit_error(xid, error))

@@ -21,7 +21,10 @@ use crate::{
     store::{
         phase_two::{
             Verdict,
-            finish::{BranchKey, DEFENCE, PhaseTwo, PhaseTwoError, UNDOABLE, UNDONE, UndoPolicy},
+            finish::{
+                BranchKey, LATE_COMMIT_MARKER, PhaseTwo, PhaseTwoError, UNDOABLE, UNDONE,
+                UndoPolicy,
+            },
             joined::Joined,
             judge,
         },
@@ -62,30 +65,30 @@ pub(super) async fn begin(pool: &AtPool) -> Result<PooledConnection, PhaseTwoErr
         .acquire()
         .await
         .map_err(|error| failure(&error))?;
-    let mut held = PooledConnection::new(connection);
+    let mut pooled = PooledConnection::new(connection);
     let started = clock::now();
     let remaining = move || {
         let waited = clock::now().saturating_duration_since(started);
         limits::PHASE_TWO_LOCK_TIMEOUT.saturating_sub(waited)
     };
     let remaining: &(dyn Fn() -> Duration + Sync) = &remaining;
-    let turn = pool.write_queue().of_finish(remaining()).await;
-    session::lock(&mut held, turn, remaining)
+    let write_permit = pool.write_queue().of_finish(remaining()).await;
+    session::lock(&mut pooled, write_permit, remaining)
         .await
         .map_err(|error| failure(&error))?;
-    Ok(held)
+    Ok(pooled)
 }
 
 /// Ends it: durable when it returns.
-pub(super) async fn commit(mut held: PooledConnection) -> Result<(), PhaseTwoError> {
-    let committed = sqlx::raw_sql("COMMIT").execute(held.get()).await;
+pub(super) async fn commit(mut pooled: PooledConnection) -> Result<(), PhaseTwoError> {
+    let committed = sqlx::raw_sql("COMMIT").execute(pooled.get()).await;
     match committed {
         Ok(_) => {
-            held.clean();
+            pooled.clean();
             Ok(())
         }
         Err(error) => {
-            let _ = held.roll_back().await;
+            let _ = pooled.roll_back().await;
             Err(failure(&error))
         }
     }
@@ -101,34 +104,34 @@ impl PhaseTwo for Sqlite {
         Box::pin(roll_back(pool, branch, was_done, policy))
     }
 
-    fn roll_back_together<'a>(
+    fn roll_back_batch<'a>(
         pool: &'a AtPool,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
         Box::pin(async move {
-            let mut held = begin(pool).await?;
-            let undone = roll_back_joined(pool, &mut held, branches).await;
-            end(held, undone).await
+            let mut pooled = begin(pool).await?;
+            let undone = roll_back_joined(pool, &mut pooled, branches).await;
+            end(pooled, undone).await
         })
     }
 }
 
 /// Commits work that went well, and rolls back any other.
 async fn end<T>(
-    mut held: PooledConnection,
+    mut pooled: PooledConnection,
     done: Result<T, PhaseTwoError>,
 ) -> Result<T, PhaseTwoError> {
     if done.is_ok() {
-        commit(held).await?;
+        commit(pooled).await?;
     } else {
-        let _ = held.roll_back().await;
+        let _ = pooled.roll_back().await;
     }
     done
 }
 
 async fn roll_back_joined(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let records = format!(
@@ -137,12 +140,12 @@ async fn roll_back_joined(
         Sqlite::is_of_branches("undo_log", branches),
         limits::TOGETHER_UNDO_BYTES,
     );
-    let found = sqlx::raw_sql(sqlx::AssertSqlSafe(records)).fetch_all(held.get());
+    let found = sqlx::raw_sql(sqlx::AssertSqlSafe(records)).fetch_all(pooled.get());
     let found = found.await.map_err(|error| failure(&error))?;
     let joined = Joined::of(&found);
-    rows::undo(held.get(), pool, joined.record, false).await?;
+    rows::undo(pooled.get(), pool, joined.record, false).await?;
     for key in &joined.branches {
-        mark(held, *key, UNDONE).await?;
+        mark(pooled, *key, UNDONE).await?;
     }
     Ok(joined.branches)
 }
@@ -156,14 +159,14 @@ pub(crate) async fn roll_back(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
-    let mut held = begin(pool).await?;
-    let undone = roll_back_inside(pool, &mut held, key, was_done, policy).await;
-    end(held, undone).await
+    let mut pooled = begin(pool).await?;
+    let undone = roll_back_inside(pool, &mut pooled, key, was_done, policy).await;
+    end(pooled, undone).await
 }
 
 async fn roll_back_inside(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
@@ -175,7 +178,7 @@ async fn roll_back_inside(
     )
     .bind(key.xid_column())
     .bind(key.branch_column())
-    .fetch_optional(held.get())
+    .fetch_optional(pooled.get())
     .await
     .map_err(|error| failure(&error))?;
     let read = |row: &SqliteRow| Ok((row.try_get(1)?, row.try_get::<Vec<u8>, _>(0)?));
@@ -186,19 +189,19 @@ async fn roll_back_inside(
         .map_err(|error: sqlx::Error| failure(&error))?;
     let found = row.as_ref().map(|(status, record)| (*status, &record[..]));
     match judge(key, found, was_done, policy)? {
-        Verdict::Nothing if row.is_none() => return mark(held, key, DEFENCE).await,
+        Verdict::Nothing if row.is_none() => return mark(pooled, key, LATE_COMMIT_MARKER).await,
         Verdict::Nothing => return Ok(()),
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
-            rows::undo(held.get(), pool, record, policy == UndoPolicy::Forced).await?;
+            rows::undo(pooled.get(), pool, record, policy == UndoPolicy::Forced).await?;
         }
     }
-    mark(held, key, UNDONE).await
+    mark(pooled, key, UNDONE).await
 }
 
 /// Leaves a row that holds nothing to undo.
 async fn mark(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     key: BranchKey,
     status: i16,
 ) -> Result<(), PhaseTwoError> {
@@ -210,7 +213,7 @@ async fn mark(
         .bind(key.xid_column())
         .bind(key.branch_column())
         .bind(status)
-        .execute(held.get())
+        .execute(pooled.get())
         .await
         .map(drop)
         .map_err(|error| failure(&error))

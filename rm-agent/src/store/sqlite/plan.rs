@@ -79,7 +79,7 @@ pub(super) async fn plan(
     log_root: Option<i64>,
     sql: &str,
 ) -> Result<Arc<Plan>, sqlx::Error> {
-    if let Some(plan) = catalog.remembered(sql) {
+    if let Some(plan) = catalog.cached_plan(sql) {
         return Ok(plan);
     }
     let tokens = one_statement(sql).map_err(refused)?;

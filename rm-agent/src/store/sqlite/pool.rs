@@ -61,7 +61,7 @@ impl AtPool {
         Ok(read)
     }
 
-    pub(super) async fn run_straight(
+    pub(super) async fn run_direct(
         &self,
         statement: Statement,
         kind: Kind,
@@ -72,7 +72,7 @@ impl AtPool {
             Kind::Checked(_) | Kind::Branch(_) => self.only_reads(&statement, kind).await?,
         };
         Ok(if goes_straight {
-            Either::Left(self.fetch_straight(statement))
+            Either::Left(self.fetch_direct(statement))
         } else {
             Either::Right(statement)
         })
@@ -82,21 +82,21 @@ impl AtPool {
     async fn only_reads(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
         let sql = statement.sql.as_str();
         let known = self.own().catalog.lock().clone();
-        if let Some(plan) = known.and_then(|catalog| catalog.remembered(sql)) {
+        if let Some(plan) = known.and_then(|catalog| catalog.cached_plan(sql)) {
             return Ok(matches!(*plan, Plan::Read));
         }
-        let mut held = self.lend_for(kind).await?;
-        held.soil();
+        let mut pooled = self.acquire_for(kind).await?;
+        pooled.mark_dirty();
         // One snapshot, so that the version is that of all else.
-        sqlx::raw_sql("BEGIN").execute(held.get()).await?;
+        sqlx::raw_sql("BEGIN").execute(pooled.get()).await?;
         let version: i64 = sqlx::query("PRAGMA schema_version")
-            .fetch_one(held.get())
+            .fetch_one(pooled.get())
             .await?
             .try_get_unchecked(0)?;
-        let catalog = self.catalog(held.get(), version).await?;
-        let notes = Capture::read(held.get()).await?.log_root;
-        let plan = plan(held.get(), &catalog, self.allowed(), notes, sql).await;
-        held.roll_back().await?;
+        let catalog = self.catalog(pooled.get(), version).await?;
+        let notes = Capture::read(pooled.get()).await?.log_root;
+        let plan = plan(pooled.get(), &catalog, self.allowed(), notes, sql).await;
+        pooled.roll_back().await?;
         Ok(matches!(*plan?, Plan::Read))
     }
 }

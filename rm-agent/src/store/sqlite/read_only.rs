@@ -21,9 +21,9 @@ impl AtPool {
     /// A lone statement.
     pub(super) fn read(&self, statement: Statement) -> BoxStream<'_, Result<Step, sqlx::Error>> {
         let steps = TryAsyncStream::new(move |steps| async move {
-            let mut held = self.lend_for(Kind::ReadOnly).await?;
-            held.get().execute(ONLY_READ).await?;
-            let mut made = held.get().fetch_many(statement);
+            let mut pooled = self.acquire_for(Kind::ReadOnly).await?;
+            pooled.get().execute(ONLY_READ).await?;
+            let mut made = pooled.get().fetch_many(statement);
             while let Some(step) = made.try_next().await? {
                 steps.r#yield(step).await;
             }

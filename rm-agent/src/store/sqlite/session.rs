@@ -9,7 +9,7 @@ use super::{
     capture::{Capture, LOG},
     connection::PooledConnection,
     is_busy,
-    write_queue::Turn,
+    write_queue::WritePermit,
 };
 
 /// What the database said when the branch began.
@@ -34,32 +34,32 @@ struct NotMyTurn;
 
 /// Whether another connection has the database's write lock, in this process or elsewhere.
 pub(super) fn is_locked(error: &sqlx::Error) -> bool {
-    let turn = match error {
+    let write_permit = match error {
         sqlx::Error::Io(io) => io.get_ref().is_some_and(|inner| inner.is::<NotMyTurn>()),
         _ => false,
     };
-    turn || is_busy(error)
+    write_permit || is_busy(error)
 }
 
 /// Takes the database's write lock from users of other pools, waiting for it as long as
 /// `remaining` says.
 pub(super) async fn lock(
-    held: &mut PooledConnection,
-    turn: Option<Turn>,
+    pooled: &mut PooledConnection,
+    write_permit: Option<WritePermit>,
     remaining: &(dyn Fn() -> Duration + Sync),
 ) -> Result<(), sqlx::Error> {
-    let Some(turn) = turn else {
+    let Some(write_permit) = write_permit else {
         let error = io::Error::new(io::ErrorKind::TimedOut, NotMyTurn);
         return Err(sqlx::Error::Io(error));
     };
-    held.session().turn = Some(turn);
+    pooled.session().write_permit = Some(write_permit);
     loop {
-        held.soil();
+        pooled.mark_dirty();
         // The connection itself tries for a moment.
-        match sqlx::raw_sql("BEGIN IMMEDIATE").execute(held.get()).await {
+        match sqlx::raw_sql("BEGIN IMMEDIATE").execute(pooled.get()).await {
             Err(error) if is_busy(&error) => {
                 if remaining().is_zero() {
-                    held.clean();
+                    pooled.clean();
                     return Err(error);
                 }
             }
@@ -71,18 +71,18 @@ pub(super) async fn lock(
 /// Begins a branch. A connection whose notes are about another version of the schema
 /// is replaced.
 pub(super) async fn begin(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     remaining: &(dyn Fn() -> Duration + Sync),
 ) -> Result<Session, sqlx::Error> {
     loop {
-        let turn = pool.write_queue().of_branch(remaining()).await;
-        lock(held, turn, remaining).await?;
-        let capture = Capture::read(held.get()).await?;
+        let write_permit = pool.write_queue().of_branch(remaining()).await;
+        lock(pooled, write_permit, remaining).await?;
+        let capture = Capture::read(pooled.get()).await?;
         if capture.log_root.is_some() {
             let clear = format!("DELETE FROM temp.{LOG}");
             sqlx::raw_sql(sqlx::AssertSqlSafe(clear))
-                .execute(held.get())
+                .execute(pooled.get())
                 .await?;
         }
         let row = sqlx::query(
@@ -90,7 +90,7 @@ pub(super) async fn begin(
              r.recursive_triggers, total_changes() \
              FROM pragma_schema_version s, pragma_recursive_triggers r",
         )
-        .fetch_one(held.get())
+        .fetch_one(pooled.get())
         .await?;
         let session = Session {
             began_ms: row.try_get(0)?,
@@ -101,7 +101,7 @@ pub(super) async fn begin(
         };
         match session.capture.version {
             Some(version) if version != session.version => {
-                held.renew(pool.branches().pool()).await?
+                pooled.renew(pool.branches().pool()).await?
             }
             _ => return Ok(session),
         }

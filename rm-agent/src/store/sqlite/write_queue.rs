@@ -18,7 +18,7 @@ pub(super) struct WriteQueue {
 }
 
 /// The right to write, until it is dropped.
-pub(super) type Turn = OwnedSemaphorePermit;
+pub(super) type WritePermit = OwnedSemaphorePermit;
 
 impl WriteQueue {
     pub(super) fn new() -> Self {
@@ -29,7 +29,7 @@ impl WriteQueue {
     }
 
     /// The turn of a branch; `None` if it does not come in time.
-    pub(super) async fn of_branch(&self, patience: Duration) -> Option<Turn> {
+    pub(super) async fn of_branch(&self, patience: Duration) -> Option<WritePermit> {
         let both = async {
             let _next = self.branch.acquire().await.ok()?;
             Arc::clone(&self.writer).acquire_owned().await.ok()
@@ -38,9 +38,12 @@ impl WriteQueue {
     }
 
     /// The turn of a connection that finishes branches; `None` if it does not come in time.
-    pub(super) async fn of_finish(&self, patience: Duration) -> Option<Turn> {
-        let turn = Arc::clone(&self.writer).acquire_owned();
-        tokio::time::timeout(patience, turn).await.ok()?.ok()
+    pub(super) async fn of_finish(&self, patience: Duration) -> Option<WritePermit> {
+        let write_permit = Arc::clone(&self.writer).acquire_owned();
+        tokio::time::timeout(patience, write_permit)
+            .await
+            .ok()?
+            .ok()
     }
 }
 

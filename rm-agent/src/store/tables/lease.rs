@@ -179,11 +179,11 @@ impl<DB: OwnTables> AtPool<DB> {
             )),
             DB::AS_LOCKED,
         );
-        let (mut held, rows) = DB::open(self, take).await.map_err(failed(doing))?;
+        let (mut pooled, rows) = DB::open(self, take).await.map_err(failed(doing))?;
         let committed = async {
             let last = DB::read_int(rows.last().ok_or(sqlx::Error::RowNotFound)?, 0)?;
-            DB::send(held.get(), DB::commit_fenced(false).to_owned()).await?;
-            held.clean();
+            DB::send(pooled.get(), DB::commit_fenced(false).to_owned()).await?;
+            pooled.clean();
             Ok(last.unsigned_abs())
         };
         committed.await.map_err(Error::database(doing))

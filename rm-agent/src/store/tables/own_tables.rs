@@ -245,14 +245,14 @@ pub(in crate::store) trait OwnTables: Dialect {
     /// whose waits for locks end with `patience`.
     fn begin_try<'c>(
         pool: &'c AtPool<Self>,
-        held: &'c mut PooledConnection<Self>,
+        pooled: &'c mut PooledConnection<Self>,
         of: &'c Pool<Self>,
         patience: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>>;
 
     /// Runs this last INSERT and commits, durably, unless the row is refused.
     fn commit_with<'c>(
-        held: &'c mut PooledConnection<Self>,
+        pooled: &'c mut PooledConnection<Self>,
         xid: Xid,
         begun: &'c Begun<Self>,
         insert: String,
@@ -264,10 +264,10 @@ pub(in crate::store) trait OwnTables: Dialect {
     }
 
     /// Frees a connection that finishes branches.
-    fn give_back(held: &mut PooledConnection<Self>) -> BoxFuture<'_, ()> {
+    fn give_back(pooled: &mut PooledConnection<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // The connection is closed if this fails, which rolls back as well.
-            let _ = held.roll_back().await;
+            let _ = pooled.roll_back().await;
         })
     }
 
@@ -299,15 +299,15 @@ pub(crate) async fn answered<T>(
 
 /// [`OwnTables::look`] across a network. A connection that is silent never returns to the pool,
 /// which would wait for it without a timeout.
-pub(in crate::store) async fn look_remotely<DB: Dialect>(
+pub(in crate::store) async fn look_over_network<DB: Dialect>(
     pool: &Pool<DB>,
     text: String,
 ) -> Result<Vec<DB::Row>, sqlx::Error> {
-    let mut held = PooledConnection::new(pool.acquire().await?);
-    held.soil();
-    let rows = answered(DB::ask(held.get(), text)).await;
+    let mut pooled = PooledConnection::new(pool.acquire().await?);
+    pooled.mark_dirty();
+    let rows = answered(DB::ask(pooled.get(), text)).await;
     if matches!(rows, Ok(_) | Err(sqlx::Error::Database(_))) {
-        held.clean();
+        pooled.clean();
     }
     rows
 }

@@ -3,18 +3,21 @@
 use std::time::Duration;
 
 use accede_proto::v1::{
-    Action, Empty, Mode, Order, Registered, branch_event::Body as Answer,
-    branch_finished::Result as End, branch_request::Body as Ask,
+    Action, Empty, Mode, Order, Registered, branch_event::Body as EventBody,
+    branch_finished::Result as End, branch_request::Body as RequestBody,
 };
 use accede_test_servers::scripted::{Connection, Coordinator, soon};
 
-use super::{Fixture, STOCK, Tested, run, xid};
+use super::{Fixture, STOCK, TestDatabase, run, xid};
 use crate::{AgentLimits, ResourceState, RmAgent};
 
 pub(in crate::store) const RESOURCE: &str = "stock-db";
 
 /// An agent for the database at `url`.
-pub(in crate::store) async fn serve<DB: Tested>(url: &str, coordinator: &Coordinator) -> RmAgent {
+pub(in crate::store) async fn serve<DB: TestDatabase>(
+    url: &str,
+    coordinator: &Coordinator,
+) -> RmAgent {
     let agent = RmAgent::builder("stock").coordinator(coordinator.url());
     let agent = DB::serve(agent, RESOURCE, url).limits(AgentLimits {
         // The coordinator says nothing before the test has it do so.
@@ -26,11 +29,11 @@ pub(in crate::store) async fn serve<DB: Tested>(url: &str, coordinator: &Coordin
 
 /// What the agent says next, but that a branch stands still: on a busy machine any statement may
 /// take long.
-async fn next(connection: &mut Connection) -> (u64, Ask) {
+async fn next(connection: &mut Connection) -> (u64, RequestBody) {
     loop {
         let request = connection.next().await;
         match request.body.expect("it says something") {
-            Ask::Blocked(_) => {}
+            RequestBody::Blocked(_) => {}
             ask => return (request.tag, ask),
         }
     }
@@ -51,7 +54,7 @@ pub(in crate::store) fn order(number: u64, action: Action, attempt: u32) -> Orde
     }
 }
 
-pub(super) async fn an_agent_serves_its_database<DB: Tested>() {
+pub(super) async fn an_agent_serves_its_database<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut coordinator = Coordinator::start().await;
     let agent = serve::<DB>(&f.url, &coordinator).await;
@@ -76,21 +79,21 @@ pub(super) async fn an_agent_serves_its_database<DB: Tested>() {
             tx.commit().await.expect("commits");
         });
         let (tag, ask) = next(&mut connection).await;
-        assert!(matches!(ask, Ask::Register(_)), "{ask:?}");
+        assert!(matches!(ask, RequestBody::Register(_)), "{ask:?}");
         let granted = Registered {
             branch: 1,
             give_up_ms: 20_000,
             keep_open: false,
         };
-        connection.answer(tag, Answer::Registered(granted)).await;
+        connection.answer(tag, EventBody::Registered(granted)).await;
         let (tag, ask) = next(&mut connection).await;
-        assert!(matches!(ask, Ask::Done(_)), "{ask:?}");
-        connection.answer(tag, Answer::Accepted(Empty {})).await;
+        assert!(matches!(ask, RequestBody::Done(_)), "{ask:?}");
+        connection.answer(tag, EventBody::Accepted(Empty {})).await;
         soon(working).await.expect("ran");
-        let order = Answer::Order(order(number, action, 1));
+        let order = EventBody::Order(order(number, action, 1));
         connection.answer(0, order).await;
         match next(&mut connection).await {
-            (_, Ask::Finished(finished)) => {
+            (_, RequestBody::Finished(finished)) => {
                 let is_finished = matches!(finished.result, Some(End::Finished(_)));
                 assert!(is_finished, "{finished:?}");
             }

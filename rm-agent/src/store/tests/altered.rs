@@ -3,7 +3,7 @@
 use super::{
     Fixture,
     On::{self, MariaDb, Postgres, Sqlite},
-    Tested, xid,
+    TestDatabase, xid,
 };
 use crate::store::phase_two::finish::PhaseTwoError;
 
@@ -80,7 +80,7 @@ const STORIES: &[Story] = &[
 ];
 
 /// Each story has a table of its own. Its twin, which no branch has touched, shows how it shall be.
-pub(super) async fn an_undo_does_without_columns_that_it_does_not_need<DB: Tested>() {
+pub(super) async fn an_undo_does_without_columns_that_it_does_not_need<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let own = STORIES.iter().filter(|story| story.0.contains(&DB::ON));
     for (number, (_, statement, alter, missing)) in own.enumerate() {

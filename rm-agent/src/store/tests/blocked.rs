@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{
     Fixture, STOCK, inside, own,
-    registrar::{Answer, Event},
+    registrar::{Event, ScriptedResponse},
     run,
     xa::{SOON, Server},
     xid,
@@ -130,12 +130,12 @@ pub(super) async fn waiting_for_a_connection_is_standing_still<DB: Server>() {
 pub(super) async fn who_must_let_go_is_run_again_or_told_so<DB: Server>() {
     let f = fixture::<DB>(|builder| builder).await;
     let blocked = RefusalCode::HolderBlocked;
-    f.registrar.answer(Answer::Refuse(blocked));
+    f.registrar.answer(ScriptedResponse::Refuse(blocked));
     let lone = inside(xid(5), run(&f.pool, UPDATE)).await;
     lone.expect("again");
     assert_eq!(f.registrar.take_events().len(), 2);
     f.registrar.release();
-    f.registrar.answer(Answer::Refuse(blocked));
+    f.registrar.answer(ScriptedResponse::Refuse(blocked));
     let error = f.branch(xid(6), &[UPDATE]).await.expect_err("refused");
     assert!(is_retryable(&error));
     assert!(matches!(own(&error), Error::Refused(refused) if refused.code == blocked));

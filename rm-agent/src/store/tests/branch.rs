@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    Fixture, STOCK, Tested, inside, key, own,
-    registrar::{Answer, Event},
+    Fixture, STOCK, TestDatabase, inside, key, own,
+    registrar::{Event, ScriptedResponse},
     run,
     xa::Server,
     xid,
@@ -14,7 +14,7 @@ use crate::{
     store::phase_two::finish::{PhaseTwo, UndoPolicy},
 };
 
-pub(super) async fn without_a_global_transaction_nothing_differs<DB: Tested>() {
+pub(super) async fn without_a_global_transaction_nothing_differs<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin().await.expect("begins");
     assert_eq!(tx.xid(), None);
@@ -27,7 +27,7 @@ pub(super) async fn without_a_global_transaction_nothing_differs<DB: Tested>() {
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn a_branch_registers_writes_its_undo_record_and_is_done<DB: Tested>() {
+pub(super) async fn a_branch_registers_writes_its_undo_record_and_is_done<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     assert_eq!(tx.xid(), Some(xid(1)));
@@ -52,7 +52,7 @@ pub(super) async fn a_branch_registers_writes_its_undo_record_and_is_done<DB: Te
     assert_eq!(f.undo_rows().await, 1);
 }
 
-pub(super) async fn what_changes_nothing_registers_nothing<DB: Tested>() {
+pub(super) async fn what_changes_nothing_registers_nothing<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(20), &[]).await.expect("empty");
     f.branch(
@@ -71,7 +71,7 @@ pub(super) async fn what_changes_nothing_registers_nothing<DB: Tested>() {
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn the_users_returning_list_comes_first<DB: Tested>() {
+pub(super) async fn the_users_returning_list_comes_first<DB: TestDatabase>() {
     if !DB::accepts("RETURNING") {
         return;
     }
@@ -93,11 +93,11 @@ pub(super) async fn the_users_returning_list_comes_first<DB: Tested>() {
     assert_eq!(f.dump("stock").await, before);
 }
 
-pub(super) async fn a_refused_branch_is_rolled_back<DB: Tested>() {
+pub(super) async fn a_refused_branch_is_rolled_back<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     let deadlock = RefusalCode::Deadlock;
-    f.registrar.answer(Answer::Refuse(deadlock));
+    f.registrar.answer(ScriptedResponse::Refuse(deadlock));
     let refused = f.branch(xid(1), &["UPDATE stock SET count = 0"]).await;
     let error = refused.expect_err("refused");
     assert!(
@@ -108,15 +108,15 @@ pub(super) async fn a_refused_branch_is_rolled_back<DB: Tested>() {
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn passing_refusals_are_repeated_others_are_not<DB: Tested>() {
+pub(super) async fn passing_refusals_are_repeated_others_are_not<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let passing = [RefusalCode::HolderRollingBack, RefusalCode::Overloaded];
-    f.registrar.answer(Answer::Refuse(passing[0]));
+    f.registrar.answer(ScriptedResponse::Refuse(passing[0]));
     let lone = run(&f.pool, "DELETE FROM stock WHERE product = 1");
     inside(xid(30), lone).await.expect("again");
     assert_eq!(f.registrar.take_events().len(), 2);
 
-    f.registrar.answer(Answer::Refuse(passing[1]));
+    f.registrar.answer(ScriptedResponse::Refuse(passing[1]));
     let mut runs = 0;
     let work = f.pool.run(|tx| {
         runs += 1;
@@ -126,7 +126,7 @@ pub(super) async fn passing_refusals_are_repeated_others_are_not<DB: Tested>() {
     assert_eq!(runs, 2);
 
     let decided = RefusalCode::AlreadyDecided;
-    f.registrar.answer(Answer::Refuse(decided));
+    f.registrar.answer(ScriptedResponse::Refuse(decided));
     let refused = f.branch(xid(32), &["DELETE FROM stock"]).await;
     let error = refused.expect_err("refused");
     assert!(
@@ -136,10 +136,10 @@ pub(super) async fn passing_refusals_are_repeated_others_are_not<DB: Tested>() {
     assert_eq!(f.stock().await, ["3,30,"], "rolled back locally");
 }
 
-pub(super) async fn a_late_commit_is_refused_by_the_database<DB: Tested>() {
+pub(super) async fn a_late_commit_is_refused_by_the_database<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
-    f.registrar.answer(Answer::GiveUp(Duration::ZERO));
+    f.registrar.answer(ScriptedResponse::GiveUp(Duration::ZERO));
     let late = f.branch(xid(50), &["UPDATE stock SET count = 0"]).await;
     let error = late.expect_err("late");
     assert!(matches!(own(&error), Error::GaveUp { .. }), "{error}");
@@ -163,7 +163,7 @@ pub(super) async fn a_late_commit_is_refused_by_the_database<DB: Tested>() {
     assert_eq!(f.dump("stock").await, before);
 }
 
-pub(super) async fn a_lone_statement_is_a_branch<DB: Tested>() {
+pub(super) async fn a_lone_statement_is_a_branch<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     inside(xid(1), async {
         run(&f.pool, "UPDATE stock SET count = 1 WHERE product = 1")
@@ -177,7 +177,7 @@ pub(super) async fn a_lone_statement_is_a_branch<DB: Tested>() {
     assert_eq!(f.registrar.done_branches(xid(1)), [1]);
 }
 
-pub(super) async fn row_locks_of_unique_values_meet_across_rows<DB: Tested>() {
+pub(super) async fn row_locks_of_unique_values_meet_across_rows<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &["UPDATE stock SET code = 'z' WHERE product = 1"])
         .await
@@ -189,7 +189,7 @@ pub(super) async fn row_locks_of_unique_values_meet_across_rows<DB: Tested>() {
     f.roll_back(xid(1), 1).await.expect("the code is free");
 }
 
-pub(super) async fn a_local_lock_is_waited_for_within_the_patience<DB: Tested>() {
+pub(super) async fn a_local_lock_is_waited_for_within_the_patience<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.lock_wait(Duration::from_secs(1))).await;
     let mut holder = f.pool.begin_plain().await.expect("begins");
     run(&mut holder, "DELETE FROM stock WHERE product = 1")

@@ -5,8 +5,8 @@ use futures_util::FutureExt as _;
 use tokio::time::timeout;
 
 use super::{
-    Fixture, STOCK, Tested, key, own, proxy,
-    registrar::{Answer, Event},
+    Fixture, STOCK, TestDatabase, key, own, proxy,
+    registrar::{Event, ScriptedResponse},
     run,
     xa::{SOON, Server, assert_tells_the_truth},
     xid,
@@ -20,7 +20,7 @@ use crate::{
 const ROWS: [&str; 3] = ["1,10,a", "2,20,b", "3,30,"];
 
 /// Undoes a branch that may have committed, as soon as its session lets go.
-pub(in crate::store) async fn roll_back<DB: Tested>(f: &Fixture<DB>, number: u64) {
+pub(in crate::store) async fn roll_back<DB: TestDatabase>(f: &Fixture<DB>, number: u64) {
     let undone = async {
         loop {
             match <DB as PhaseTwo>::roll_back(&f.pool, key(number), false, UndoPolicy::Check).await
@@ -47,7 +47,7 @@ pub(super) fn assert_fits(events: &[Event], is_dropped: bool, times: usize) {
     }
 }
 
-pub(super) async fn a_branch_dropped_anywhere_tells_the_truth<DB: Tested>() {
+pub(super) async fn a_branch_dropped_anywhere_tells_the_truth<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.max_connections(2)).await;
     let mut finished = 0;
     for times in 0.. {
@@ -86,7 +86,7 @@ pub(super) async fn a_branch_dropped_anywhere_tells_the_truth<DB: Tested>() {
     }
 }
 
-pub(super) async fn a_statement_dropped_half_way_leaves_only_rollback<DB: Tested>() {
+pub(super) async fn a_statement_dropped_half_way_leaves_only_rollback<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.allow_function("sleep")).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, "UPDATE stock SET count = 1")
@@ -103,7 +103,7 @@ pub(super) async fn a_statement_dropped_half_way_leaves_only_rollback<DB: Tested
 }
 
 /// Where a failed statement takes back more than itself, or the database does not say what.
-pub(super) async fn a_failed_statement_leaves_only_rollback<DB: Tested>() {
+pub(super) async fn a_failed_statement_leaves_only_rollback<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, "UPDATE stock SET count = 1")
@@ -119,9 +119,9 @@ pub(super) async fn a_failed_statement_leaves_only_rollback<DB: Tested>() {
     assert_eq!(f.stock().await, ROWS);
 }
 
-pub(super) async fn a_commit_dropped_while_it_registers_is_withdrawn<DB: Tested>() {
+pub(super) async fn a_commit_dropped_while_it_registers_is_withdrawn<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.max_connections(1)).await;
-    f.registrar.answer(Answer::Never);
+    f.registrar.answer(ScriptedResponse::Never);
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     run(&mut tx, "UPDATE stock SET count = 1")
         .await

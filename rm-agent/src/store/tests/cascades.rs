@@ -4,7 +4,7 @@ pub(in crate::store) mod generated;
 
 use accede_test_servers::mariadb::is_mysql;
 
-use super::{Fixture, On, Tested, own, run, xid};
+use super::{Fixture, On, TestDatabase, own, run, xid};
 use crate::{Error, limits::MAX_ROWS_PER_BRANCH, schema};
 
 pub(in crate::store) use generated::generated_cascades_are_undone;
@@ -35,7 +35,7 @@ INSERT INTO reason VALUES (30, 1, 10), (31, 2, 10), (32, 1, 12);";
 const TABLES: &[&str] = &["person", "post", "reply", "vote", "reason"];
 
 /// Each branch must do what plain SQL does, and its undo must restore every byte.
-async fn undo_each<DB: Tested>(branches: &[&[&str]]) {
+async fn undo_each<DB: TestDatabase>(branches: &[&[&str]]) {
     let f = Fixture::<DB>::new(FORUM).await.undone_together();
     let before = f.dumps(TABLES).await;
     let (plain, mut rejected) = (Fixture::<DB>::new("").await, 0);
@@ -78,7 +78,7 @@ async fn undo_each<DB: Tested>(branches: &[&[&str]]) {
     assert!(rejected <= tolerated, "{rejected} were rejected");
 }
 
-pub(super) async fn deletes_are_undone_through_every_kind_of_foreign_key<DB: Tested>() {
+pub(super) async fn deletes_are_undone_through_every_kind_of_foreign_key<DB: TestDatabase>() {
     let other: &[&str] = match DB::ON {
         On::Postgres => &[
             "WITH old AS (SELECT 1 AS id) DELETE FROM person p USING old, post WHERE p.id = old.id \
@@ -113,7 +113,7 @@ pub(super) async fn deletes_are_undone_through_every_kind_of_foreign_key<DB: Tes
     .await;
 }
 
-pub(super) async fn new_keys_are_undone_through_every_kind_of_foreign_key<DB: Tested>() {
+pub(super) async fn new_keys_are_undone_through_every_kind_of_foreign_key<DB: TestDatabase>() {
     let upsert = match DB::ON {
         On::MariaDb => {
             "INSERT INTO person VALUES (2, 'x', 'x'), (4, 'di', 'x') \
@@ -197,7 +197,7 @@ const PAIRS: &[(Option<On>, [&str; 4])] = &[
     ),
 ];
 
-pub(super) async fn cascades_compare_values_as_the_foreign_key_does<DB: Tested>() {
+pub(super) async fn cascades_compare_values_as_the_foreign_key_does<DB: TestDatabase>() {
     let types = match DB::ON {
         On::Postgres => {
             "CREATE SCHEMA hidden; CREATE EXTENSION citext SCHEMA hidden;
@@ -234,7 +234,7 @@ pub(super) async fn cascades_compare_values_as_the_foreign_key_does<DB: Tested>(
     }
 }
 
-pub(super) async fn rows_that_a_cascade_changed_are_locked<DB: Tested>() {
+pub(super) async fn rows_that_a_cascade_changed_are_locked<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(FORUM).await;
     let delete = ["DELETE FROM person WHERE id = 2"];
     f.branch(xid(1), &delete).await.expect("commits");
@@ -249,7 +249,7 @@ pub(super) async fn rows_that_a_cascade_changed_are_locked<DB: Tested>() {
     f.branch(xid(3), &elsewhere).await.expect("not reached");
 }
 
-pub(super) async fn a_savepoint_takes_a_cascade_back<DB: Tested>() {
+pub(super) async fn a_savepoint_takes_a_cascade_back<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(FORUM).await;
     let before = f.dumps(TABLES).await;
     let statements = [
@@ -267,7 +267,7 @@ pub(super) async fn a_savepoint_takes_a_cascade_back<DB: Tested>() {
 }
 
 /// A writer holds a new child uncommitted while the DELETE starts, so the DELETE waits for it.
-pub(super) async fn a_cascade_misses_no_row_that_is_added_meanwhile<DB: Tested>() {
+pub(super) async fn a_cascade_misses_no_row_that_is_added_meanwhile<DB: TestDatabase>() {
     let waiting = match DB::ON {
         On::Postgres => {
             "SELECT count(*) FROM pg_stat_activity \
@@ -297,7 +297,7 @@ pub(super) async fn a_cascade_misses_no_row_that_is_added_meanwhile<DB: Tested>(
     }
 }
 
-pub(super) async fn a_large_cascade_is_undone_and_a_larger_one_refused<DB: Tested>() {
+pub(super) async fn a_large_cascade_is_undone_and_a_larger_one_refused<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(FORUM).await;
     let posts: Vec<String> = (1..MAX_ROWS_PER_BRANCH)
         .map(|number| format!("({}, 3, NULL)", 100 + number))
@@ -323,7 +323,7 @@ const KEYLESS: &str = "CREATE TABLE visit (post INTEGER,
   FOREIGN KEY (post) REFERENCES post (id) ON DELETE CASCADE ON UPDATE CASCADE);
   INSERT INTO visit VALUES (10), (11)";
 
-pub(super) async fn a_cascade_into_a_table_that_cannot_be_undone_is_refused<DB: Tested>() {
+pub(super) async fn a_cascade_into_a_table_that_cannot_be_undone_is_refused<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(&format!("{FORUM}{KEYLESS}")).await;
     let before = f.dumps(&["visit", "post"]).await;
     for sql in ["DELETE FROM person", "UPDATE post SET id = 9 WHERE id = 11"] {
@@ -342,7 +342,7 @@ pub(super) async fn a_cascade_into_a_table_that_cannot_be_undone_is_refused<DB: 
     f.branch(xid(1), &same).await.expect("the key stays");
 }
 
-pub(super) async fn the_check_lists_what_each_table_takes<DB: Tested>() {
+pub(super) async fn the_check_lists_what_each_table_takes<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(&format!("{FORUM}{KEYLESS}")).await;
     let tables = schema::tables(&f.url).await.expect("checked");
     let show = |table: &schema::TableSupport| {

@@ -11,7 +11,7 @@ use accede_proto::Xid;
 use super::{
     Fixture,
     On::{self, MariaDb, Postgres, Sqlite},
-    Tested, xid,
+    TestDatabase, xid,
 };
 use crate::{Error, RefusalCode};
 
@@ -271,7 +271,9 @@ fn is_held(error: &sqlx::Error) -> bool {
     matches!(refused, Some(Error::Refused(refused)) if refused.code == RefusalCode::LockWaitTimedOut)
 }
 
-pub(super) async fn transactions_whose_rows_are_tied_together_wait_for_each_other<DB: Tested>() {
+pub(super) async fn transactions_whose_rows_are_tied_together_wait_for_each_other<
+    DB: TestDatabase,
+>() {
     let f = &Fixture::<DB>::new("").await;
     let mut schemas = Vec::new();
     let own = STORIES
@@ -289,7 +291,7 @@ pub(super) async fn transactions_whose_rows_are_tied_together_wait_for_each_othe
     }
 }
 
-async fn play_one<DB: Tested>(f: &Fixture<DB>, story: &Story, first: Xid, second: Xid) {
+async fn play_one<DB: TestDatabase>(f: &Fixture<DB>, story: &Story, first: Xid, second: Xid) {
     let name = story.name;
     let undo = async |xid| {
         let undone = f.roll_back(xid, 1).await;

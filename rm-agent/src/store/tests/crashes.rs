@@ -77,7 +77,7 @@ const fn moves(database: On) -> &'static [&'static str] {
 }
 
 /// What an agent's writers tell the coordinator.
-enum Told {
+enum Notification {
     Begun(Xid, u64),
     /// What it adds to which account if it commits; the writer waits for the end.
     Decided(Xid, Option<Vec<(i64, i64)>>, oneshot::Sender<()>),
@@ -140,7 +140,7 @@ async fn write<DB: Server>(
     pool: AtPool<DB>,
     agent: u64,
     seed: u64,
-    tell: mpsc::UnboundedSender<Told>,
+    tell: mpsc::UnboundedSender<Notification>,
 ) where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
     i32: for<'q> Encode<'q, DB> + Type<DB>,
@@ -150,7 +150,7 @@ async fn write<DB: Server>(
     let mut random = StdRng::seed_from_u64(seed);
     loop {
         let xid = xid(NEXT.fetch_add(1, Ordering::SeqCst));
-        let _ = tell.send(Told::Begun(xid, agent));
+        let _ = tell.send(Notification::Begun(xid, agent));
         let amount = random.random_range(1..50_i64);
         let from = random.random_range(1..=ACCOUNTS);
         let to = random.random_range(1..=ACCOUNTS);
@@ -174,7 +174,7 @@ async fn write<DB: Server>(
         let commits = whole && random.random_range(0..3) > 0;
         let adds = commits.then(|| vec![(from, -amount), (to, amount)]);
         let (ended, end) = oneshot::channel();
-        let _ = tell.send(Told::Decided(xid, adds, ended));
+        let _ = tell.send(Notification::Decided(xid, adds, ended));
         let _ = end.await;
     }
 }
@@ -209,12 +209,12 @@ struct Coordinator<DB: Server> {
 }
 
 impl<DB: Server> Coordinator<DB> {
-    async fn hear(&mut self, told: Told) {
+    async fn hear(&mut self, told: Notification) {
         match told {
-            Told::Begun(xid, agent) => {
+            Notification::Begun(xid, agent) => {
                 self.open.entry(agent).or_default().insert(xid);
             }
-            Told::Decided(xid, adds, ended) => {
+            Notification::Decided(xid, adds, ended) => {
                 // The last word of a dead agent comes too late.
                 if !self.open.values_mut().any(|open| open.remove(&xid)) {
                     return;
@@ -227,7 +227,7 @@ impl<DB: Server> Coordinator<DB> {
                 self.finish(xid, commit).await;
                 let _ = ended.send(());
             }
-            Told::Died(agent) => {
+            Notification::Died(agent) => {
                 for xid in self.open.remove(&agent).unwrap_or_default() {
                     self.counts[2] += 1;
                     self.finish(xid, false).await;
@@ -283,7 +283,7 @@ fn start_agent<DB: Server>(
     f: &Fixture<DB>,
     level: &'static str,
     number: u64,
-    tell: &mpsc::UnboundedSender<Told>,
+    tell: &mpsc::UnboundedSender<Notification>,
 ) -> (Runtime, Arc<AtomicBool>)
 where
     i64: for<'q> Encode<'q, DB> + Type<DB>,
@@ -351,7 +351,7 @@ where
         let (victim, (runtime, dead)) = agents.remove(0);
         dead.store(true, Ordering::SeqCst);
         runtime.shutdown_background();
-        let _ = tell.send(Told::Died(victim));
+        let _ = tell.send(Notification::Died(victim));
         if number < deaths {
             agents.push((number, start_agent(&f, level, number, &tell)));
         } else if agents.is_empty() {
@@ -361,7 +361,7 @@ where
     for (number, (runtime, dead)) in agents {
         dead.store(true, Ordering::SeqCst);
         runtime.shutdown_background();
-        let _ = tell.send(Told::Died(number));
+        let _ = tell.send(Notification::Died(number));
     }
     drop(tell);
     while let Some(told) = heard.recv().await {
@@ -370,7 +370,7 @@ where
     // What a dying writer began in its last moment.
     let agents: Vec<u64> = coordinator.open.keys().copied().collect();
     for agent in agents {
-        coordinator.hear(Told::Died(agent)).await;
+        coordinator.hear(Notification::Died(agent)).await;
     }
     let [rolled_back, committed, cut_off] = coordinator.counts;
     println!(

@@ -3,16 +3,16 @@
 use accede_proto::v1::MessageDelivery;
 use uuid::Uuid;
 
-use super::{Fixture, Tested, messages::give_up};
+use super::{Fixture, TestDatabase, messages::give_up};
 use crate::{
     message::{self, Message, Publish as _, Repair},
     store::tables::messages::{
-        outbox::{Fate, Outbox as _},
-        parked::{Parked as _, Setback},
+        outbox::{Disposition, Outbox as _},
+        parked::{ParkReason, Parked as _},
     },
 };
 
-impl<DB: Tested> Fixture<DB> {
+impl<DB: TestDatabase> Fixture<DB> {
     /// From now on, this id is another message's.
     async fn reuse_id(&self, table: &str, id: i64) {
         let other = Uuid::new_v4();
@@ -23,7 +23,7 @@ impl<DB: Tested> Fixture<DB> {
     }
 }
 
-pub(super) async fn no_statement_of_the_relay_hits_a_reused_id<DB: Tested>() {
+pub(super) async fn no_statement_of_the_relay_hits_a_reused_id<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_plain().await.expect("begins");
     for body in ["1", "2", "3"] {
@@ -51,7 +51,7 @@ pub(super) async fn no_statement_of_the_relay_hits_a_reused_id<DB: Tested>() {
         f.reuse_id("accede_outbox", row.id).await;
     }
     assert_eq!(rest().await, 0, "the pass begins again");
-    let unsent = f.pool.glance(9, &[], &rows).await.expect("readable");
+    let unsent = f.pool.read_fast(9, &[], &rows).await.expect("readable");
     assert_eq!(unsent.len(), 2);
     for repair in [Repair::Retry, give_up()] {
         let refused = message::repair(&f.url, &listed[1], &repair)
@@ -66,23 +66,23 @@ pub(super) async fn no_statement_of_the_relay_hits_a_reused_id<DB: Tested>() {
     f.pool.delete(&rows).await.expect("runs");
     assert_eq!(
         f.outbox().await,
-        ["2", "3"].map(|body| (body.to_owned(), Fate::Send))
+        ["2", "3"].map(|body| (body.to_owned(), Disposition::Send))
     );
 }
 
-pub(super) async fn no_statement_of_a_reader_hits_a_reused_id<DB: Tested>() {
+pub(super) async fn no_statement_of_a_reader_hits_a_reused_id<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let message = MessageDelivery::from(Message::new("letter", "1").into_wire());
     f.pool
-        .park("mail", &message, &Setback::BEHIND)
+        .park("mail", &message, &ParkReason::BEHIND)
         .await
         .expect("parked");
     let due = async || f.pool.due("mail", None).await.expect("readable").pop();
     let former = due().await.expect("it is due").row;
     f.reuse_id("accede_parked", former.id).await;
-    let stuck = Setback {
+    let stuck = ParkReason {
         pause: None,
-        ..Setback::BEHIND
+        ..ParkReason::BEHIND
     };
     f.pool.park_again(&former, &stuck).await.expect("runs");
     f.pool.unpark(former).await.expect("runs");

@@ -29,7 +29,7 @@ pub(in crate::store) enum On {
 }
 
 /// A kind of database that the promises are tested on.
-pub(in crate::store) trait Tested: Servable {
+pub(in crate::store) trait TestDatabase: Servable {
     const ON: On;
 
     /// The URL of a database that is not there.
@@ -72,7 +72,7 @@ pub(in crate::store) trait Tested: Servable {
 }
 
 /// A database of its own with this library's tables, and a pool on it.
-pub(in crate::store) struct Fixture<DB: Tested> {
+pub(in crate::store) struct Fixture<DB: TestDatabase> {
     pub(in crate::store) url: String,
     pub(in crate::store) pool: AtPool<DB>,
     pub(in crate::store) registrar: Arc<TestRegistrar>,
@@ -81,7 +81,7 @@ pub(in crate::store) struct Fixture<DB: Tested> {
     _folder: Option<TempDir>,
 }
 
-impl<DB: Tested> Fixture<DB> {
+impl<DB: TestDatabase> Fixture<DB> {
     pub(in crate::store) async fn new(setup: &str) -> Self {
         Self::with(setup, |builder| builder).await
     }
@@ -253,12 +253,12 @@ impl<DB: Tested> Fixture<DB> {
 }
 
 /// Undoes a branch together with others if that can be, else alone.
-pub(in crate::store) async fn roll_back_as_agents_do<DB: Tested>(
+pub(in crate::store) async fn roll_back_as_agents_do<DB: TestDatabase>(
     pool: &AtPool<DB>,
     key: BranchKey,
     was_done: bool,
 ) -> Result<(), PhaseTwoError> {
-    let together = DB::roll_back_together(pool, &[key]).await;
+    let together = DB::roll_back_batch(pool, &[key]).await;
     if together.is_ok_and(|undone| undone == [key]) {
         return Ok(());
     }
@@ -266,7 +266,7 @@ pub(in crate::store) async fn roll_back_as_agents_do<DB: Tested>(
 }
 
 /// Runs a statement: how many rows it changed.
-pub(in crate::store) async fn run<'c, DB: Tested>(
+pub(in crate::store) async fn run<'c, DB: TestDatabase>(
     executor: impl Executor<'c, Database = DB>,
     sql: &str,
 ) -> Result<u64, sqlx::Error> {
@@ -277,7 +277,7 @@ pub(in crate::store) async fn run<'c, DB: Tested>(
 }
 
 /// The numbers in a query's first column.
-pub(in crate::store) async fn numbers<DB: Tested>(pool: &Pool<DB>, sql: &str) -> Vec<i64> {
+pub(in crate::store) async fn numbers<DB: TestDatabase>(pool: &Pool<DB>, sql: &str) -> Vec<i64> {
     let mut connection = pool.acquire().await.expect("a connection");
     let rows = DB::ask(&mut connection, sql.to_owned()).await;
     let rows = rows.unwrap_or_else(|error| panic!("{sql}: {error}"));

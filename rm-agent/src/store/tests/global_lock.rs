@@ -5,8 +5,8 @@ use std::time::Duration;
 use accede_link::context::suspend;
 
 use super::{
-    Fixture, Tested, inside, own,
-    registrar::{Answer, Event},
+    Fixture, TestDatabase, inside, own,
+    registrar::{Event, ScriptedResponse},
     run,
     xa::Server,
     xid,
@@ -19,7 +19,7 @@ INSERT INTO stock VALUES (1, 100), (2, 100);";
 
 const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
-impl<DB: Tested> Fixture<DB> {
+impl<DB: TestDatabase> Fixture<DB> {
     async fn left(&self) -> Vec<i64> {
         self.numbers("SELECT count FROM stock ORDER BY product")
             .await
@@ -30,7 +30,9 @@ fn is_held(error: &sqlx::Error) -> bool {
     matches!(own(error), Error::Refused(refused) if refused.code == RefusalCode::LockWaitTimedOut)
 }
 
-pub(super) async fn a_checked_write_looks_at_its_rows_and_leaves_nothing_behind<DB: Tested>() {
+pub(super) async fn a_checked_write_looks_at_its_rows_and_leaves_nothing_behind<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let lone = global_lock(run(&f.pool, TAKE)).await;
     lone.expect("nobody holds it");
@@ -47,7 +49,7 @@ pub(super) async fn a_checked_write_looks_at_its_rows_and_leaves_nothing_behind<
     assert_eq!((f.undo_rows().await, f.registrar.held_locks()), (0, 0));
 }
 
-pub(super) async fn rows_that_may_still_be_undone_are_not_written<DB: Tested>() {
+pub(super) async fn rows_that_may_still_be_undone_are_not_written<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     let held = global_lock(run(&f.pool, TAKE)).await;
@@ -72,11 +74,11 @@ pub(super) async fn rows_that_may_still_be_undone_are_not_seen<DB: Server>() {
     seen.expect("free");
 }
 
-pub(super) async fn whoever_is_in_the_way_of_an_undo_lets_go_and_runs_again<DB: Tested>() {
+pub(super) async fn whoever_is_in_the_way_of_an_undo_lets_go_and_runs_again<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let in_the_way = || {
         let code = RefusalCode::HolderRollingBack;
-        f.registrar.answer(Answer::Refuse(code));
+        f.registrar.answer(ScriptedResponse::Refuse(code));
     };
     in_the_way();
     let lone = global_lock(run(&f.pool, TAKE)).await;
@@ -93,7 +95,7 @@ pub(super) async fn whoever_is_in_the_way_of_an_undo_lets_go_and_runs_again<DB: 
     assert_eq!(f.left().await, [98, 100], "rolled back");
 }
 
-pub(super) async fn the_scope_of_a_check_ends_where_it_should<DB: Tested>() {
+pub(super) async fn the_scope_of_a_check_ends_where_it_should<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let unchecked = global_lock(async {
         let mut plain = f.pool.begin_plain().await?;
@@ -127,7 +129,7 @@ pub(super) async fn the_scope_of_a_check_ends_where_it_should<DB: Tested>() {
     ));
 }
 
-pub(super) async fn a_check_waits_as_long_as_it_is_told<DB: Tested>() {
+pub(super) async fn a_check_waits_as_long_as_it_is_told<DB: TestDatabase>() {
     let patience = Duration::from_secs(20);
     let f = Fixture::<DB>::with(STOCK, |builder| builder.lock_wait(patience)).await;
     let limit = || f.registrar.last_check().expect("asked").wait_limit;
@@ -144,7 +146,7 @@ pub(super) async fn a_check_waits_as_long_as_it_is_told<DB: Tested>() {
     assert!(limit() < patience, "the pool's is the most");
 }
 
-pub(super) async fn a_check_sees_all_writes_and_reads_ask_nothing<DB: Tested>() {
+pub(super) async fn a_check_sees_all_writes_and_reads_ask_nothing<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let unseen = global_lock(run(&f.pool, "DROP TABLE stock")).await;
     let error = unseen.expect_err("its rows are not known");
@@ -160,9 +162,9 @@ pub(super) async fn a_check_sees_all_writes_and_reads_ask_nothing<DB: Tested>() 
 }
 
 /// The check is given up with the future, and the rows are free again.
-pub(super) async fn a_dropped_check_rolls_back<DB: Tested>() {
+pub(super) async fn a_dropped_check_rolls_back<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
-    f.registrar.answer(Answer::Never);
+    f.registrar.answer(ScriptedResponse::Never);
     let pool = f.pool.clone();
     let taking = tokio::spawn(global_lock(async move { run(&pool, TAKE).await }));
     f.registrar.waiting.notified().await;
@@ -173,7 +175,7 @@ pub(super) async fn a_dropped_check_rolls_back<DB: Tested>() {
     assert_eq!(f.left().await, [99, 100]);
 }
 
-pub(super) async fn what_a_savepoint_took_back_is_not_checked<DB: Tested>() {
+pub(super) async fn what_a_savepoint_took_back_is_not_checked<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let mut tx = f.pool.begin_checked().await.expect("begins");
     run(&mut tx, TAKE).await.expect("runs");

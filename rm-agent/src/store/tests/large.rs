@@ -3,7 +3,7 @@
 use accede_proto::Xid;
 use sqlx::{AssertSqlSafe, Encode, Type};
 
-use super::{Fixture, Tested, xid};
+use super::{Fixture, TestDatabase, xid};
 
 /// Bytes that cannot be compressed.
 pub(in crate::store) fn noise(length: usize) -> Vec<u8> {
@@ -20,7 +20,7 @@ pub(in crate::store) fn noise(length: usize) -> Vec<u8> {
 }
 
 /// Inserts a row with a file.
-pub(in crate::store) async fn insert<DB: Tested>(
+pub(in crate::store) async fn insert<DB: TestDatabase>(
     f: &Fixture<DB>,
     xid: Xid,
     body: Vec<u8>,
@@ -36,13 +36,13 @@ where
 }
 
 /// The table of those rows.
-pub(in crate::store) fn table<DB: Tested>() -> String {
+pub(in crate::store) fn table<DB: TestDatabase>() -> String {
     let [text, bytes] = DB::LONG;
     format!("CREATE TABLE file (id INT PRIMARY KEY, name {text}, body {bytes})")
 }
 
 /// One with a file of 9 MB.
-pub(super) async fn a_file_comes_gets_a_name_and_goes<DB: Tested>()
+pub(super) async fn a_file_comes_gets_a_name_and_goes<DB: TestDatabase>()
 where
     Vec<u8>: for<'q> Encode<'q, DB> + Type<DB>,
 {
@@ -70,7 +70,7 @@ where
 }
 
 /// They are 40 MB in all.
-pub(super) async fn documents_get_a_status_however_long_they_are<DB: Tested>() {
+pub(super) async fn documents_get_a_status_however_long_they_are<DB: TestDatabase>() {
     let (f, [text, _]) = (Fixture::<DB>::new("").await, DB::LONG);
     f.execute(&format!(
         "CREATE TABLE document (id INT PRIMARY KEY, status VARCHAR(20), body {text});

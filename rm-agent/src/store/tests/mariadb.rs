@@ -10,7 +10,7 @@ use sqlx::{
 };
 use tempfile::TempDir;
 
-use super::{On, Tested, numbers, xa::Server};
+use super::{On, TestDatabase, numbers, xa::Server};
 use crate::{
     Error, RmAgent, RmAgentBuilder,
     at::mysql::quote,
@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-impl Tested for MySql {
+impl TestDatabase for MySql {
     const ON: On = On::MariaDb;
     const AWAY: &'static str = "mysql://x@127.0.0.1:1/x";
     const END_SESSION: &'static str = "KILL CONNECTION_ID()";

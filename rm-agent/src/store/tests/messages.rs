@@ -9,7 +9,7 @@ use accede_proto::v1::{
 use futures_util::FutureExt as _;
 
 use super::{
-    Fixture, STOCK, Tested, key, own,
+    Fixture, STOCK, TestDatabase, key, own,
     registrar::Event,
     run,
     xa::{SOON, Server, XaFixture},
@@ -24,8 +24,8 @@ use crate::{
             fence::{Fences, Status, Tried},
             messages::{
                 MessageTables as _,
-                lease::{Applicant, Leases as _},
-                outbox::{Fate, Outbox},
+                lease::{LeaseCandidate, Leases as _},
+                outbox::{Disposition, Outbox},
             },
         },
     },
@@ -43,13 +43,13 @@ pub(super) fn give_up() -> Repair {
     }
 }
 
-impl<DB: Tested> Fixture<DB> {
+impl<DB: TestDatabase> Fixture<DB> {
     /// The bodies of the messages in the table, and what becomes of each.
-    pub(super) async fn outbox(&self) -> Vec<(String, Fate)> {
+    pub(super) async fn outbox(&self) -> Vec<(String, Disposition)> {
         let found = self.pool.read(100, &[]).await.expect("readable");
         let shown = found.into_iter().map(|message| {
             let body = String::from_utf8(message.message.body.into()).expect("a text");
-            (body, message.fate)
+            (body, message.disposition)
         });
         shown.collect()
     }
@@ -68,7 +68,7 @@ impl<DB: Tested> Fixture<DB> {
     }
 }
 
-pub(super) async fn a_message_of_a_branch_waits_for_the_global_decision<DB: Tested>() {
+pub(super) async fn a_message_of_a_branch_waits_for_the_global_decision<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for number in [1, 2] {
         let mut tx = f.pool.begin_in(xid(number)).await.expect("begins");
@@ -77,18 +77,26 @@ pub(super) async fn a_message_of_a_branch_waits_for_the_global_decision<DB: Test
         tx.publish(placed(number)).await.expect("written");
         tx.commit().await.expect("commits");
     }
-    let waiting = [("1".to_owned(), Fate::Wait), ("2".to_owned(), Fate::Wait)];
+    let waiting = [
+        ("1".to_owned(), Disposition::Wait),
+        ("2".to_owned(), Disposition::Wait),
+    ];
     assert_eq!(f.outbox().await, waiting);
     ledger::delete_undo(&f.pool, &[key(1)])
         .await
         .expect("committed");
     f.roll_back(xid(2), 1).await.expect("undone");
-    let decided = [("1".to_owned(), Fate::Send), ("2".to_owned(), Fate::Drop)];
+    let decided = [
+        ("1".to_owned(), Disposition::Send),
+        ("2".to_owned(), Disposition::Drop),
+    ];
     assert_eq!(f.outbox().await, decided);
     assert_eq!(f.stock().await, ["1,0,a", "2,20,b", "3,30,"]);
 }
 
-pub(super) async fn a_glance_misses_no_row_between_sent_ones_and_sends_no_branch<DB: Tested>() {
+pub(super) async fn a_glance_misses_no_row_between_sent_ones_and_sends_no_branch<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new("").await;
     for number in 1..=6 {
         let mut tx = match number {
@@ -99,18 +107,24 @@ pub(super) async fn a_glance_misses_no_row_between_sent_ones_and_sends_no_branch
         tx.commit().await.expect("commits");
     }
     f.roll_back(xid(1), 1).await.expect("undone");
-    let all = f.pool.glance(10, &[], &[]).await.expect("readable");
+    let all = f.pool.read_fast(10, &[], &[]).await.expect("readable");
     let sent = [4, 0, 1, 3].map(|at| all[at].row.clone());
-    let left = f.pool.glance(10, &[], &sent).await.expect("readable");
-    let left: Vec<_> = left.iter().map(|row| (row.row.id, row.fate)).collect();
+    let left = f.pool.read_fast(10, &[], &sent).await.expect("readable");
+    let left: Vec<_> = left
+        .iter()
+        .map(|row| (row.row.id, row.disposition))
+        .collect();
     assert_eq!(
         left,
-        [(all[2].row.id, Fate::Send), (all[5].row.id, Fate::Wait)]
+        [
+            (all[2].row.id, Disposition::Send),
+            (all[5].row.id, Disposition::Wait)
+        ]
     );
 }
 
 /// Its undo record tells what becomes of the message, so it has one although it changed no row.
-pub(super) async fn a_branch_that_only_publishes_is_one<DB: Tested>() {
+pub(super) async fn a_branch_that_only_publishes_is_one<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     let message = placed(7).header("from", "Köln's \"shop\"");
@@ -122,16 +136,16 @@ pub(super) async fn a_branch_that_only_publishes_is_one<DB: Tested>() {
     let told = [Event::Registered(xid(1), 1, 0), Event::Done(xid(1), 1)];
     assert_eq!(f.registrar.take_events(), told);
     let found = f.pool.read(10, &[]).await.expect("readable");
-    let told = (&found[0].message.message_id[..], found[0].fate);
-    assert_eq!(told, (&id.0.as_bytes()[..], Fate::Wait));
+    let told = (&found[0].message.message_id[..], found[0].disposition);
+    assert_eq!(told, (&id.0.as_bytes()[..], Disposition::Wait));
     let headers = r#"{"from":"Köln's \"shop\""}"#;
     assert_eq!(found[0].message.headers, headers);
     assert_eq!(found[0].message.key.as_deref(), Some("7"));
     f.roll_back(xid(1), 1).await.expect("undone");
-    assert_eq!(f.outbox().await, [("7".to_owned(), Fate::Drop)]);
+    assert_eq!(f.outbox().await, [("7".to_owned(), Disposition::Drop)]);
 }
 
-pub(super) async fn operators_see_and_drop_messages<DB: Tested>() {
+pub(super) async fn operators_see_and_drop_messages<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for branch in [None, Some(xid(1))] {
         let mut tx = match branch {
@@ -163,7 +177,10 @@ pub(super) async fn operators_see_and_drop_messages<DB: Tested>() {
         .expect("dropped");
     assert_eq!(
         f.outbox().await,
-        [("1".to_owned(), Fate::Wait), ("1".to_owned(), Fate::Send)]
+        [
+            ("1".to_owned(), Disposition::Wait),
+            ("1".to_owned(), Disposition::Send)
+        ]
     );
     let notices = "SELECT COUNT(*) FROM accede_outbox WHERE topic = 'order.placed.undeliverable'";
     let records = "SELECT COUNT(*) FROM accede_dropped WHERE dropped_by = 'O''Neil'";
@@ -189,7 +206,7 @@ pub(super) async fn operators_see_and_drop_messages<DB: Tested>() {
     );
 }
 
-pub(super) async fn messages_go_with_their_local_transaction_and_savepoint<DB: Tested>() {
+pub(super) async fn messages_go_with_their_local_transaction_and_savepoint<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for is_branch in [false, true] {
         let begin = async || match is_branch {
@@ -208,15 +225,19 @@ pub(super) async fn messages_go_with_their_local_transaction_and_savepoint<DB: T
             .expect("updates");
         tx.publish(placed(3)).await.expect("written");
         tx.commit().await.expect("commits");
-        let fate = if is_branch { Fate::Wait } else { Fate::Send };
-        assert_eq!(f.outbox().await, [("3".to_owned(), fate)]);
+        let disposition = if is_branch {
+            Disposition::Wait
+        } else {
+            Disposition::Send
+        };
+        assert_eq!(f.outbox().await, [("3".to_owned(), disposition)]);
         f.execute("DELETE FROM accede_outbox").await;
     }
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.stock().await[0], "1,11,a");
 }
 
-pub(super) async fn a_message_of_a_try_waits_for_its_confirm<DB: Tested>() {
+pub(super) async fn a_message_of_a_try_waits_for_its_confirm<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for number in [1, 2] {
         let begun = Fences::begin(&f.pool, limits::LOCK_WAIT).await;
@@ -235,18 +256,29 @@ pub(super) async fn a_message_of_a_try_waits_for_its_confirm<DB: Tested>() {
     }
     let fates = async || {
         let outbox = f.outbox().await;
-        outbox.into_iter().map(|(_, fate)| fate).collect::<Vec<_>>()
+        outbox
+            .into_iter()
+            .map(|(_, disposition)| disposition)
+            .collect::<Vec<_>>()
     };
-    assert_eq!(fates().await, [Fate::Wait, Fate::Wait]);
+    assert_eq!(fates().await, [Disposition::Wait, Disposition::Wait]);
     f.execute("UPDATE accede_fence SET status = branch_id WHERE xid <> 0")
         .await;
-    assert_eq!(fates().await, [Fate::Send, Fate::Send], "confirmed");
+    assert_eq!(
+        fates().await,
+        [Disposition::Send, Disposition::Send],
+        "confirmed"
+    );
     f.execute("UPDATE accede_fence SET status = 2").await;
-    assert_eq!(fates().await, [Fate::Drop, Fate::Drop], "cancelled");
+    assert_eq!(
+        fates().await,
+        [Disposition::Drop, Disposition::Drop],
+        "cancelled"
+    );
 }
 
 /// Others see at once what a step did, and its compensation can send another message.
-pub(super) async fn a_message_of_a_step_waits_for_nothing<DB: Tested>() {
+pub(super) async fn a_message_of_a_step_waits_for_nothing<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let begun = f.pool.begin_step(limits::LOCK_WAIT).await;
     let mut tx = begun.expect("begins");
@@ -257,11 +289,11 @@ pub(super) async fn a_message_of_a_step_waits_for_nothing<DB: Tested>() {
     let closed = f.pool.close(&mut tx, key(1), done, None).await;
     closed.expect("commits");
     f.execute("UPDATE accede_fence SET status = 2").await;
-    assert_eq!(f.outbox().await, [("1".to_owned(), Fate::Send)]);
+    assert_eq!(f.outbox().await, [("1".to_owned(), Disposition::Send)]);
 }
 
 /// Markers are purged after a while, and without them it would look like that of a committed one.
-pub(super) async fn a_message_that_was_taken_back_goes_with_its_marker<DB: Tested>() {
+pub(super) async fn a_message_that_was_taken_back_goes_with_its_marker<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for number in 1..=2 {
         let mut tx = f.pool.begin_in(xid(number)).await.expect("begins");
@@ -275,7 +307,7 @@ pub(super) async fn a_message_that_was_taken_back_goes_with_its_marker<DB: Teste
         let purged = ledger::purge_markers(&f.pool, Ledger::UNDO, &keys).await;
         purged.expect("purged");
     }
-    assert_eq!(f.outbox().await, [("2".to_owned(), Fate::Wait)]);
+    assert_eq!(f.outbox().await, [("2".to_owned(), Disposition::Wait)]);
     // A database of an older version.
     f.execute("DROP TABLE accede_outbox").await;
     assert!(!f.pool.has("accede_outbox").await.expect("no failure"));
@@ -283,7 +315,7 @@ pub(super) async fn a_message_that_was_taken_back_goes_with_its_marker<DB: Teste
     purged.expect("purged");
 }
 
-pub(super) async fn a_message_can_be_written_by_plain_sql<DB: Tested>() {
+pub(super) async fn a_message_can_be_written_by_plain_sql<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let body = DB::bytes(b"{\"order\": 17}");
     let insert = "INSERT INTO accede_outbox (topic, ordering_key, body)";
@@ -313,7 +345,7 @@ pub(super) async fn a_message_can_be_written_by_plain_sql<DB: Tested>() {
     }
 }
 
-pub(super) async fn what_could_never_be_delivered_is_refused_at_once<DB: Tested>() {
+pub(super) async fn what_could_never_be_delivered_is_refused_at_once<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_in(xid(1)).await.expect("begins");
     let long = "x".repeat(limits::MAX_MESSAGE_BYTES + 1);
@@ -336,11 +368,11 @@ pub(super) async fn what_could_never_be_delivered_is_refused_at_once<DB: Tested>
     assert_eq!(f.outbox().await.len(), 1);
 }
 
-pub(super) async fn one_at_a_time_sends<DB: Tested>() {
+pub(super) async fn one_at_a_time_sends<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let (one, two) = (
-        &Applicant::new("it's me", None),
-        &Applicant::new("another", None),
+        &LeaseCandidate::new("it's me", None),
+        &LeaseCandidate::new("another", None),
     );
     let lease = async |owner, term| {
         let lease = f.pool.apply_for_lease(owner, term).await;
@@ -369,7 +401,7 @@ pub(super) async fn a_prepared_message_is_not_seen<DB: Server>() {
         };
         ended.expect("ended");
     }
-    assert_eq!(g.f.outbox().await, [("1".to_owned(), Fate::Send)]);
+    assert_eq!(g.f.outbox().await, [("1".to_owned(), Disposition::Send)]);
 }
 
 /// Those who write do not wait for the one who sends, nor it for them.
@@ -390,5 +422,5 @@ pub(super) async fn senders_and_writers_do_not_wait_for_each_other<DB: Server>()
     let deleted = tokio::time::timeout(Duration::from_secs(5), f.pool.delete(&ids)).await;
     deleted.expect("it does not wait").expect("deleted");
     open.commit().await.expect("commits");
-    assert_eq!(f.outbox().await, [("4".to_owned(), Fate::Send)]);
+    assert_eq!(f.outbox().await, [("4".to_owned(), Disposition::Send)]);
 }

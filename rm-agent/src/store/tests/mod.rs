@@ -6,20 +6,22 @@
 
 pub(super) mod agent;
 mod altered;
+mod batched_undo;
 pub(super) mod blocked;
 mod branch;
 pub(super) mod cancelled;
 pub(super) mod cascades;
 pub(super) mod concurrent;
+mod connection_cache;
 mod constraints;
 mod crashes;
+mod dependent_rows;
 mod escrow;
 mod failover;
 mod fixture;
 mod global_lock;
 pub(super) mod large;
 mod leases;
-mod lending;
 mod messages;
 mod narrow;
 mod outbox_rows;
@@ -37,8 +39,6 @@ mod savepoints;
 mod small_pools;
 pub(super) mod tcc;
 mod three_phase;
-mod together;
-mod way_back;
 pub(super) mod xa;
 
 pub(super) use fixture::*;
@@ -108,7 +108,7 @@ macro_rules! everywhere {
                 a_former_holder_is_fenced_even_after_an_undo,
                 segments_of_a_sequence_do_not_overlap,
             }
-            lending {
+            connection_cache {
                 a_connection_goes_back_to_its_pool_when_nobody_uses_it,
                 others_of_the_pool_have_their_turn,
                 a_transaction_that_waits_for_a_connection_is_served,
@@ -193,13 +193,13 @@ macro_rules! everywhere {
                 goes_by_the_table,
                 open_promises_are_found,
             }
-            together {
+            batched_undo {
                 many_branches_are_undone_at_once,
                 branches_of_all_kinds_are_undone_at_once,
                 a_changed_row_keeps_only_its_own_branch_from_being_undone,
                 branches_of_one_row_are_not_undone_at_once,
             }
-            way_back { what_was_done_step_by_step_is_taken_back }
+            dependent_rows { what_was_done_step_by_step_is_taken_back }
         }
     };
 }
@@ -253,7 +253,7 @@ macro_rules! on_servers {
                 rows_that_may_still_be_undone_are_not_seen,
                 a_checked_addition_takes_the_row_for_itself,
             }
-            lending {
+            connection_cache {
                 the_next_transaction_needs_no_trip_for_its_connection,
                 settings_of_the_application_see_every_connection_come_back,
             }
@@ -284,7 +284,7 @@ macro_rules! on_servers {
                 all_customers_of_hot_rows_are_served_by_one_connection,
             }
             large { documents_get_a_status_however_long_they_are }
-            together { a_locked_row_is_not_waited_for }
+            batched_undo { a_locked_row_is_not_waited_for }
             tcc { a_lost_session_is_not_known, a_try_costs_two_trips_and_an_end_too }
             beside_at {
                 beside_at_a_prepared_branch_holds_its_rows,

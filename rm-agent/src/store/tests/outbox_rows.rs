@@ -1,17 +1,17 @@
 //! Tests what becomes of rows that plain SQL writes to `accede_outbox`.
 
-use super::{Fixture, On, Tested};
+use super::{Fixture, On, TestDatabase};
 use crate::{
     message::{Message, Publish as _},
     schema,
     store::tables::messages::{
         MessageTables as _,
-        outbox::{Fate, Outbox as _},
+        outbox::{Disposition, Outbox as _},
     },
 };
 
 /// An INSERT that sets this column, and gives the others harmless values.
-fn insert<DB: Tested>(column: &str, value: &str) -> String {
+fn insert<DB: TestDatabase>(column: &str, value: &str) -> String {
     let mut row = vec![("topic", "'t'".to_owned()), ("body", DB::bytes(b"1"))];
     row.retain(|(other, _)| *other != column);
     row.push((column, value.to_owned()));
@@ -24,7 +24,7 @@ fn insert<DB: Tested>(column: &str, value: &str) -> String {
 }
 
 /// A column, a value that cannot be sent, and a word of the refusal.
-fn unsendable<DB: Tested>() -> Vec<(&'static str, String, &'static str)> {
+fn unsendable<DB: TestDatabase>() -> Vec<(&'static str, String, &'static str)> {
     let text = DB::text;
     let mut rows = vec![
         ("topic", text(""), "topic"),
@@ -63,7 +63,7 @@ fn unsendable<DB: Tested>() -> Vec<(&'static str, String, &'static str)> {
     rows
 }
 
-pub(super) async fn the_table_refuses_what_cannot_be_sent<DB: Tested>() {
+pub(super) async fn the_table_refuses_what_cannot_be_sent<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     for (column, value, word) in unsendable::<DB>() {
         let refused = f.try_execute(&insert::<DB>(column, &value)).await;
@@ -104,7 +104,7 @@ pub(super) async fn the_table_refuses_what_cannot_be_sent<DB: Tested>() {
     assert_eq!(defects, [None; 10]);
 }
 
-pub(super) async fn an_older_table_migrates_and_its_bad_rows_stop_no_others<DB: Tested>() {
+pub(super) async fn an_older_table_migrates_and_its_bad_rows_stop_no_others<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("DROP TABLE accede_outbox").await;
     let all = schema::print(&f.url).expect("a known scheme");
     let (before, _) = all
@@ -130,11 +130,14 @@ pub(super) async fn an_older_table_migrates_and_its_bad_rows_stop_no_others<DB: 
     let mut found = f.pool.read(100, &[]).await.expect("readable");
     let good = found.pop().expect("all rows are kept");
     assert_eq!(
-        (good.fate, good.defect, found.len()),
-        (Fate::Send, None, bad.len())
+        (good.disposition, good.defect, found.len()),
+        (Disposition::Send, None, bad.len())
     );
     // The migration has set aside some, and the relay does that for the others.
-    for row in found.iter().filter(|row| row.fate == Fate::Send) {
+    for row in found
+        .iter()
+        .filter(|row| row.disposition == Disposition::Send)
+    {
         let defect = row.defect.as_deref().expect("it cannot be sent");
         f.pool.set_aside(&row.row, defect).await.expect("set aside");
     }

@@ -11,7 +11,7 @@ use std::fmt;
 
 use accede_proto::Xid;
 
-use super::{Fixture, On, Tested, random::Random, run, xid};
+use super::{Fixture, On, TestDatabase, random::Random, run, xid};
 use crate::{Error, error::sql_state};
 
 /// Pairs of an ordinary test run.
@@ -221,7 +221,7 @@ struct Counts {
 }
 
 /// Runs the statements of one local transaction and commits it. Says how many rows each changed.
-async fn run_all<DB: Tested>(
+async fn run_all<DB: TestDatabase>(
     f: &Fixture<DB>,
     xid: Option<Xid>,
     statements: &[String],
@@ -238,7 +238,7 @@ async fn run_all<DB: Tested>(
     Ok(counts)
 }
 
-pub(super) async fn two_transactions_end_as_in_one_database<DB: Tested>() {
+pub(super) async fn two_transactions_end_as_in_one_database<DB: TestDatabase>() {
     let (mut url, _folder) = DB::create().await;
     if DB::ON == On::MariaDb {
         // A connection that gives a statement up before it prepares the next one waits for 40 ms.
@@ -306,7 +306,7 @@ fn met(result: Result<Vec<u64>, sqlx::Error>) -> Result<Met, String> {
 }
 
 /// Two transactions, and what comes of them.
-struct Pair<'a, DB: Tested> {
+struct Pair<'a, DB: TestDatabase> {
     f: &'a Fixture<DB>,
     names: Names,
     xids: [Xid; 2],
@@ -318,7 +318,7 @@ struct Pair<'a, DB: Tested> {
     commits: [bool; 2],
 }
 
-impl<DB: Tested> fmt::Display for Pair<'_, DB> {
+impl<DB: TestDatabase> fmt::Display for Pair<'_, DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.start)?;
         for (texts, commits) in self.texts.iter().zip(self.commits) {
@@ -329,7 +329,7 @@ impl<DB: Tested> fmt::Display for Pair<'_, DB> {
     }
 }
 
-impl<'a, DB: Tested> Pair<'a, DB> {
+impl<'a, DB: TestDatabase> Pair<'a, DB> {
     async fn new(f: &'a Fixture<DB>, names: Names, random: &mut Random, xids: [Xid; 2]) -> Self {
         let start = clear() + &fill(random);
         f.execute(&names.live(&start)).await;

@@ -7,7 +7,7 @@ use sqlx::{
 };
 use tempfile::TempDir;
 
-use super::{On, Tested, xa::Server, xid};
+use super::{On, TestDatabase, xa::Server, xid};
 use crate::{
     Error, RmAgent, RmAgentBuilder,
     store::{
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-impl Tested for Postgres {
+impl TestDatabase for Postgres {
     const ON: On = On::Postgres;
     const AWAY: &'static str = "postgres://x@127.0.0.1:1/x";
     const END_SESSION: &'static str = "SELECT pg_terminate_backend(pg_backend_pid())";
@@ -116,5 +116,5 @@ everywhere!(Postgres);
 on_servers!(Postgres);
 promises! { Postgres:
     cancelled { a_failed_statement_leaves_only_rollback }
-    way_back { agents_take_it_back_as_well }
+    dependent_rows { agents_take_it_back_as_well }
 }

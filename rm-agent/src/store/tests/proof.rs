@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use accede_proto::Xid;
 
 use super::{
-    Fixture, Tested, random::Random, registrar::TestRegistrar, roll_back_as_agents_do, xid,
+    Fixture, TestDatabase, random::Random, registrar::TestRegistrar, roll_back_as_agents_do, xid,
 };
 use crate::{
     Error,
@@ -65,11 +65,11 @@ pub(in crate::store) struct Effect<V> {
 }
 
 /// What a statement did, or the error that it met.
-pub(in crate::store) type Did<V> = Result<Effect<V>, sqlx::Error>;
+pub(in crate::store) type StatementResult<V> = Result<Effect<V>, sqlx::Error>;
 
 /// A schema twice: one is worked on through branches, its shadow by plain SQL.
 pub(in crate::store) trait World: Sized {
-    type Database: Tested;
+    type Database: TestDatabase;
     /// What a row shows in a column.
     type Value: std::fmt::Debug + Eq;
 
@@ -84,9 +84,11 @@ pub(in crate::store) trait World: Sized {
     /// The statements of a branch.
     fn choose(&self, random: &mut Random) -> Vec<Statement>;
 
-    async fn run(tx: &mut AtTransaction<Self::Database>, statement: &Statement)
-    -> Did<Self::Value>;
-    async fn run_in_shadow(&mut self, statement: &Statement) -> Did<Self::Value>;
+    async fn run(
+        tx: &mut AtTransaction<Self::Database>,
+        statement: &Statement,
+    ) -> StatementResult<Self::Value>;
+    async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Self::Value>;
 
     /// Whether both mean the same although they differ.
     fn is_alike(_: &str, _here: &Effect<Self::Value>, _there: &Effect<Self::Value>) -> bool {
@@ -94,7 +96,7 @@ pub(in crate::store) trait World: Sized {
     }
 
     /// Whether both may have failed, or one of them, for a reason that is not defined.
-    fn may_fail(here: &Did<Self::Value>, there: &Did<Self::Value>) -> bool;
+    fn may_fail(here: &StatementResult<Self::Value>, there: &StatementResult<Self::Value>) -> bool;
 
     /// Whether the commit found what the shadow finds in the end.
     fn is_found_late(_: &sqlx::Error) -> bool {

@@ -13,14 +13,14 @@ use tokio::{
 };
 
 #[derive(Default)]
-pub(in crate::store) struct Trips {
+pub(in crate::store) struct RoundTrips {
     count: AtomicUsize,
     loses_answers: AtomicBool,
     last_words: Mutex<Option<Vec<u8>>>,
     stays_open: AtomicBool,
 }
 
-impl Trips {
+impl RoundTrips {
     /// Counts from here on; returns what was counted.
     pub(in crate::store) fn take(&self) -> usize {
         self.count.swap(0, Ordering::SeqCst)
@@ -51,12 +51,12 @@ impl Trips {
 }
 
 /// Starts a proxy in front of the database at `url`; returns the proxy's URL.
-pub(in crate::store) async fn start(url: &str) -> (String, Arc<Trips>) {
+pub(in crate::store) async fn start(url: &str) -> (String, Arc<RoundTrips>) {
     let (before, rest) = url.split_once('@').expect("the URL has a user");
     let (target, database) = rest.split_once('/').expect("the URL has a database");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
-    let trips = Arc::new(Trips::default());
+    let trips = Arc::new(RoundTrips::default());
     let (counted, target) = (Arc::clone(&trips), target.to_owned());
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {

@@ -16,7 +16,7 @@ use prost::Message as _;
 use sqlx::Connection as _;
 use uuid::Uuid;
 
-use super::{Fixture, STOCK, Tested, key, messages::give_up, run, stuck, xa::SOON, xid};
+use super::{Fixture, STOCK, TestDatabase, key, messages::give_up, run, stuck, xa::SOON, xid};
 use crate::{
     agent::{Pools, Receive},
     message::{
@@ -30,9 +30,9 @@ use crate::{
             fence::Fences,
             messages::{
                 inbox::Inbox as _,
-                lease::{Applicant, Leases as _},
-                outbox::Fate,
-                parked::{Parked as _, Setback, key_id},
+                lease::{LeaseCandidate, Leases as _},
+                outbox::Disposition,
+                parked::{ParkReason, Parked as _, key_id},
                 unsettled::Unsettled as _,
             },
         },
@@ -46,7 +46,7 @@ struct Counting<DB> {
     database: std::marker::PhantomData<fn() -> DB>,
 }
 
-impl<DB: Tested> MessageHandler for Counting<DB> {
+impl<DB: TestDatabase> MessageHandler for Counting<DB> {
     type Transaction = FencedTransaction<DB>;
     type Body = i64;
 
@@ -85,7 +85,10 @@ impl<DB: Tested> MessageHandler for Counting<DB> {
     }
 }
 
-fn subscribe<DB: Tested>(f: &Fixture<DB>, failures: usize) -> (Arc<dyn Receive>, Arc<AtomicUsize>) {
+fn subscribe<DB: TestDatabase>(
+    f: &Fixture<DB>,
+    failures: usize,
+) -> (Arc<dyn Receive>, Arc<AtomicUsize>) {
     let calls = Arc::new(AtomicUsize::new(0));
     let subscriber = Subscriber::new(Counting::<DB> {
         calls: Arc::clone(&calls),
@@ -110,7 +113,7 @@ fn delivery(id: Uuid, body: &str) -> Vec<u8> {
     delivery.encode_to_vec()
 }
 
-pub(super) async fn a_message_takes_effect_once<DB: Tested>() {
+pub(super) async fn a_message_takes_effect_once<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let (subscriber, calls) = subscribe(&f, 1);
     let payload = delivery(Uuid::new_v4(), "1");
@@ -128,7 +131,7 @@ pub(super) async fn a_message_takes_effect_once<DB: Tested>() {
         let received = subscriber.receive(Some(xid(delivery)), &payload).await;
         received.expect("done, or done before");
         assert_eq!(f.stock().await[0], "1,9,a");
-        assert_eq!(f.outbox().await, [("1".to_owned(), Fate::Send)]);
+        assert_eq!(f.outbox().await, [("1".to_owned(), Disposition::Send)]);
     }
     assert_eq!(calls.load(Ordering::SeqCst), 2);
     // Two at once: one of them waits for the other, or is told to come again.
@@ -142,7 +145,7 @@ pub(super) async fn a_message_takes_effect_once<DB: Tested>() {
 }
 
 /// In each kind of transaction that handlers get: of a try, of a step or a message, and of phase two.
-pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: Tested>() {
+pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let take = |count| format!("UPDATE stock SET count = count - {count} WHERE product = 1");
     for kind in ["try", "try", "step", "step", "finish", "finish"] {
@@ -173,12 +176,12 @@ pub(super) async fn a_nested_transaction_of_a_handler_commits_nothing<DB: Tested
 }
 
 /// Takes what it is told of, each time in another global transaction.
-struct Taking<DB: Tested> {
+struct Taking<DB: TestDatabase> {
     pool: crate::any::AtPool<DB>,
     transactions: AtomicU64,
 }
 
-impl<DB: Tested> Taking<DB> {
+impl<DB: TestDatabase> Taking<DB> {
     async fn take(&self, envelope: Envelope<i64>) -> Result<(), HandlerError> {
         let number = self.transactions.fetch_add(1, Ordering::SeqCst);
         // The first time it forgets to begin one.
@@ -197,7 +200,7 @@ impl<DB: Tested> Taking<DB> {
 }
 
 /// That a message was received is a change of the branch that opens it.
-pub(super) async fn a_message_comes_again_if_its_global_transaction_rolls_back<DB: Tested>() {
+pub(super) async fn a_message_comes_again_if_its_global_transaction_rolls_back<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let handlers = EnvelopeHandlers {
         topic: "order.placed",
@@ -246,7 +249,7 @@ pub(super) async fn a_message_comes_again_if_its_global_transaction_rolls_back<D
     assert_eq!(receive().await, "1,9,a");
 }
 
-pub(super) async fn a_message_that_nobody_can_read_is_stuck<DB: Tested>() {
+pub(super) async fn a_message_that_nobody_can_read_is_stuck<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let (subscriber, calls) = subscribe(&f, 0);
     for (payload, part) in [
@@ -264,7 +267,7 @@ pub(super) async fn a_message_that_nobody_can_read_is_stuck<DB: Tested>() {
 }
 
 /// PostgreSQL has rolled the work back by then; the others go on without that statement.
-pub(super) async fn an_ignored_error_loses_no_message<DB: Tested>() {
+pub(super) async fn an_ignored_error_loses_no_message<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let received = subscribe(&f, 0)
         .0
@@ -277,7 +280,7 @@ pub(super) async fn an_ignored_error_loses_no_message<DB: Tested>() {
     );
 }
 
-pub(super) async fn only_what_is_old_is_forgotten<DB: Tested>() {
+pub(super) async fn only_what_is_old_is_forgotten<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let received = subscribe(&f, 0)
         .0
@@ -299,14 +302,14 @@ pub(super) async fn only_what_is_old_is_forgotten<DB: Tested>() {
     }
 }
 
-pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: Tested>() {
+pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: TestDatabase>() {
     const NAME: &str = "stock.reserve";
     let f = Fixture::<DB>::new(STOCK).await;
     let [first, second, other] = ["ä'\\", "ä'\\", "\0"]
         .map(|key| MessageDelivery::from(Message::new("order.placed", "1").key(key).into_wire()));
     for message in [&first, &second, &first, &other] {
         f.pool
-            .park(NAME, message, &Setback::BEHIND)
+            .park(NAME, message, &ParkReason::BEHIND)
             .await
             .expect("kept, once");
     }
@@ -318,7 +321,7 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: Tested>(
     assert_eq!(f.pool.parked_keys("mail", &keys).await, Ok([].into()));
     let due = async |key| f.pool.due(NAME, key).await.expect("readable");
     assert_eq!(due(None).await.len(), 2);
-    let stuck = Setback {
+    let stuck = ParkReason {
         failures: 1,
         problem: "it says \0".repeat(10_000),
         pause: None,
@@ -331,7 +334,7 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: Tested>(
     for (name, is_free) in [(NAME, true), (NAME, false), ("mail", true)] {
         assert_eq!(
             f.pool
-                .apply_for_lease(&Applicant::new("me", Some(name)), SOON)
+                .apply_for_lease(&LeaseCandidate::new("me", Some(name)), SOON)
                 .await,
             Ok(is_free)
         );
@@ -359,7 +362,7 @@ pub(super) async fn parked_messages_wait_for_the_first_of_their_key<DB: Tested>(
     );
 }
 
-pub(super) async fn a_position_is_stored_for_each_subscription<DB: Tested>() {
+pub(super) async fn a_position_is_stored_for_each_subscription<DB: TestDatabase>() {
     use crate::store::tables::messages::position::Positions as _;
     let f = Fixture::<DB>::new("").await;
     for (subscription, position) in [

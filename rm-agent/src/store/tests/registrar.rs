@@ -34,7 +34,7 @@ pub(crate) enum Event {
 
 /// What to answer to the next requests; grant when empty.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum ScriptedResponse {
     Refuse(RefusalCode),
     GiveUp(Duration),
     Never,
@@ -43,7 +43,7 @@ pub(crate) enum Answer {
 #[derive(Default)]
 pub(crate) struct TestRegistrar {
     events: Mutex<Vec<Event>>,
-    answers: Mutex<VecDeque<Answer>>,
+    answers: Mutex<VecDeque<ScriptedResponse>>,
     branches: Mutex<HashMap<Xid, u32>>,
     /// The branches that hold each lock for themselves.
     locks: Mutex<HashMap<LockKey, (Xid, BTreeSet<u32>)>>,
@@ -64,7 +64,7 @@ pub(crate) struct TestRegistrar {
 }
 
 impl TestRegistrar {
-    pub(crate) fn answer(&self, answer: Answer) {
+    pub(crate) fn answer(&self, answer: ScriptedResponse) {
         self.answers.lock().push_back(answer);
     }
 
@@ -222,9 +222,9 @@ impl TestRegistrar {
         let answer = self.answers.lock().pop_front();
         match answer {
             None => Ok(Duration::from_secs(60)),
-            Some(Answer::GiveUp(after)) => Ok(after),
-            Some(Answer::Refuse(code)) => Err(Refused::new(code, "as planned")),
-            Some(Answer::Never) => {
+            Some(ScriptedResponse::GiveUp(after)) => Ok(after),
+            Some(ScriptedResponse::Refuse(code)) => Err(Refused::new(code, "as planned")),
+            Some(ScriptedResponse::Never) => {
                 let _dropped = OnDrop(self, xid);
                 self.waiting.notify_one();
                 std::future::pending().await

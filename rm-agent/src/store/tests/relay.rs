@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use accede_proto::v1::{
     MessageAccepted, MessageRefused, Publish as PublishRequest, PublishOutcome, Published,
-    branch_event::Body as Answer, branch_request::Body as Ask, message_refused::Code,
+    branch_event::Body as EventBody, branch_request::Body as RequestBody, message_refused::Code,
     publish_outcome::Outcome, waiting_message::For,
 };
 use accede_test_servers::scripted::{Connection, Coordinator};
 
 use super::{
-    Fixture, Tested,
+    Fixture, TestDatabase,
     agent::serve,
     xa::{SOON, Server},
 };
 use crate::{
     message::{self, Message, Publish as _, Repair},
-    store::tables::messages::lease::{Applicant, Leases as _},
+    store::tables::messages::lease::{LeaseCandidate, Leases as _},
 };
 
 /// The next request with messages.
 async fn published(connection: &mut Connection) -> (u64, PublishRequest) {
     loop {
         let request = connection.next().await;
-        if let Some(Ask::Publish(publish)) = request.body {
+        if let Some(RequestBody::Publish(publish)) = request.body {
             return (request.tag, publish);
         }
     }
@@ -50,12 +50,14 @@ async fn answer(connection: &Connection, tag: u64, outcomes: Vec<Option<Code>>) 
     let published = Published {
         outcomes: outcomes.into_iter().map(outcome).collect(),
     };
-    connection.answer(tag, Answer::Published(published)).await;
+    connection
+        .answer(tag, EventBody::Published(published))
+        .await;
 }
 
 /// What is refused for now comes again, with the later ones of its key behind it, and what is refused for
 /// good holds back its key.
-pub(super) async fn an_agent_sends_what_was_written<DB: Tested>() {
+pub(super) async fn an_agent_sends_what_was_written<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let mut tx = f.pool.begin_plain().await.expect("begins");
     for (topic, body) in [
@@ -109,7 +111,7 @@ pub(super) async fn an_agent_sends_what_was_written<DB: Tested>() {
     agent.shutdown().await;
     let next = f
         .pool
-        .apply_for_lease(&Applicant::new("the next agent", None), SOON)
+        .apply_for_lease(&LeaseCandidate::new("the next agent", None), SOON)
         .await;
     assert!(next.expect("the table is there"), "handed over");
 }

@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, Executor as _, Row as _, SqlSafeStr as _};
 use tokio::time::timeout;
 
 use super::{
-    Fixture, STOCK, Tested, own, run,
+    Fixture, STOCK, TestDatabase, own, run,
     xa::{BEFORE, SOON, Server, TAKE, TAKEN, XaFixture},
     xid,
 };
@@ -47,7 +47,7 @@ fn new_read(times: usize, columns: usize) -> String {
 }
 
 /// Checks that the row of [`FIRST`] has changed if the transaction committed, and no other one.
-async fn check_and_reset<DB: Tested>(f: &Fixture<DB>, result: &Result<(), sqlx::Error>) {
+async fn check_and_reset<DB: TestDatabase>(f: &Fixture<DB>, result: &Result<(), sqlx::Error>) {
     let first = if result.is_ok() { "1,11,a" } else { "1,10,a" };
     assert_eq!(f.stock().await, [first, "2,20,b", "3,30,"]);
     f.execute("UPDATE stock SET count = 10 WHERE product = 1; DELETE FROM undo_log")
@@ -55,7 +55,7 @@ async fn check_and_reset<DB: Tested>(f: &Fixture<DB>, result: &Result<(), sqlx::
     f.registrar.release();
 }
 
-pub(super) async fn a_savepoint_takes_back_a_write_canceled_at_any_poll<DB: Tested>() {
+pub(super) async fn a_savepoint_takes_back_a_write_canceled_at_any_poll<DB: TestDatabase>() {
     for (is_branch, tries_more) in [(true, false), (true, true), (false, false)] {
         let f = Fixture::<DB>::new(STOCK).await;
         at_every_poll(async |times| {
@@ -81,7 +81,7 @@ pub(super) async fn a_savepoint_takes_back_a_write_canceled_at_any_poll<DB: Test
     }
 }
 
-pub(super) async fn a_transaction_continues_after_a_read_canceled_at_any_poll<DB: Tested>() {
+pub(super) async fn a_transaction_continues_after_a_read_canceled_at_any_poll<DB: TestDatabase>() {
     for (is_branch, columns) in [(true, 1), (true, 5), (false, 2), (false, 3), (false, 9)] {
         let f = Fixture::<DB>::new(STOCK).await;
         at_every_poll(async |times| {
@@ -112,7 +112,9 @@ pub(super) async fn a_transaction_continues_after_a_read_canceled_at_any_poll<DB
     }
 }
 
-pub(super) async fn a_transaction_continues_after_a_prepare_canceled_at_any_poll<DB: Tested>() {
+pub(super) async fn a_transaction_continues_after_a_prepare_canceled_at_any_poll<
+    DB: TestDatabase,
+>() {
     let f = Fixture::<DB>::new(STOCK).await;
     at_every_poll(async |times| {
         let mut tx = f.pool.begin_in(xid(times as u64)).await.expect("begins");
@@ -130,7 +132,7 @@ pub(super) async fn a_transaction_continues_after_a_prepare_canceled_at_any_poll
 }
 
 pub(super) async fn an_acquired_connection_continues_after_a_read_canceled_at_any_poll<
-    DB: Tested,
+    DB: TestDatabase,
 >() {
     let f = Fixture::<DB>::new(STOCK).await;
     at_every_poll(async |times| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Fixture, STOCK, Tested, key, registrar::Event, run, stuck, xa::Server, xid};
+use super::{Fixture, STOCK, TestDatabase, key, registrar::Event, run, stuck, xa::Server, xid};
 use crate::{
     Error,
     store::{
@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-pub(super) async fn a_branch_is_undone_once<DB: Tested>() {
+pub(super) async fn a_branch_is_undone_once<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     f.branch(
@@ -40,7 +40,7 @@ pub(super) async fn a_branch_is_undone_once<DB: Tested>() {
     assert_eq!(f.undo_rows().await, 1);
 }
 
-pub(super) async fn commits_delete_the_records<DB: Tested>() {
+pub(super) async fn commits_delete_the_records<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for number in 1..=3 {
         f.registrar.release();
@@ -58,7 +58,7 @@ pub(super) async fn commits_delete_the_records<DB: Tested>() {
     assert_eq!(f.undo_rows().await, 0);
 }
 
-pub(super) async fn rows_that_others_changed_are_reported_with_their_repair<DB: Tested>() {
+pub(super) async fn rows_that_others_changed_are_reported_with_their_repair<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     f.branch(
@@ -87,7 +87,7 @@ pub(super) async fn rows_that_others_changed_are_reported_with_their_repair<DB: 
     again.expect("all rows are as before");
 }
 
-pub(super) async fn an_operator_may_force_or_accept<DB: Tested>() {
+pub(super) async fn an_operator_may_force_or_accept<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     for (number, policy) in [(1, UndoPolicy::Forced), (2, UndoPolicy::AcceptCurrent)] {
@@ -116,7 +116,7 @@ pub(super) async fn an_operator_may_force_or_accept<DB: Tested>() {
     }
 }
 
-pub(super) async fn a_lost_or_damaged_record_is_stuck<DB: Tested>() {
+pub(super) async fn a_lost_or_damaged_record_is_stuck<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let (reason, ..) = stuck(f.roll_back(xid(1), 1).await);
     assert!(reason.contains("undo record is missing"), "{reason}");
@@ -139,7 +139,7 @@ pub(super) async fn a_lost_or_damaged_record_is_stuck<DB: Tested>() {
     );
 }
 
-pub(super) async fn an_undo_never_cascades_to_rows_of_others<DB: Tested>() {
+pub(super) async fn an_undo_never_cascades_to_rows_of_others<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(
         "CREATE TABLE parent (id INTEGER PRIMARY KEY);
          CREATE TABLE child (id INTEGER PRIMARY KEY, p INTEGER,
@@ -178,7 +178,7 @@ pub(super) async fn an_undo_never_cascades_to_rows_of_others<DB: Tested>() {
     assert!(f.dump("parent").await.is_empty());
 }
 
-pub(super) async fn listed_columns_keep_what_others_wrote<DB: Tested>() {
+pub(super) async fn listed_columns_keep_what_others_wrote<DB: TestDatabase>() {
     let f = Fixture::<DB>::with(STOCK, |builder| builder.merge_column("stock", "code")).await;
     f.branch(xid(1), &["UPDATE stock SET count = 0 WHERE product = 1"])
         .await
@@ -189,7 +189,7 @@ pub(super) async fn listed_columns_keep_what_others_wrote<DB: Tested>() {
     assert_eq!(f.stock().await[0], "1,10,theirs");
 }
 
-pub(super) async fn two_rollbacks_at_once_and_many_branches_do_not_deadlock<DB: Tested>() {
+pub(super) async fn two_rollbacks_at_once_and_many_branches_do_not_deadlock<DB: TestDatabase>() {
     let rows: Vec<String> = (1..=40).map(|id| format!("({id}, 0)")).collect();
     let f = Fixture::<DB>::new(&format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v INTEGER); INSERT INTO t VALUES {};",
@@ -211,7 +211,7 @@ pub(super) async fn two_rollbacks_at_once_and_many_branches_do_not_deadlock<DB: 
     assert_eq!(f.dump("t").await, before);
 }
 
-pub(super) async fn leftovers_are_listed_and_markers_purged<DB: Tested>() {
+pub(super) async fn leftovers_are_listed_and_markers_purged<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for number in 1..=3 {
         let sql = format!("UPDATE stock SET count = 0 WHERE product = {number}");
@@ -245,7 +245,7 @@ pub(super) async fn leftovers_are_listed_and_markers_purged<DB: Tested>() {
     assert_eq!(list(Duration::ZERO, None, 10).await, [all[0], all[2]]);
 }
 
-pub(super) async fn a_database_belongs_to_one_cluster<DB: Tested>() {
+pub(super) async fn a_database_belongs_to_one_cluster<DB: TestDatabase>() {
     let f = Fixture::<DB>::new("").await;
     let pool = f.pool.phase_two();
     let meta = ledger::read_meta(pool).await.expect("readable");
@@ -263,7 +263,7 @@ pub(super) async fn a_database_belongs_to_one_cluster<DB: Tested>() {
     assert_eq!(again.database_id, meta.database_id);
 }
 
-pub(super) async fn a_database_that_is_away_is_unavailable<DB: Tested>() {
+pub(super) async fn a_database_that_is_away_is_unavailable<DB: TestDatabase>() {
     let registrar = std::sync::Arc::new(super::registrar::TestRegistrar::default());
     let builder = AtPool::<DB>::builder(DB::AWAY)
         .resource("gone")

@@ -16,14 +16,14 @@ use accede_proto::{
 use serde::Deserialize;
 
 use super::{
-    Fixture, Tested, all_of, numbers,
+    Fixture, TestDatabase, all_of, numbers,
     registrar::{Event, TestRegistrar},
     run,
     tcc::SETUP,
     xid,
 };
 use crate::{
-    agent::{DoStep, Pools},
+    agent::{Pools, StepRunner},
     limits,
     saga::{HandlerError, SagaAction, SagaStep, StepInput},
     store::{
@@ -49,7 +49,7 @@ struct Taking<DB> {
     database: std::marker::PhantomData<fn() -> DB>,
 }
 
-impl<DB: Tested> SagaStep for Taking<DB> {
+impl<DB: TestDatabase> SagaStep for Taking<DB> {
     type Transaction = FencedTransaction<DB>;
     type Input = Take;
     type Output = serde_json::Value;
@@ -104,9 +104,9 @@ fn knows_and_cannot_join(xid: Xid) {
 }
 
 /// A step that is served, and who orders it.
-struct Served<'a, DB: Tested> {
+struct Served<'a, DB: TestDatabase> {
     pool: &'a AtPool<DB>,
-    step: Arc<dyn DoStep>,
+    step: Arc<dyn StepRunner>,
     runs: Arc<AtomicUsize>,
 }
 
@@ -129,7 +129,7 @@ fn order() -> StepOrder {
     }
 }
 
-impl<'a, DB: Tested> Served<'a, DB> {
+impl<'a, DB: TestDatabase> Served<'a, DB> {
     fn new(pool: &'a AtPool<DB>) -> Self {
         let runs = Arc::new(AtomicUsize::new(0));
         let action = SagaAction::new(Taking::<DB> {
@@ -172,7 +172,7 @@ fn ran(result: &'static str) -> Result<Ended, PhaseTwoError> {
     Ok(Ended::Ran(result.as_bytes().into()))
 }
 
-pub(super) async fn steps_take_effect_once_and_are_taken_back<DB: Tested>() {
+pub(super) async fn steps_take_effect_once_and_are_taken_back<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -185,7 +185,7 @@ pub(super) async fn steps_take_effect_once_and_are_taken_back<DB: Tested>() {
 }
 
 /// A step takes effect once and returns the same each time, and so does its compensation.
-async fn once_and_back<DB: Tested>(pool: &AtPool<DB>) {
+async fn once_and_back<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":1}"#;
     for _ in 0..2 {
@@ -209,7 +209,7 @@ async fn once_and_back<DB: Tested>(pool: &AtPool<DB>) {
 }
 
 /// A compensation without a step does nothing, and bars the step.
-async fn barred<DB: Tested>(pool: &AtPool<DB>) {
+async fn barred<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":2}"#;
     for _ in 0..2 {
@@ -223,7 +223,7 @@ async fn barred<DB: Tested>(pool: &AtPool<DB>) {
 }
 
 /// What goes wrong leaves nothing behind.
-async fn trouble<DB: Tested>(pool: &AtPool<DB>) {
+async fn trouble<DB: TestDatabase>(pool: &AtPool<DB>) {
     for (branch, trouble, expected) in [
         (21, "definite", "not enough money"),
         (22, "large", "16386 bytes, but the limit is 16384"),
@@ -265,7 +265,7 @@ async fn trouble<DB: Tested>(pool: &AtPool<DB>) {
 }
 
 /// The same step ordered of two at once, and a compensation beside it.
-async fn at_once<DB: Tested>(pool: &AtPool<DB>) {
+async fn at_once<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":4}"#;
     let (one, two) = tokio::join!(f.run(31, input), f.run(31, input));
@@ -290,7 +290,7 @@ async fn at_once<DB: Tested>(pool: &AtPool<DB>) {
 }
 
 /// A step that waits for a row says so: who holds it may wait for this transaction.
-async fn stands_still<DB: Tested>(pool: &AtPool<DB>, registrar: &TestRegistrar) {
+async fn stands_still<DB: TestDatabase>(pool: &AtPool<DB>, registrar: &TestRegistrar) {
     let f = Served::new(pool);
     let _ = registrar.take_all_events();
     // What was told before does not count.
@@ -313,7 +313,7 @@ async fn stands_still<DB: Tested>(pool: &AtPool<DB>, registrar: &TestRegistrar) 
 
 /// Branches that hold all connections, and perhaps wait for the step's transaction, keep no step from
 /// its end; nor do steps keep a compensation from it.
-async fn has_its_own_connections<DB: Tested>(pool: &AtPool<DB>) {
+async fn has_its_own_connections<DB: TestDatabase>(pool: &AtPool<DB>) {
     let f = Served::new(pool);
     let input = r#"{"account":1}"#;
     let application = all_of(pool.plain()).await;
@@ -324,7 +324,7 @@ async fn has_its_own_connections<DB: Tested>(pool: &AtPool<DB>) {
     assert_eq!(f.run(72, input).await, ran("42"));
 }
 
-pub(super) async fn what_a_step_writes_beside_its_transaction_is_refused<DB: Tested>() {
+pub(super) async fn what_a_step_writes_beside_its_transaction_is_refused<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(SETUP).await;
     let step = Some(TransactionContext::of_step(xid(77)));
     let write = "UPDATE account SET free = free - 5 WHERE id = 1";

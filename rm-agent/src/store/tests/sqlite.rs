@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Row as _, Sqlite, SqlitePool, sqlite::SqliteQueryResult};
 use tempfile::TempDir;
 
-use super::{On, Tested};
+use super::{On, TestDatabase};
 use crate::{Error, RmAgent, RmAgentBuilder, at::table::quote, store::AtPool};
 
 /// In memory where that is possible: commits are durable, which costs time.
@@ -20,7 +20,7 @@ pub(in crate::store) fn folder() -> TempDir {
     folder.expect("a folder")
 }
 
-impl Tested for Sqlite {
+impl TestDatabase for Sqlite {
     const ON: On = On::Sqlite;
     const AWAY: &'static str = "sqlite:///nowhere/shop.db";
     const SLOW: &'static str = "(WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
-    Fixture, Tested, key, numbers, proxy,
-    registrar::{Answer, Event, TestRegistrar},
+    Fixture, TestDatabase, key, numbers, proxy,
+    registrar::{Event, ScriptedResponse, TestRegistrar},
     run, xid,
 };
 use crate::{
@@ -77,7 +77,7 @@ impl AccountError {
 
 /// What a handler does instead of its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
+enum Fault {
     Retry,
     Definite,
     Database,
@@ -90,34 +90,34 @@ enum Trouble {
 
 #[derive(Default)]
 struct Plan {
-    troubles: Mutex<VecDeque<Trouble>>,
+    faults: Mutex<VecDeque<Fault>>,
     confirms: AtomicUsize,
     cancels: AtomicUsize,
     hangs: Notify,
 }
 
-struct FreezeAction<DB: Tested> {
+struct FreezeAction<DB: TestDatabase> {
     plan: Arc<Plan>,
     _database: std::marker::PhantomData<fn() -> DB>,
 }
 
-impl<DB: Tested> FreezeAction<DB> {
-    async fn trouble(&self, tx: &mut FencedTransaction<DB>) -> Result<(), HandlerError> {
-        let trouble = self.plan.troubles.lock().pop_front();
-        match trouble {
+impl<DB: TestDatabase> FreezeAction<DB> {
+    async fn fault(&self, tx: &mut FencedTransaction<DB>) -> Result<(), HandlerError> {
+        let fault = self.plan.faults.lock().pop_front();
+        match fault {
             None => Ok(()),
-            Some(Trouble::Retry) => Err(HandlerError::retry("the bank is closed")),
-            Some(Trouble::Definite) => Err(HandlerError::definite("the account is closed")),
-            Some(Trouble::Database) => {
+            Some(Fault::Retry) => Err(HandlerError::retry("the bank is closed")),
+            Some(Fault::Definite) => Err(HandlerError::definite("the account is closed")),
+            Some(Fault::Database) => {
                 run(tx, "INSERT INTO account VALUES (1, 0, 0)").await?;
                 Ok(())
             }
-            Some(Trouble::Panic) => panic!("as planned"),
-            Some(Trouble::Cut) => {
+            Some(Fault::Panic) => panic!("as planned"),
+            Some(Fault::Cut) => {
                 let _ = run(tx, DB::END_SESSION).await;
                 Ok(())
             }
-            Some(Trouble::Hangs) => {
+            Some(Fault::Hangs) => {
                 self.plan.hangs.notify_one();
                 std::future::pending().await
             }
@@ -125,7 +125,7 @@ impl<DB: Tested> FreezeAction<DB> {
     }
 }
 
-impl<DB: Tested> TccAction for FreezeAction<DB> {
+impl<DB: TestDatabase> TccAction for FreezeAction<DB> {
     type Transaction = FencedTransaction<DB>;
     type Arguments = Freeze;
     type Output = ();
@@ -153,7 +153,7 @@ impl<DB: Tested> TccAction for FreezeAction<DB> {
             return Err(AccountError::NotEnough);
         }
         // Trouble comes after the work: that is what must be taken back.
-        match self.trouble(&mut *tx).await {
+        match self.fault(&mut *tx).await {
             Err(HandlerError::Database(error)) => Err(error.into()),
             Err(_) => Err(AccountError::NotEnough),
             Ok(()) => Ok(()),
@@ -170,7 +170,7 @@ impl<DB: Tested> TccAction for FreezeAction<DB> {
         } = freeze;
         let sql = format!("UPDATE account SET frozen = frozen - {amount} WHERE id = {account}");
         run(&mut *tx, &sql).await?;
-        self.trouble(&mut *tx).await?;
+        self.fault(&mut *tx).await?;
         self.plan.confirms.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
@@ -188,7 +188,7 @@ impl<DB: Tested> TccAction for FreezeAction<DB> {
              WHERE id = {account}"
         );
         run(&mut *tx, &sql).await?;
-        self.trouble(&mut *tx).await?;
+        self.fault(&mut *tx).await?;
         self.plan.cancels.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
@@ -205,14 +205,14 @@ impl<DB: Tested> TccAction for FreezeAction<DB> {
 }
 
 /// An action that is served, and who orders it to be finished.
-struct Served<DB: Tested> {
+struct Served<DB: TestDatabase> {
     pool: AtPool<DB>,
     plan: Arc<Plan>,
     freeze: Tcc<Freeze, AccountError>,
     finish: Arc<dyn Finish>,
 }
 
-fn unserved<DB: Tested>() -> (Tcc<Freeze, AccountError>, Arc<Plan>) {
+fn unserved<DB: TestDatabase>() -> (Tcc<Freeze, AccountError>, Arc<Plan>) {
     let plan = Arc::new(Plan::default());
     let action = FreezeAction::<DB> {
         plan: Arc::clone(&plan),
@@ -221,7 +221,7 @@ fn unserved<DB: Tested>() -> (Tcc<Freeze, AccountError>, Arc<Plan>) {
     (Tcc::new(action), plan)
 }
 
-impl<DB: Tested> Served<DB> {
+impl<DB: TestDatabase> Served<DB> {
     fn new(pool: &AtPool<DB>, registrar: &Arc<TestRegistrar>) -> Self {
         let (freeze, plan) = unserved::<DB>();
         let mut pools = Pools::default();
@@ -238,8 +238,8 @@ impl<DB: Tested> Served<DB> {
         }
     }
 
-    fn trouble(&self, trouble: Trouble) {
-        self.plan.troubles.lock().push_back(trouble);
+    fn fault(&self, fault: Fault) {
+        self.plan.faults.lock().push_back(fault);
     }
 
     async fn finish(&self, branch: BranchKey, job: Job) -> Result<(), PhaseTwoError> {
@@ -289,7 +289,7 @@ const CANCELLED: i64 = 2;
 const BARRED: i64 = 3;
 
 /// Effects come once, in either direction, and never in both.
-pub(super) async fn effects_come_once<DB: Tested>() {
+pub(super) async fn effects_come_once<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -338,7 +338,7 @@ pub(super) async fn effects_come_once<DB: Tested>() {
 }
 
 /// A cancel without a try does nothing, and bars a late one; a confirm without a try is stuck.
-pub(super) async fn orders_without_a_try<DB: Tested>() {
+pub(super) async fn orders_without_a_try<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -382,12 +382,12 @@ pub(super) async fn orders_without_a_try<DB: Tested>() {
 }
 
 /// A try that does not come through leaves nothing, here and at the coordinator.
-pub(super) async fn failed_tries_leave_nothing<DB: Tested>() {
+pub(super) async fn failed_tries_leave_nothing<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
     let f = Served::new(pool, registrar);
-    f.trouble(Trouble::Definite);
+    f.fault(Fault::Definite);
     let refused = f.freeze.call_in(xid(1), five_of(1)).await;
     assert!(
         matches!(refused, Err(AccountError::NotEnough)),
@@ -399,7 +399,7 @@ pub(super) async fn failed_tries_leave_nothing<DB: Tested>() {
     );
     f.cancel(key(1), false).await.expect("empty");
 
-    registrar.answer(Answer::Refuse(RefusalCode::AlreadyDecided));
+    registrar.answer(ScriptedResponse::Refuse(RefusalCode::AlreadyDecided));
     let refused = f
         .freeze
         .call_in(xid(2), five_of(1))
@@ -407,7 +407,7 @@ pub(super) async fn failed_tries_leave_nothing<DB: Tested>() {
         .expect_err("refused");
     assert!(matches!(refused.accede(), Error::Refused(_)), "{refused:?}");
 
-    registrar.answer(Answer::GiveUp(Duration::ZERO));
+    registrar.answer(ScriptedResponse::GiveUp(Duration::ZERO));
     let late = f
         .freeze
         .call_in(xid(3), five_of(1))
@@ -451,22 +451,22 @@ pub(super) async fn failed_tries_leave_nothing<DB: Tested>() {
 }
 
 /// A future that is dropped half-way leaves no local transaction, and tells the coordinator.
-pub(super) async fn dropped_tries_leave_nothing<DB: Tested>() {
+pub(super) async fn dropped_tries_leave_nothing<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
     let f = Served::new(pool, registrar);
-    registrar.answer(Answer::Never);
+    registrar.answer(ScriptedResponse::Never);
     tokio::select! {
         _ = f.freeze.call_in(xid(1), five_of(1)) => panic!("it waits"),
         () = registrar.waiting.notified() => {}
     }
-    f.trouble(Trouble::Hangs);
+    f.fault(Fault::Hangs);
     tokio::select! {
         _ = f.freeze.call_in(xid(2), five_of(1)) => panic!("it waits"),
         () = f.plan.hangs.notified() => {}
     }
-    f.trouble(Trouble::Panic);
+    f.fault(Fault::Panic);
     let freeze = f.freeze.clone();
     let panicked = tokio::spawn(async move { freeze.call_in(xid(3), five_of(1)).await });
     assert!(panicked.await.expect_err("it panicked").is_panic());
@@ -486,7 +486,7 @@ pub(super) async fn dropped_tries_leave_nothing<DB: Tested>() {
 }
 
 /// What handlers run into is told apart, and leaves nothing half-done.
-pub(super) async fn handlers_fail<DB: Tested>() {
+pub(super) async fn handlers_fail<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -503,16 +503,16 @@ pub(super) async fn handlers_fail<DB: Tested>() {
             _ => f.cancel(key(2), true).await,
         };
         let before = f.money().await;
-        f.trouble(Trouble::Retry);
+        f.fault(Fault::Retry);
         let result = order().await;
         assert!(failed(&result, "the bank is closed"), "{result:?}");
-        f.trouble(Trouble::Definite);
+        f.fault(Fault::Definite);
         let result = order().await;
         assert!(is_stuck(&result, "the account is closed"), "{result:?}");
-        f.trouble(Trouble::Database);
+        f.fault(Fault::Database);
         let result = order().await;
         assert!(failed(&result, ""), "{result:?}");
-        f.trouble(Trouble::Panic);
+        f.fault(Fault::Panic);
         let result = order().await;
         assert!(failed(&result, "panicked: as planned"), "{result:?}");
         assert_eq!(f.money().await, before);
@@ -526,7 +526,7 @@ pub(super) async fn handlers_fail<DB: Tested>() {
 }
 
 /// Arguments of other versions, and what is none.
-pub(super) async fn arguments_have_versions<DB: Tested>() {
+pub(super) async fn arguments_have_versions<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -565,7 +565,7 @@ pub(super) async fn arguments_have_versions<DB: Tested>() {
 }
 
 /// Everybody at once: nobody deadlocks, each branch ends one way with one effect.
-pub(super) async fn all_at_once<DB: Tested>() {
+pub(super) async fn all_at_once<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -628,12 +628,12 @@ pub(super) async fn all_at_once<DB: Tested>() {
 }
 
 /// The session ends before the commit: the coordinator hears that nobody knows.
-pub(super) async fn a_lost_session_is_not_known<DB: Tested>() {
+pub(super) async fn a_lost_session_is_not_known<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
     let f = Served::new(pool, registrar);
-    f.trouble(Trouble::Cut);
+    f.fault(Fault::Cut);
     let lost = f
         .freeze
         .call_in(xid(1), five_of(1))
@@ -651,7 +651,7 @@ pub(super) async fn a_lost_session_is_not_known<DB: Tested>() {
     assert_eq!(f.money().await, (100, 0));
 
     f.freeze.call_in(xid(2), five_of(1)).await.expect("tried");
-    f.trouble(Trouble::Cut);
+    f.fault(Fault::Cut);
     let lost = f.confirm(key(2)).await;
     assert!(
         matches!(
@@ -665,7 +665,7 @@ pub(super) async fn a_lost_session_is_not_known<DB: Tested>() {
     assert_eq!(f.money().await, (95, 0));
 }
 
-pub(super) async fn a_try_costs_two_trips_and_an_end_too<DB: Tested>() {
+pub(super) async fn a_try_costs_two_trips_and_an_end_too<DB: TestDatabase>() {
     let base = Fixture::<DB>::new(SETUP).await;
     let (url, trips) = proxy::start(&base.url).await;
     let pool = base.another(&url, |builder| builder.max_connections(1));
@@ -687,7 +687,7 @@ pub(super) async fn a_try_costs_two_trips_and_an_end_too<DB: Tested>() {
 }
 
 /// A branch that was tried, one that was confirmed, one that was barred.
-pub(in crate::store) async fn one_of_each<DB: Tested>(
+pub(in crate::store) async fn one_of_each<DB: TestDatabase>(
     pool: &AtPool<DB>,
     registrar: &Arc<TestRegistrar>,
 ) {
@@ -702,7 +702,7 @@ pub(in crate::store) async fn one_of_each<DB: Tested>(
     f.cancel(key(3), false).await.expect("empty");
 }
 
-pub(super) async fn fences_of_ended_branches_are_purged_and_tries_stay<DB: Tested>() {
+pub(super) async fn fences_of_ended_branches_are_purged_and_tries_stay<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(SETUP).await;
     one_of_each(&f.pool, &f.registrar).await;
     // A row of this very millisecond is not old yet.

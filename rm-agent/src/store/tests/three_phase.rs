@@ -6,7 +6,7 @@ use accede_rules::three_phase::{Knows, May, Phase, may};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Fixture, Tested, key, numbers,
+    Fixture, TestDatabase, key, numbers,
     registrar::{Event, TestRegistrar},
     run,
     tcc::SETUP,
@@ -41,7 +41,7 @@ enum PayError {
 /// Pays from account 1; what it heard is counted in account 2.
 struct PayFrom<DB>(std::marker::PhantomData<fn() -> DB>);
 
-impl<DB: Tested> ThreePhase for PayFrom<DB> {
+impl<DB: TestDatabase> ThreePhase for PayFrom<DB> {
     type Transaction = FencedTransaction<DB>;
     type Arguments = Pay;
     type Output = i64;
@@ -90,7 +90,7 @@ impl<DB: Tested> ThreePhase for PayFrom<DB> {
     }
 }
 
-struct Served<DB: Tested> {
+struct Served<DB: TestDatabase> {
     pool: AtPool<DB>,
     pay: Participant<Pay, PayError, i64>,
     finish: Arc<dyn Finish>,
@@ -102,7 +102,7 @@ const BACK: Job = Job::RollBack {
     policy: UndoPolicy::Check,
 };
 
-impl<DB: Tested> Served<DB> {
+impl<DB: TestDatabase> Served<DB> {
     fn new(pool: &AtPool<DB>, registrar: &Arc<TestRegistrar>) -> Self {
         let pay = Participant::new(PayFrom::<DB>(std::marker::PhantomData));
         let mut pools = Pools::default();
@@ -180,7 +180,7 @@ fn is_stuck<T>(result: &Result<T, PhaseTwoError>, words: &str) -> bool {
 }
 
 /// A promise, the news of its commit and its commit, each ordered twice.
-pub(super) async fn three_phases<DB: Tested>() {
+pub(super) async fn three_phases<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -214,7 +214,7 @@ pub(super) async fn three_phases<DB: Tested>() {
 }
 
 /// A no, a promise that is taken back, and one that comes after its rollback.
-pub(super) async fn promises_are_taken_back<DB: Tested>() {
+pub(super) async fn promises_are_taken_back<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -252,7 +252,7 @@ pub(super) async fn promises_are_taken_back<DB: Tested>() {
 }
 
 /// Every cell of the table of what a participant may do alone.
-pub(super) async fn goes_by_the_table<DB: Tested>() {
+pub(super) async fn goes_by_the_table<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;
@@ -289,7 +289,7 @@ pub(super) async fn goes_by_the_table<DB: Tested>() {
 }
 
 /// The promises that are looked after: those that are open, with what they were called with.
-pub(super) async fn open_promises_are_found<DB: Tested>() {
+pub(super) async fn open_promises_are_found<DB: TestDatabase>() {
     let Fixture {
         pool, registrar, ..
     } = &Fixture::<DB>::new(SETUP).await;

@@ -58,14 +58,15 @@ impl<DB: Dialect> AtConnection<DB> {
     /// back whatever the last one has left.
     pub(in crate::store) async fn reset(&mut self) -> Result<Kind, sqlx::Error> {
         let kind = self.pool.kind();
-        let lender = |kind| DB::lender(&self.pool, kind).map(std::sync::Arc::as_ptr);
-        let needs_other_lender = lender(kind) != lender(self.kind);
+        let connection_cache =
+            |kind| DB::connection_cache(&self.pool, kind).map(std::sync::Arc::as_ptr);
+        let needs_other_cache = connection_cache(kind) != connection_cache(self.kind);
         if self.state != State::Idle {
             self.roll_back().await?;
         }
-        if needs_other_lender || self.held.is_closed() {
-            drop(self.held.take());
-            self.held = self.pool.lend_for(kind).await?;
+        if needs_other_cache || self.pooled.is_closed() {
+            drop(self.pooled.take());
+            self.pooled = self.pool.acquire_for(kind).await?;
         }
         (self.kind, self.state) = (kind, State::Idle);
         self.branch = Branch::new(kind, &self.pool, Ending::Recorded);
@@ -85,7 +86,7 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     /// Commits the transaction of a connection that outlives it.
-    pub(in crate::store) async fn finish_and_stay(&mut self) -> Result<(), sqlx::Error> {
+    pub(in crate::store) async fn commit_keeping_connection(&mut self) -> Result<(), sqlx::Error> {
         self.finish().await.inspect(|()| self.state = State::Idle)
     }
 
@@ -98,13 +99,13 @@ impl<DB: Dialect> AtConnection<DB> {
             let kind = self.reset().await?;
             if matches!(kind, Kind::Plain) && !DB::needs_transaction(&self.pool, &statement) {
                 self.forget_session();
-                return Ok(self.held.fetch_many(statement));
+                return Ok(self.pooled.fetch_many(statement));
             }
             let is_locking = matches!(kind, Kind::Branch(_) | Kind::Checked(_));
             let mut retry = Retry::new(kind.patience(self.pool.lock_wait()));
             loop {
                 match self.run_alone(statement.clone()).await {
-                    Err(error) if is_locking && retry.may_repeat(&error) => {
+                    Err(error) if is_locking && retry.may_retry(&error) => {
                         retry.pause(Some(&error)).await;
                     }
                     steps => return Ok(stream::iter(steps?.into_iter().map(Ok)).boxed()),
@@ -117,7 +118,7 @@ impl<DB: Dialect> AtConnection<DB> {
         let one = self.one_transaction().await?;
         let steps = async { one.0.start(statement).await?.try_collect().await }.await;
         match steps {
-            Ok(steps) => one.0.finish_and_stay().await.map(|()| steps),
+            Ok(steps) => one.0.commit_keeping_connection().await.map(|()| steps),
             Err(error) => {
                 // Its locks must not last until the next statement. `reset` tries again if this fails.
                 let _ = one.0.roll_back().await;
@@ -128,7 +129,7 @@ impl<DB: Dialect> AtConnection<DB> {
 
     /// The application may do anything to the session, and even leave a transaction open.
     pub(super) fn forget_session(&mut self) {
-        *self.held.session() = DB::Session::default();
-        self.held.soil();
+        *self.pooled.session() = DB::Session::default();
+        self.pooled.mark_dirty();
     }
 }

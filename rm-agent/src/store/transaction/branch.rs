@@ -52,8 +52,8 @@ impl<DB: Dialect> Branch<DB> {
             (Kind::Checked(_), _) | (_, Ending::Prepared) => Changes::locks_only(),
             (Kind::Branch(_), Ending::Recorded) => {
                 let changes = Changes::default().narrow(!pool.full_images());
-                if DB::KEEPS_WAYS {
-                    changes.keep_ways()
+                if DB::KEEPS_HISTORIES {
+                    changes.keep_histories()
                 } else {
                     changes
                 }

@@ -122,7 +122,7 @@ async fn descend<DB: Cascading>(
     let rows = report(&cascade.table, &cascade.effect, rows)?;
     let mut levels = VecDeque::from([(&cascade.table, cascade.effect.clone(), rows)]);
     while let Some((parent, effect, rows)) = levels.pop_front() {
-        for (key, effect) in effect.passed_on(parent) {
+        for (key, effect) in effect.cascading_keys(parent) {
             let child = cascade.child(key);
             let link = Link { parent, key, child };
             let mut new = Vec::new();
@@ -185,13 +185,13 @@ impl Seen {
 
 /// Whether a foreign key with an ON UPDATE action passes this change on. Some upserts report a new
 /// primary key as one row that went and one that came.
-pub(in crate::store) fn is_passed_on(table: &Table, (before, after): &RowChange) -> bool {
+pub(in crate::store) fn is_cascaded(table: &Table, (before, after): &RowChange) -> bool {
     let Some(before) = before else { return false };
     let changed = |column: usize| {
         let after = after.as_ref();
         after.is_none_or(|after| after.values[column] != before.values[column])
     };
-    table.passed_on_by(changed).is_some()
+    table.cascading_keys_for(changed).is_some()
 }
 
 impl<DB: Cascading> AtConnection<DB> {
@@ -206,17 +206,17 @@ impl<DB: Cascading> AtConnection<DB> {
         plan: &DB::Write,
         cascade: &Cascade,
     ) -> Result<Vec<Step<DB>>, Failed> {
-        DB::send(self.held.get(), TRIAL.to_owned()).await?;
+        DB::send(self.pooled.get(), TRIAL.to_owned()).await?;
         let table = &cascade.table;
         let (mut steps, rows) = self.write_observed(statement.clone(), plan, table).await?;
-        let passed_on = rows.into_iter().filter(|row| is_passed_on(table, row));
-        let parents: Vec<RowImage> = passed_on.filter_map(|(before, _)| before).collect();
+        let cascading_keys = rows.into_iter().filter(|row| is_cascaded(table, row));
+        let parents: Vec<RowImage> = cascading_keys.filter_map(|(before, _)| before).collect();
         if !parents.is_empty() {
             cascade.check()?;
-            DB::send(self.held.get(), format!("ROLLBACK TO {TRIAL}")).await?;
+            DB::send(self.pooled.get(), format!("ROLLBACK TO {TRIAL}")).await?;
             steps = self.rewrite(statement, plan, cascade, &parents).await?;
         }
-        DB::send(self.held.get(), format!("RELEASE {TRIAL}")).await?;
+        DB::send(self.pooled.get(), format!("RELEASE {TRIAL}")).await?;
         Ok(steps)
     }
 
@@ -232,8 +232,8 @@ impl<DB: Cascading> AtConnection<DB> {
         let steps = DB::write(self, statement, plan).await;
         let changes = &mut self.own_branch().changes;
         let rows = changes.stop_observing();
-        if rows.iter().any(|row| is_passed_on(table, row)) {
-            changes.take_back(mark);
+        if rows.iter().any(|row| is_cascaded(table, row)) {
+            changes.roll_back_to_mark(mark);
         }
         changes.release(1);
         Ok((steps?, rows))
@@ -248,32 +248,32 @@ impl<DB: Cascading> AtConnection<DB> {
         parents: &[RowImage],
     ) -> Result<Vec<Step<DB>>, Failed> {
         let (table, watch) = (&cascade.table, self.watch());
-        let connection = self.held.get();
+        let connection = self.pooled.get();
         let parents = watch.over(by_key::<DB>(connection, table, parents)).await?;
         let mut known: HashSet<Vec<u8>> = parents.iter().map(|p| identity(table, p)).collect();
         let mut affected = watch.over(lock::<DB>(connection, cascade, parents)).await?;
         let (steps, rows) = self.write_observed(statement, plan, table).await?;
-        if !rows.iter().any(|row| is_passed_on(table, row)) {
+        if !rows.iter().any(|row| is_cascaded(table, row)) {
             return Ok(steps);
         }
         let (mut moved, mut written) = (Vec::new(), Vec::new());
         for row @ (before, after) in &rows {
             let is_known = |before: &RowImage| known.contains(&identity(table, before));
-            if is_passed_on(table, row) && !before.as_ref().is_some_and(is_known) {
+            if is_cascaded(table, row) && !before.as_ref().is_some_and(is_known) {
                 return Err(Error::RowsMoved {
                     table: table.display_name(),
                     what: "other rows matched after the referencing rows were locked".to_owned(),
                 }
                 .into());
             }
-            if before.is_none() || is_passed_on(table, row) {
+            if before.is_none() || is_cascaded(table, row) {
                 known.extend(after.iter().map(|after| identity(table, after)));
                 moved.extend(after.clone());
             }
             written.extend(after.clone());
         }
         affected.written(table, &rows);
-        let connection = self.held.get();
+        let connection = self.pooled.get();
         // A referencing row has a new primary key if the foreign key is part of it.
         let moved = by_key::<DB>(connection, table, &moved).await?;
         let found = |table: &Arc<Table>, row, _: &Effect| affected.after(table, row);

@@ -17,8 +17,8 @@ use crate::{
 
 impl<DB: Dialect> AtConnection<DB> {
     pub(super) async fn roll_back(&mut self) -> Result<(), sqlx::Error> {
-        self.held.note_interruption(&self.state);
-        self.held.roll_back().await
+        self.pooled.note_interruption(&self.state);
+        self.pooled.roll_back().await
     }
 
     pub(super) async fn finish(&mut self) -> Result<(), sqlx::Error> {
@@ -27,7 +27,7 @@ impl<DB: Dialect> AtConnection<DB> {
             State::Idle => return Ok(()),
             State::Open => {}
             State::Busy => {
-                self.held.interrupt();
+                self.pooled.interrupt();
                 return Err(self.refuse_broken(CANCELLED).await);
             }
             State::Broken(reason) => return Err(self.refuse_broken(&reason).await),
@@ -49,7 +49,7 @@ impl<DB: Dialect> AtConnection<DB> {
 
     async fn refuse_broken(&mut self, reason: &str) -> sqlx::Error {
         // The connection is closed if this fails, which rolls back as well.
-        let _ = self.held.roll_back().await;
+        let _ = self.pooled.roll_back().await;
         Error::Broken {
             reason: reason.to_owned(),
         }
@@ -57,9 +57,9 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     async fn end_locally(&mut self, is_branch: bool) -> Result<(), sqlx::Error> {
-        let commit = DB::commit_text(&mut self.held, is_branch);
+        let commit = DB::commit_text(&mut self.pooled, is_branch);
         self.send_after_deferred(commit).await?;
-        self.held.clean();
+        self.pooled.clean();
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl<DB: Dialect> AtConnection<DB> {
             wait: Wait::Block,
         };
         if let Err(error) = check.all(locks).await {
-            let _ = self.held.roll_back().await;
+            let _ = self.pooled.roll_back().await;
             return Err(error.into());
         }
         self.end_locally(true).await
@@ -110,11 +110,11 @@ impl<DB: Dialect> AtConnection<DB> {
         let (joined, mut outcome) = match branch.register(&self.pool, xid, locks, record).await {
             Ok(registered) => registered,
             Err(refused) => {
-                let _ = self.held.roll_back().await;
+                let _ = self.pooled.roll_back().await;
                 return Err(refused.into());
             }
         };
         let committed = DB::commit(self, branch, joined, &mut outcome).await;
-        outcome.settle(&mut self.held, committed).await
+        outcome.settle(&mut self.pooled, committed).await
     }
 }

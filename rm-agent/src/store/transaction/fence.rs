@@ -23,14 +23,14 @@ impl<DB: OwnTables> AtConnection<DB> {
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
             self.write_deferred().await?;
-            self.begin_plainly().await?;
+            self.begin_non_branch().await?;
         }
         if self.usable()? == State::Idle {
             self.begin_branch().await?;
         }
         self.raise_token(name, token)
             .await
-            .map_err(|error| self.break_by(error))?;
+            .map_err(|error| self.fail_with(error))?;
         self.state = State::Open;
         Ok(())
     }
@@ -54,8 +54,8 @@ impl<DB: OwnTables> AtConnection<DB> {
             DB::AS_LOCKED,
         );
         let rows = match self.branch.is_some() {
-            true => self.watch().over(DB::ask(self.held.get(), text)).await,
-            false => DB::ask(self.held.get(), text).await,
+            true => self.watch().over(DB::ask(self.pooled.get(), text)).await,
+            false => DB::ask(self.pooled.get(), text).await,
         };
         let rows = rows.map_err(missing::<DB>("accede_lease", "checking a fencing token"))?;
         if self.branch.is_some() {

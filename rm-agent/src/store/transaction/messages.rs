@@ -25,7 +25,7 @@ impl<DB: OwnTables> AtConnection<DB> {
         }
         let written = self
             .watch()
-            .over(DB::write_message(&self.pool, self.held.get(), row))
+            .over(DB::write_message(&self.pool, self.pooled.get(), row))
             .await;
         match written {
             Ok(_) => {
@@ -34,32 +34,32 @@ impl<DB: OwnTables> AtConnection<DB> {
                 DB::after_own_row(self);
                 Ok(())
             }
-            Err(error) if DB::fails_alone(&error) => {
+            Err(error) if DB::is_statement_level_error(&error) => {
                 self.state = State::Open;
                 Err(outbox::explain::<DB>(error))
             }
-            Err(error) => Err(self.break_by(outbox::explain::<DB>(error))),
+            Err(error) => Err(self.fail_with(outbox::explain::<DB>(error))),
         }
     }
 
     /// A message is mostly the last thing that a transaction writes, so it waits for the COMMIT's round
     /// trip. Inside a savepoint it does not: its failure must not outlast that.
     async fn write_message_plainly(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
-        self.begin_plainly().await?;
+        self.begin_non_branch().await?;
         let is_small = self.deferred.len() + row.message.body.len() <= DEFERRED_MESSAGE_BYTES;
         if is_small && self.savepoints.is_empty() && !self.only_reads() {
-            let was_clean = self.held.begin_call().await?;
-            let statement = DB::defer_message(&self.pool, &mut self.held, row.message).await;
-            self.held.end_call(was_clean);
+            let was_clean = self.pooled.begin_call().await?;
+            let statement = DB::defer_message(&self.pool, &mut self.pooled, row.message).await;
+            self.pooled.end_call(was_clean);
             if let Some(statement) = statement.map_err(outbox::explain::<DB>)? {
                 self.deferred += &statement;
                 return Ok(());
             }
         }
         self.write_deferred().await?;
-        let was_clean = self.held.begin_call().await?;
-        let written = DB::write_message(&self.pool, self.held.get(), row).await;
-        self.held.end_call(was_clean);
+        let was_clean = self.pooled.begin_call().await?;
+        let written = DB::write_message(&self.pool, self.pooled.get(), row).await;
+        self.pooled.end_call(was_clean);
         written.map(drop).map_err(outbox::explain::<DB>)
     }
 }
@@ -72,7 +72,7 @@ impl<DB: Dialect> AtConnection<DB> {
             self.usable()?;
             self.send_after_deferred("")
                 .await
-                .map_err(|error| self.break_by(error))?;
+                .map_err(|error| self.fail_with(error))?;
             self.state = State::Open;
         }
         Ok(())
@@ -81,10 +81,10 @@ impl<DB: Dialect> AtConnection<DB> {
     pub(super) async fn send_after_deferred(&mut self, statement: &str) -> Result<(), sqlx::Error> {
         let deferred = std::mem::take(&mut self.deferred);
         let has_messages = !deferred.is_empty();
-        let sent = DB::send(self.held.get(), deferred + statement).await;
+        let sent = DB::send(self.pooled.get(), deferred + statement).await;
         if sent.is_err() && has_messages {
             // Their prepared statement may be gone.
-            *self.held.session() = DB::Session::default();
+            *self.pooled.session() = DB::Session::default();
         }
         sent.map(drop)
     }

@@ -13,7 +13,7 @@ use crate::{
     at::{
         image::RowImage,
         lock_key::{LockKeys, named_keys},
-        named::{Expected, Which},
+        named::{Expected, RowSelection},
         statement::Wait,
         table::Table,
     },
@@ -38,7 +38,7 @@ impl<Q: Clone> Misses<Q> {
     }
 
     /// Which rows it may have missed.
-    pub(in crate::store) fn which(&self) -> Which {
+    pub(in crate::store) fn which(&self) -> RowSelection {
         self.expected.which
     }
 
@@ -56,7 +56,7 @@ impl<Q: Clone> Misses<Q> {
         &self,
         rows: usize,
         wait: Wait,
-        make: impl FnOnce(Which) -> Option<Q>,
+        make: impl FnOnce(RowSelection) -> Option<Q>,
     ) -> Option<Q> {
         // Who skips locked rows wants to know nothing of them.
         if rows >= self.expected.rows || wait == Wait::Skip {
@@ -108,26 +108,26 @@ fn merged(rows: impl IntoIterator<Item = LockKeys>) -> LockKeys {
 
 /// Why a row could not be written, if other rows decide whether it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::store) enum Unmet {
+pub(in crate::store) enum ConstraintFailure {
     /// Another row has the same key.
     Unique,
     /// The row that it refers to is not there, or another one refers to it.
     ForeignKey,
 }
 
-impl Unmet {
+impl ConstraintFailure {
     /// What of a statement may be the reason.
-    pub(in crate::store) fn reasons(self) -> &'static [Which] {
+    pub(in crate::store) fn reasons(self) -> &'static [RowSelection] {
         match self {
-            Self::Unique => &[Which::Made],
-            Self::ForeignKey => &[Which::Made, Which::Sought],
+            Self::Unique => &[RowSelection::Made],
+            Self::ForeignKey => &[RowSelection::Made, RowSelection::Sought],
         }
     }
 
     /// The row locks that count, of the rows that such a reason names.
-    pub(in crate::store) fn locks(self, reason: Which, named: Vec<LockKeys>) -> LockKeys {
+    pub(in crate::store) fn locks(self, reason: RowSelection, named: Vec<LockKeys>) -> LockKeys {
         let mut keys = merged(named);
-        if self == Self::Unique || reason == Which::Sought {
+        if self == Self::Unique || reason == RowSelection::Sought {
             keys.shared.clear();
         }
         keys

@@ -29,10 +29,10 @@ pub(in crate::store) fn leave<DB: Driver>(connection: PoolConnection<DB>) {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else {
         return drop(connection.detach());
     };
-    let mut leaving = Leaving(connection);
+    let mut guard = NestingGuard(connection);
     runtime.spawn(tokio::time::timeout(
         limits::DROP_ROLLBACK_TIMEOUT,
-        async move { leave_now::<DB>(&mut leaving.0).await },
+        async move { leave_now::<DB>(&mut guard.0).await },
     ));
 }
 
@@ -49,9 +49,9 @@ pub(in crate::store) async fn leave_now<DB: Driver>(
 }
 
 /// Closes a connection that sqlx still believes to be in a transaction.
-struct Leaving<DB: Driver>(PoolConnection<DB>);
+struct NestingGuard<DB: Driver>(PoolConnection<DB>);
 
-impl<DB: Driver> Drop for Leaving<DB> {
+impl<DB: Driver> Drop for NestingGuard<DB> {
     fn drop(&mut self) {
         if self.0.is_in_transaction() {
             self.0.close_on_drop();

@@ -6,7 +6,7 @@ use accede_proto::Xid;
 
 use crate::store::pool::{
     admission,
-    connection::{Lendable, PooledConnection},
+    connection::{Poolable, PooledConnection},
 };
 use crate::{error::Error, registrar::Registrar};
 
@@ -53,18 +53,18 @@ impl Outcome {
     ///
     /// # Errors
     /// The same, if it did not commit.
-    pub(in crate::store) async fn settle<DB: Lendable>(
+    pub(in crate::store) async fn settle<DB: Poolable>(
         self,
-        held: &mut PooledConnection<DB>,
+        pooled: &mut PooledConnection<DB>,
         ended: Result<(), NotCommitted>,
     ) -> Result<(), Error> {
         let is_rolled_back = ended.as_ref().is_err_and(|failed| failed.certain);
         let result = self.report(ended);
         if result.is_ok() {
-            held.clean();
+            pooled.clean();
         } else if is_rolled_back {
             // The connection is closed if this fails, which rolls back as well.
-            let _ = held.roll_back().await;
+            let _ = pooled.roll_back().await;
         }
         result
     }
@@ -98,7 +98,7 @@ impl Outcome {
     }
 
     /// An order's answer tells it.
-    pub(crate) fn told_by_order(mut self) {
+    pub(crate) fn reported_by_order(mut self) {
         self.told = true;
         self.registrar.over(self.xid, self.branch);
     }

@@ -22,14 +22,14 @@ impl<DB: Dialect> AtConnection<DB> {
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
             self.write_deferred().await?;
-            self.begin_plainly().await?;
+            self.begin_non_branch().await?;
         } else {
             if self.usable()? == State::Idle {
                 self.begin_branch().await?;
             }
             match DB::record_everything(self).await {
                 Err(error) if Error::from_sqlx(&error).is_none() => {
-                    return Err(self.break_by(error));
+                    return Err(self.fail_with(error));
                 }
                 // After a refusal, the transaction can go on.
                 recorded => {
@@ -38,8 +38,8 @@ impl<DB: Dialect> AtConnection<DB> {
                 }
             }
         }
-        nesting::enter::<DB>(self.held.get()).await?;
-        Ok(self.held.get())
+        nesting::enter::<DB>(self.pooled.get()).await?;
+        Ok(self.pooled.get())
     }
 
     async fn raw_without_transaction(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
@@ -51,8 +51,8 @@ impl<DB: Dialect> AtConnection<DB> {
             .into());
         }
         self.forget_session();
-        nesting::leave_now::<DB>(self.held.get()).await?;
-        Ok(self.held.get())
+        nesting::leave_now::<DB>(self.pooled.get()).await?;
+        Ok(self.pooled.get())
     }
 }
 

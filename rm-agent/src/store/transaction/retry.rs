@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use crate::{clock, error::Error, limits};
 
 /// A local transaction that can be run again.
-pub(in crate::store) trait Repeatable: Send {
+pub(in crate::store) trait Retryable: Send {
     /// Whether its last failure was a passing one.
     fn failed_retryably(&self) -> bool;
     /// Commits it.
@@ -28,7 +28,7 @@ pub(in crate::store) async fn repeat<X, B, S: ?Sized, T, E, F>(
     mut work: F,
 ) -> Result<T, E>
 where
-    X: Repeatable,
+    X: Retryable,
     B: Future<Output = Result<X, sqlx::Error>>,
     F: for<'t> FnMut(&'t mut X, &'t S) -> BoxFuture<'t, Result<T, E>>,
     E: From<sqlx::Error>,
@@ -39,7 +39,7 @@ where
         match work(&mut transaction, with).await {
             Ok(value) => match transaction.commit().await {
                 Ok(()) => return Ok(value),
-                Err(error) if retry.may_repeat(&error) => retry.pause(Some(&error)).await,
+                Err(error) if retry.may_retry(&error) => retry.pause(Some(&error)).await,
                 Err(error) => return Err(error.into()),
             },
             Err(error) => {
@@ -73,7 +73,7 @@ impl Retry {
     }
 
     /// Whether there is another attempt after this error.
-    pub(in crate::store) fn may_repeat(&self, error: &sqlx::Error) -> bool {
+    pub(in crate::store) fn may_retry(&self, error: &sqlx::Error) -> bool {
         // Only the application can read again what it read before the local transaction.
         let stays_stale = matches!(
             Error::from_sqlx(error),

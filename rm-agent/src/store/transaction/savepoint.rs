@@ -48,7 +48,7 @@ impl<DB: Dialect> AtSavepoint<'_, DB> {
     /// Fails if the transaction can only roll back, or if the connection is lost.
     pub async fn commit(mut self) -> Result<(), sqlx::Error> {
         if self.is_transaction {
-            return Box::pin(self.transaction.finish_and_stay()).await;
+            return Box::pin(self.transaction.commit_keeping_connection()).await;
         }
         self.transaction.roll_back_dropped().await?;
         let release = SavepointCommand::Release(self.name.clone());
@@ -129,23 +129,23 @@ impl<DB: Dialect> AtConnection<DB> {
     ) -> Result<DB::QueryResult, sqlx::Error> {
         let returns = matches!(command, SavepointCommand::RollBackTo(_));
         let was_open = self.state == State::Open;
-        self.held.note_interruption(&self.state);
+        self.pooled.note_interruption(&self.state);
         match std::mem::replace(&mut self.state, State::Busy) {
             State::Open => {}
             State::Idle if self.branch.is_some() => self.begin_branch().await?,
             State::Idle => {
                 self.state = State::Idle;
-                self.begin_plainly().await?;
+                self.begin_non_branch().await?;
                 self.state = State::Busy;
             }
             State::Broken(_) | State::Busy if returns && !self.savepoints.is_empty() => {
                 self.resume().await?;
             }
-            State::Busy => return Err(self.stay_cancelled()),
-            State::Broken(reason) => return Err(self.stay_broken(&reason)),
+            State::Busy => return Err(self.mark_cancelled()),
+            State::Broken(reason) => return Err(self.mark_broken(&reason)),
         }
         let text = command.write(DB::quote);
-        match DB::send(self.held.get(), text).await {
+        match DB::send(self.pooled.get(), text).await {
             Ok(done) => {
                 let mut nothing = Changes::default();
                 let branch = self.branch.as_mut();
@@ -157,14 +157,14 @@ impl<DB: Dialect> AtConnection<DB> {
                 Ok(done)
             }
             // There is none of that name.
-            Err(error) if was_open && DB::fails_alone(&error) => {
+            Err(error) if was_open && DB::is_statement_level_error(&error) => {
                 self.state = State::Open;
                 Err(error)
             }
             Err(error) => {
                 // The reason may be an earlier failure, with which the savepoint went.
                 let retryable = self.retryable;
-                let error = self.break_by(error);
+                let error = self.fail_with(error);
                 self.retryable |= retryable;
                 Err(error)
             }
@@ -247,7 +247,7 @@ impl Savepoints {
                 if let Some(position) = find(&self.open, name) {
                     // A canceled statement may have left this on.
                     changes.stop_observing();
-                    changes.take_back(self.open[position].1);
+                    changes.roll_back_to_mark(self.open[position].1);
                     changes.release(self.open.len() - position - 1);
                     self.open.truncate(position + 1);
                 }

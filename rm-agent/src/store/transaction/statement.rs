@@ -143,7 +143,7 @@ impl<DB: Database<Arguments: Clone>> Statement<DB> {
     }
 
     /// A query of this library's own with the user's parameters, whose numbers it names.
-    pub(in crate::store) fn asking(&self, sql: String) -> Self {
+    pub(in crate::store) fn with_same_parameters(&self, sql: String) -> Self {
         Self {
             sql: sqlx::AssertSqlSafe(sql).into_sql_str(),
             arguments: self.arguments.clone(),
@@ -187,7 +187,7 @@ pub(in crate::store) async fn first_row<DB: Database>(
 /// Makes sqlx's `Executor` of types whose statements go through `start`. What neither writes nor locks
 /// goes to the connection itself.
 macro_rules! executor {
-    ($($database:ident, $type:ty: |$this:ident| $held:expr;)*) => {
+    ($($database:ident, $type:ty: |$this:ident| $pooled:expr;)*) => {
         $(impl<'c, DB: $database> sqlx::Executor<'c> for $type {
             type Database = DB;
 
@@ -223,7 +223,7 @@ macro_rules! executor {
                 'c: 'e,
             {
                 let $this = self;
-                Box::pin(async move { $held.prepare_with(sql, parameters).await })
+                Box::pin(async move { $pooled.prepare_with(sql, parameters).await })
             }
 
             fn describe<'e>(self, sql: SqlStr) -> BoxFuture<'e, Result<Describe<DB>, sqlx::Error>>
@@ -231,18 +231,18 @@ macro_rules! executor {
                 'c: 'e,
             {
                 let $this = self;
-                Box::pin(async move { $held.describe(sql).await })
+                Box::pin(async move { $pooled.describe(sql).await })
             }
         })*
     };
 }
 
 executor! {
-    Dialect, &'c mut AtConnection<DB>: |connection| connection.held();
-    Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.held();
-    Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| AtConnection::held(savepoint);
+    Dialect, &'c mut AtConnection<DB>: |connection| connection.pooled();
+    Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.pooled();
+    Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| AtConnection::pooled(savepoint);
     Dialect, &'c AtPool<DB>: |pool| PooledConnection::new(crate::suspend(pool.sqlx_pool().acquire()).await?);
-    OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.held();
-    Concurrent, &'c mut XaConnection<DB>: |connection| connection.held();
-    Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.held();
+    OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.pooled();
+    Concurrent, &'c mut XaConnection<DB>: |connection| connection.pooled();
+    Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.pooled();
 }

@@ -74,7 +74,7 @@ impl<P: Watched> Watch<P> {
     }
 
     /// Hands on the steps of a statement.
-    pub(in crate::store) fn over_steps<'c, T: Send + 'c>(
+    pub(in crate::store) fn watch_steps<'c, T: Send + 'c>(
         self,
         steps: BoxStream<'c, T>,
     ) -> BoxStream<'c, T>

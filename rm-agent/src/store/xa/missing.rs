@@ -8,7 +8,7 @@ use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
 ///
 /// # Errors
 /// Stuck, unless the row says that it was committed.
-pub(in crate::store) fn commit_without(
+pub(in crate::store) fn commit_missing(
     key: BranchKey,
     name: &str,
     status: Option<i16>,
@@ -38,7 +38,7 @@ pub(in crate::store) fn commit_without(
 ///
 /// # Errors
 /// Stuck, unless the branch was barred or an operator says that it may stay.
-pub(in crate::store) fn roll_back_without(
+pub(in crate::store) fn roll_back_missing(
     key: BranchKey,
     status: i16,
     policy: UndoPolicy,

@@ -29,7 +29,7 @@ pub(in crate::store) trait KeepsOpen: Watched + 'static {
     fn kept_open(&self) -> &KeptOpen<Open<Self::Local>>;
 
     /// Whether a transaction waits for a connection.
-    fn is_waited_for(&self) -> bool;
+    fn has_waiters(&self) -> bool;
 
     /// Ends one. Whatever comes of it, its connection is free then, or closed.
     fn end_local(
@@ -74,14 +74,14 @@ impl<L> Open<L> {
     /// Ends it for an order, whose answer tells the coordinator.
     pub(super) async fn end<P: KeepsOpen<Local = L>>(mut self, pool: &P, end: End) -> Vote {
         let vote = pool.end_local(self.key, &mut self.local, end).await;
-        self.outcome.told_by_order();
+        self.outcome.reported_by_order();
         vote
     }
 
     /// Rolls it back for an order; whether that is certain.
     pub(super) async fn roll_back<P: KeepsOpen<Local = L>>(mut self) -> bool {
         let rolled_back = P::roll_back_local(&mut self.local).await;
-        self.outcome.told_by_order();
+        self.outcome.reported_by_order();
         rolled_back
     }
 
@@ -119,7 +119,7 @@ pub(in crate::store) async fn register<P: KeepsOpen>(
     wait_limit: Duration,
 ) -> Result<Joined<P::Local>, Refused> {
     // A task that waits for a connection must not wait for this one.
-    let claim = if pool.is_waited_for() {
+    let claim = if pool.has_waiters() {
         None
     } else {
         pool.kept_open().claim(xid)
@@ -185,7 +185,7 @@ impl<L: Send + 'static> Joined<L> {
 async fn tend<P: KeepsOpen>(pool: P) {
     loop {
         sleep(limits::XA_OPEN_LOOK).await;
-        let patience = if pool.is_waited_for() {
+        let patience = if pool.has_waiters() {
             Duration::ZERO
         } else {
             limits::XA_KEPT_OPEN

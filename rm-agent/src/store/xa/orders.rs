@@ -5,7 +5,7 @@
 
 use super::{
     BARRED, COMMITTED,
-    missing::roll_back_without,
+    missing::roll_back_missing,
     open::{End, KeepsOpen, Vote},
 };
 use crate::{
@@ -14,19 +14,19 @@ use crate::{
 };
 
 /// A pool in whose database branches are looked for.
-pub(in crate::store) trait Finds: KeepsOpen {
-    type Search: Search;
+pub(in crate::store) trait FindsBranches: KeepsOpen {
+    type BranchSearch: BranchSearch;
 
     /// Looks for a branch that was registered with this payload.
     fn search(
         &self,
         key: BranchKey,
         payload: &[u8],
-    ) -> impl Future<Output = Result<Self::Search, PhaseTwoError>> + Send;
+    ) -> impl Future<Output = Result<Self::BranchSearch, PhaseTwoError>> + Send;
 }
 
 /// A branch that is not open here.
-pub(in crate::store) trait Search: Send {
+pub(in crate::store) trait BranchSearch: Send {
     /// The command by which a person may have committed it.
     const COMMITS_BY_HAND: &'static str;
 
@@ -51,11 +51,11 @@ pub(in crate::store) trait Search: Send {
     }
 
     /// Somebody was in the way each time.
-    fn in_the_way(&self) -> PhaseTwoError;
+    fn obstructed_error(&self) -> PhaseTwoError;
 }
 
 /// Prepares a branch. Durable when it returns, as its refusal is.
-pub(in crate::store) async fn prepare_open<P: Finds>(
+pub(in crate::store) async fn prepare_open<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
     payload: &[u8],
@@ -84,19 +84,19 @@ pub(in crate::store) async fn prepare_open<P: Finds>(
                      was run manually",
                     key.branch,
                     key.xid,
-                    P::Search::COMMITS_BY_HAND
+                    P::BranchSearch::COMMITS_BY_HAND
                 )));
             }
             Some(status) => return refused(key, status),
             None => {}
         }
     }
-    Err(search.in_the_way())
+    Err(search.obstructed_error())
 }
 
 /// Commits a branch in one phase. Durable when it returns, as its refusal is; a repeat finds the
 /// branch's row.
-pub(in crate::store) async fn commit_open<P: Finds>(
+pub(in crate::store) async fn commit_open<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
     payload: &[u8],
@@ -125,11 +125,11 @@ pub(in crate::store) async fn commit_open<P: Finds>(
             None => {}
         }
     }
-    Err(search.in_the_way())
+    Err(search.obstructed_error())
 }
 
 /// Rolls a branch back, and keeps it from being prepared later. Durable when it returns.
-pub(in crate::store) async fn roll_back<P: Finds>(
+pub(in crate::store) async fn roll_back<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
     payload: &[u8],
@@ -150,10 +150,10 @@ pub(in crate::store) async fn roll_back<P: Finds>(
             return Ok(());
         }
         if let Some(status) = search.bar().await? {
-            return roll_back_without(key, status, policy, P::Search::COMMITS_BY_HAND);
+            return roll_back_missing(key, status, policy, P::BranchSearch::COMMITS_BY_HAND);
         }
     }
-    Err(search.in_the_way())
+    Err(search.obstructed_error())
 }
 
 fn refused(key: BranchKey, status: i16) -> Result<Ended, PhaseTwoError> {

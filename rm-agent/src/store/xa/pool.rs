@@ -19,21 +19,21 @@ use crate::{
     store::{
         dialect::Concurrent,
         phase_two::finish::BranchKey,
-        pool::{AtPool, newest::Newest},
+        pool::{AtPool, replaceable::Replaceable},
         transaction::{AtTransaction, retry},
     },
 };
 
 /// What a pool keeps for XA.
 pub(in crate::store) struct XaState<DB: Concurrent> {
-    known: Newest<DB::XaFacts>,
+    known: Replaceable<DB::XaFacts>,
     kept_open: KeptOpen<Open<DB::Local>>,
 }
 
 impl<DB: Concurrent> Default for XaState<DB> {
     fn default() -> Self {
         Self {
-            known: Newest::default(),
+            known: Replaceable::default(),
             kept_open: KeptOpen::default(),
         }
     }
@@ -76,8 +76,8 @@ impl<DB: Concurrent> KeepsOpen for AtPool<DB> {
         &DB::xa(self).kept_open
     }
 
-    fn is_waited_for(&self) -> bool {
-        AtPool::is_waited_for(self)
+    fn has_waiters(&self) -> bool {
+        AtPool::has_waiters(self)
     }
 
     async fn end_local(&self, key: BranchKey, local: &mut DB::Local, end: End) -> Vote {
@@ -219,8 +219,8 @@ impl<DB: Concurrent> XaPool<DB> {
                 .into());
             }
         }
-        let held = self.at.lend_for(kind).await?;
-        let connection = XaConnection::new(self.at.clone(), held, kind);
+        let pooled = self.at.acquire_for(kind).await?;
+        let connection = XaConnection::new(self.at.clone(), pooled, kind);
         Ok(XaTransaction(connection))
     }
 

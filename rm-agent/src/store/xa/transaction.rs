@@ -20,8 +20,8 @@ use crate::{
         pool::{AtPool, connection::PooledConnection},
         transaction::{
             branch::Branch,
-            break_by, broken_by,
-            retry::Repeatable,
+            broken_by, fail_with,
+            retry::Retryable,
             state::{CANCELLED, State},
             statement::Statement,
             watch::Watch,
@@ -71,13 +71,13 @@ impl<DB: Concurrent> XaTransaction<DB> {
     /// # Errors
     /// Fails if the connection is lost, in which case the database rolls back on its own.
     pub async fn rollback(mut self) -> Result<(), sqlx::Error> {
-        let XaConnection { held, state, .. } = &mut self.0;
-        held.note_interruption(state);
-        held.roll_back().await
+        let XaConnection { pooled, state, .. } = &mut self.0;
+        pooled.note_interruption(state);
+        pooled.roll_back().await
     }
 }
 
-impl<DB: Concurrent> Repeatable for XaTransaction<DB> {
+impl<DB: Concurrent> Retryable for XaTransaction<DB> {
     fn failed_retryably(&self) -> bool {
         self.0.retryable
     }
@@ -94,7 +94,7 @@ impl<DB: Concurrent> Repeatable for XaTransaction<DB> {
 /// The connection of an [`XaTransaction`]. Pass it to sqlx as `&mut *tx`.
 pub struct XaConnection<DB: Concurrent> {
     pub(in crate::store) at: AtPool<DB>,
-    pub(in crate::store) held: PooledConnection<DB>,
+    pub(in crate::store) pooled: PooledConnection<DB>,
     state: State,
     /// `None`: it runs outside of any global transaction.
     pub(in crate::store) branch: Option<Branch<DB>>,
@@ -115,17 +115,17 @@ impl<DB: Concurrent> fmt::Debug for XaConnection<DB> {
 
 impl<DB: Concurrent> Drop for XaConnection<DB> {
     fn drop(&mut self) {
-        self.held.note_interruption(&self.state);
-        self.held.abandon();
+        self.pooled.note_interruption(&self.state);
+        self.pooled.abandon();
     }
 }
 
 impl<DB: Concurrent> XaConnection<DB> {
-    pub(super) fn new(at: AtPool<DB>, held: PooledConnection<DB>, kind: Kind) -> Self {
+    pub(super) fn new(at: AtPool<DB>, pooled: PooledConnection<DB>, kind: Kind) -> Self {
         let branch = Branch::new(kind, &at, Ending::Prepared);
         Self {
             at,
-            held,
+            pooled,
             state: State::Idle,
             branch,
             has_written: false,
@@ -140,14 +140,14 @@ impl<DB: Concurrent> XaConnection<DB> {
     }
 
     /// The connection, to prepare and describe statements.
-    pub(in crate::store) fn held(&mut self) -> &mut PooledConnection<DB> {
-        self.held.note_interruption(&self.state);
-        &mut self.held
+    pub(in crate::store) fn pooled(&mut self) -> &mut PooledConnection<DB> {
+        self.pooled.note_interruption(&self.state);
+        &mut self.pooled
     }
 
     /// Recovers from a canceled call, or closes the connection.
     async fn resume(&mut self) -> Result<(), sqlx::Error> {
-        let resumed = self.held.resume().await;
+        let resumed = self.pooled.resume().await;
         resumed.map_err(|error| broken_by(&mut self.state, error))
     }
 
@@ -168,29 +168,29 @@ impl<DB: Concurrent> XaConnection<DB> {
                 return result;
             }
             State::Busy => {
-                self.held.interrupt();
+                self.pooled.interrupt();
                 CANCELLED.to_owned()
             }
             State::Broken(reason) => reason,
         };
         // The connection is closed if this fails, which rolls back as well.
-        let _ = self.held.roll_back().await;
+        let _ = self.pooled.roll_back().await;
         Err(Error::Broken { reason }.into())
     }
 
     async fn end(&mut self) -> Result<(), sqlx::Error> {
         self.resume().await?;
         if let Some(xid) = self.xid()
-            && (self.has_written || DB::has_written(&mut self.held).await?)
+            && (self.has_written || DB::has_written(&mut self.pooled).await?)
             && let Some(branch) = self.branch.take()
         {
             let locks = RowLocks::default();
-            let prepare = DB::prepare_xa(&self.at, &mut self.held, xid, &branch, locks);
+            let prepare = DB::prepare_xa(&self.at, &mut self.pooled, xid, &branch, locks);
             return prepare.await.map_err(Into::into);
         }
-        let commit = DB::commit_unwritten(&mut self.held);
-        DB::send(self.held.get(), commit).await?;
-        self.held.clean();
+        let commit = DB::commit_unwritten(&mut self.pooled);
+        DB::send(self.pooled.get(), commit).await?;
+        self.pooled.clean();
         Ok(())
     }
 
@@ -200,7 +200,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             return watch.over(DB::begin_xa(self)).await;
         }
         let only_reads = self.only_reads();
-        DB::begin_plainly(&mut self.held, &self.at, only_reads, Default::default()).await
+        DB::begin_non_branch(&mut self.pooled, &self.at, only_reads, Default::default()).await
     }
 
     /// Runs one text. What is under way when the future is dropped leaves the transaction
@@ -215,19 +215,19 @@ impl<DB: Concurrent> XaConnection<DB> {
             DB::read_savepoint(sql),
             Some(SavepointCommand::RollBackTo(_))
         );
-        self.held.note_interruption(&self.state);
+        self.pooled.note_interruption(&self.state);
         let recovers = matches!(self.state, State::Busy | State::Broken(_));
         match std::mem::replace(&mut self.state, State::Busy) {
             State::Open => self.resume().await?,
             State::Idle => {
                 self.resume().await?;
-                self.begin().await.map_err(|error| self.break_by(error))?;
+                self.begin().await.map_err(|error| self.fail_with(error))?;
             }
             // Drops whatever a failed or cancelled statement did; the database knows
             // whether there is such a savepoint.
             State::Broken(_) | State::Busy if returns => self.resume().await?,
-            State::Busy => return Err(self.stay_broken(CANCELLED)),
-            State::Broken(reason) => return Err(self.stay_broken(&reason)),
+            State::Busy => return Err(self.mark_broken(CANCELLED)),
+            State::Broken(reason) => return Err(self.mark_broken(&reason)),
         }
         self.has_written |= seen.writes == Writes::Yes;
         let strict = self.only_reads().then(|| self.at.clone());
@@ -253,13 +253,13 @@ impl<DB: Concurrent> XaConnection<DB> {
         recovers: bool,
     ) -> Steps<'c, DB> {
         let Self {
-            held,
+            pooled,
             state,
             retryable,
             has_written,
             ..
         } = self;
-        let steps = watch.over_steps(held.fetch_many(statement));
+        let steps = watch.watch_steps(pooled.fetch_many(statement));
         let follow = move |(mut steps, state, [retryable, has_written], mut ended): (
             Steps<'c, DB>,
             &'c mut State,
@@ -282,7 +282,7 @@ impl<DB: Concurrent> XaConnection<DB> {
                 None => {}
             }
             let step = step?.map_err(|error| match recovers {
-                true => break_by::<DB>(state, retryable, error),
+                true => fail_with::<DB>(state, retryable, error),
                 false => after_error::<DB>(state, retryable, error),
             });
             Some((step, (steps, state, [retryable, has_written], ended)))
@@ -290,7 +290,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         stream::unfold((steps, state, [retryable, has_written], 0), follow).boxed()
     }
 
-    fn stay_broken(&mut self, reason: &str) -> sqlx::Error {
+    fn mark_broken(&mut self, reason: &str) -> sqlx::Error {
         self.state = State::Broken(reason.to_owned());
         Error::Broken {
             reason: reason.to_owned(),
@@ -298,8 +298,8 @@ impl<DB: Concurrent> XaConnection<DB> {
         .into()
     }
 
-    fn break_by(&mut self, error: sqlx::Error) -> sqlx::Error {
-        break_by::<DB>(&mut self.state, &mut self.retryable, error)
+    fn fail_with(&mut self, error: sqlx::Error) -> sqlx::Error {
+        fail_with::<DB>(&mut self.state, &mut self.retryable, error)
     }
 }
 
@@ -310,10 +310,10 @@ fn after_error<DB: Concurrent>(
     retryable: &mut bool,
     error: sqlx::Error,
 ) -> sqlx::Error {
-    if DB::fails_alone(&error) {
+    if DB::is_statement_level_error(&error) {
         *state = State::Open;
         *retryable = false;
         return error;
     }
-    break_by::<DB>(state, retryable, error)
+    fail_with::<DB>(state, retryable, error)
 }

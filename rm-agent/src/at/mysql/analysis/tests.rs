@@ -135,7 +135,7 @@ fn finds_what_happens_on_a_conflict() {
 
 #[test]
 fn reads_the_name_of_the_new_row() {
-    use super::super::insert::OwnValue::{Kept, OfNewRow, Told};
+    use super::super::insert::OwnValue::{Kept, LastInsertId, OfNewRow};
     let own = |sql: &str| {
         let parts = write(sql).insert.expect("parts");
         assert!(parts.names_new_row, "{sql}");
@@ -160,7 +160,7 @@ fn reads_the_name_of_the_new_row() {
         own(&format!(
             "{rows} AS new {update} id = LAST_INSERT_ID(id), a = a, a = t.a"
         )),
-        [Told("id".to_owned()), Kept("a".to_owned())]
+        [LastInsertId("id".to_owned()), Kept("a".to_owned())]
     );
     let sql = "INSERT INTO t SET a = 1 AS new ON DUPLICATE KEY UPDATE a = new.a + 1";
     let rows = write(sql).insert.expect("parts").rows.expect("a row");

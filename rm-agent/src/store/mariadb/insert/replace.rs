@@ -33,13 +33,13 @@ use crate::{
             plan::{consumed, read_sql, refuse},
             run::{Progress, read_images, row_error},
         },
-        planning::fired::INSERT,
+        planning::trigger_events::INSERT,
         transaction::cascade,
     },
 };
 
 #[derive(Debug)]
-pub(super) struct Clearing {
+pub(super) struct ReplacePlan {
     table: Arc<Table>,
     /// Locks and shows the rows; takes all the user's parameters.
     locking_sql: String,
@@ -54,7 +54,7 @@ pub(super) struct Cleared {
     pub(super) done: MySqlQueryResult,
 }
 
-impl Clearing {
+impl ReplacePlan {
     pub(super) fn new(
         sql: &str,
         write: &Write,

@@ -50,7 +50,7 @@ pub(super) struct Returned {
 }
 
 /// A row that was met or inserted, before the statement and as RETURNING shows it.
-type Met = (Option<RowImage>, RowImage);
+type ImagePair = (Option<RowImage>, RowImage);
 
 impl Returned {
     pub(super) fn new(
@@ -99,7 +99,7 @@ impl Returned {
         let tally = match write.returning {
             Some(_) => None,
             None => {
-                let tells = |own: &OwnValue| matches!(own, OwnValue::Told(_));
+                let tells = |own: &OwnValue| matches!(own, OwnValue::LastInsertId(_));
                 let tells = parts.own.iter().any(tells);
                 Some(TallyPlan::new(Generated::of(parts, info)?, info, tells)?)
             }
@@ -128,7 +128,7 @@ impl Returned {
         let statement = statement.with_text(self.sql.clone(), statement.arguments());
         let width = images::outputs(table).len() + if self.captures { 2 } else { 0 };
         let mut tally = Tally::default();
-        let mut met: BTreeMap<Vec<Value>, Met> = BTreeMap::new();
+        let mut met: BTreeMap<Vec<Value>, ImagePair> = BTreeMap::new();
         let steps = statement
             .run(connection, self.tally.is_none(), |row| {
                 let first = row.len().saturating_sub(width);
@@ -176,7 +176,7 @@ impl Returned {
         &self,
         connection: &mut MySqlConnection,
         branch: &mut Branch,
-        met: BTreeMap<Vec<Value>, Met>,
+        met: BTreeMap<Vec<Value>, ImagePair>,
     ) -> Result<(), sqlx::Error> {
         let table = &self.table;
         let rows: Vec<RowImage> = met.values().map(|(_, shown)| shown.clone()).collect();

@@ -23,7 +23,7 @@ use crate::{
             keys::RowKeys,
             run::{self, row_error},
         },
-        planning::fired::UPDATE,
+        planning::trigger_events::UPDATE,
     },
 };
 

@@ -14,7 +14,7 @@ use super::{
     super::{Statement, codes, error_number, images, plan::Planner},
     PhaseTwoError, failure, references,
     rows::Step,
-    table::{CurrentTable, Locked},
+    table::{CurrentTable, OnLocked},
     write::{ForeignKeys, Values},
 };
 use crate::{
@@ -33,7 +33,7 @@ const MESSAGE_BYTES: usize = 256 * 1024;
 /// Why a row could not be changed back.
 enum Failure {
     /// Another row is in the way; it may be one that has its turn later.
-    InTheWay(PhaseTwoError),
+    Obstructed(PhaseTwoError),
     /// Anything else.
     Final(PhaseTwoError),
 }
@@ -48,7 +48,7 @@ impl From<sqlx::Error> for Failure {
                 | codes::ROW_IS_REFERENCED
                 | codes::ROW_IS_REFERENCED_2
                 | codes::NO_REFERENCED_ROW_2,
-            ) => Self::InTheWay(failure(&error)),
+            ) => Self::Obstructed(failure(&error)),
             _ => Self::Final(failure(&error)),
         }
     }
@@ -89,7 +89,7 @@ pub(super) async fn apply_all(
             most = UNDO_STATEMENT_ROWS.min(2 * most);
             match failure {
                 None => {}
-                Some(Failure::InTheWay(error)) => {
+                Some(Failure::Obstructed(error)) => {
                     first.get_or_insert(error);
                     left.extend(steps.pop_front());
                     // Others may have the same in their way.
@@ -157,7 +157,7 @@ async fn park_one(
                 step.parked = Some(whole);
                 return Ok(true);
             }
-            Err(Failure::InTheWay(_)) => {}
+            Err(Failure::Obstructed(_)) => {}
             Err(Failure::Final(error)) => return Err(error),
         }
     }
@@ -213,7 +213,7 @@ async fn apply_several(
         {
             Ok(()) => {}
             // It may be one that another of them takes along, so they go one by one.
-            Err(Failure::InTheWay(_)) => {
+            Err(Failure::Obstructed(_)) => {
                 let done = tables[first.table].apply(connection, first, keys).await;
                 return (usize::from(done.is_ok()), done.err());
             }
@@ -280,7 +280,7 @@ impl CurrentTable {
             step.target.as_ref().or(current)
         });
         let images: Vec<&RowImage> = images.collect();
-        let found = self.lock_rows(connection, &images, Locked::Wait).await?;
+        let found = self.lock_rows(connection, &images, OnLocked::Wait).await?;
         for step in steps {
             let Some(target) = &step.target else {
                 let gone = step.current.as_ref().is_none_or(|current| {
@@ -414,7 +414,7 @@ impl CurrentTable {
                 } else {
                     "updated"
                 };
-                return Err(Failure::InTheWay(PhaseTwoError::stuck(format!(
+                return Err(Failure::Obstructed(PhaseTwoError::stuck(format!(
                     "rows of {} reference a row of {} that the branch wrote, and the foreign \
                      key {} would change them when it is {when}; remove them and repair with \
                      retry, or accept the rows",

@@ -8,7 +8,7 @@ use crate::{
         mysql::{quote, types::Class},
     },
     store::{
-        phase_two::report::{LOST, Report, Row, Table, Told},
+        phase_two::report::{LOST, Report, ReportValue, Row, Table},
         tables::own_tables::hex,
     },
 };
@@ -66,7 +66,7 @@ pub(super) fn stuck(
 fn read(table: &CurrentTable, image: Option<&RowImage>) -> Option<Row> {
     let columns = table.undo.columns.iter();
     let values = columns.zip(&image?.values);
-    let told = values.map(|(column, value)| Told {
+    let told = values.map(|(column, value)| ReportValue {
         shown: shown(value),
         literal: literal(column.type_oid, value),
     });

@@ -12,12 +12,12 @@ use super::{
     PhaseTwoError,
     apply::apply_all,
     failure, renamed, report,
-    table::{CurrentRow, CurrentTable, Locked},
+    table::{CurrentRow, CurrentTable, OnLocked},
 };
 use crate::at::{
     codec::{UndoRecord, UndoRow},
     image::RowImage,
-    merge::Aim,
+    merge::UndoTarget,
 };
 
 /// One row that must change.
@@ -39,7 +39,7 @@ pub(super) async fn undo(
     planner: &Planner,
     mut record: UndoRecord,
     forced: bool,
-    locked: Locked,
+    locked: OnLocked,
 ) -> Result<(), PhaseTwoError> {
     record
         .tables
@@ -72,8 +72,8 @@ pub(super) async fn undo(
         for (row, key) in rows.into_iter().zip(keys) {
             let current = found.remove(&key);
             let now = current.as_ref().map(|found| &found.image);
-            let aim = Aim::of(&table.undo.columns, &row, now, table.has_more(), forced);
-            let Some(Aim { target, clean }) = aim else {
+            let aim = UndoTarget::of(&table.undo.columns, &row, now, table.has_more(), forced);
+            let Some(UndoTarget { target, clean }) = aim else {
                 vanished.extend(row.after.filter(|_| row.before.is_none() && !forced));
                 continue;
             };

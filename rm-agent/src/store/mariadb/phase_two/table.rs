@@ -20,7 +20,7 @@ use crate::at::{
     codec::{UndoColumn, UndoTable},
     image::{RowImage, Value},
     mysql::{quote, quote_qualified, types::Class},
-    outdated::{self, Now},
+    outdated::{self, ColumnStatus},
     table::{Column, Equality, IncomingKey, Table},
 };
 
@@ -29,7 +29,7 @@ pub(super) const ROWS_AT_ONCE: usize = 256;
 
 /// What a read does at a row that somebody else has locked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Locked {
+pub(super) enum OnLocked {
     Wait,
     Fail,
 }
@@ -101,18 +101,18 @@ impl CurrentTable {
         outdated::leave_out(&mut undo, has_new, |known| {
             // Weights are not columns; they follow from those that are.
             if known.type_oid == Class::Weight as u32 {
-                return Now::AsBefore;
+                return ColumnStatus::AsBefore;
             }
             let found = now.iter().find(|described| described.name == known.name);
             match (found, found.and_then(Described::column)) {
-                (None, _) => Now::Gone,
+                (None, _) => ColumnStatus::Gone,
                 (_, Some(same))
                     if same.type_oid == known.type_oid
                         && Some(&same.type_name) == known.text_type.as_ref() =>
                 {
-                    Now::AsBefore
+                    ColumnStatus::AsBefore
                 }
-                _ => Now::OtherType,
+                _ => ColumnStatus::OtherType,
             }
         })
         .map_err(|what| changed(&name, &what))?;
@@ -233,7 +233,7 @@ impl CurrentTable {
         &self,
         connection: &mut MySqlConnection,
         rows: &[&RowImage],
-        locked: Locked,
+        locked: OnLocked,
     ) -> Result<BTreeMap<Vec<Value>, CurrentRow>, PhaseTwoError> {
         self.read(connection, &self.table, rows, locked).await
     }
@@ -245,7 +245,7 @@ impl CurrentTable {
         row: &CurrentRow,
     ) -> Result<Option<CurrentRow>, PhaseTwoError> {
         let mut found = self
-            .read(connection, &self.whole, &[&row.image], Locked::Wait)
+            .read(connection, &self.whole, &[&row.image], OnLocked::Wait)
             .await?;
         Ok(found.remove(&self.undo.key_of(&row.image)))
     }
@@ -255,7 +255,7 @@ impl CurrentTable {
         connection: &mut MySqlConnection,
         table: &Table,
         rows: &[&RowImage],
-        locked: Locked,
+        locked: OnLocked,
     ) -> Result<BTreeMap<Vec<Value>, CurrentRow>, PhaseTwoError> {
         let mut found = BTreeMap::new();
         for rows in rows.chunks(ROWS_AT_ONCE) {
@@ -263,7 +263,7 @@ impl CurrentTable {
             let mut arguments = MySqlArguments::default();
             keys.bind(&mut arguments).map_err(|error| failure(&error))?;
             let mut sql = read_sql(table, &keys.condition(None));
-            if locked == Locked::Fail {
+            if locked == OnLocked::Fail {
                 sql.push_str(" NOWAIT");
             }
             let reading = Statement::own(sql, arguments);

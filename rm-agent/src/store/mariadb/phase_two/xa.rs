@@ -30,13 +30,14 @@ use crate::{
     limits,
     store::{
         phase_two::finish::{
-            BranchKey, Ended, PhaseTwoError, PreparedOne, PreparedOnes, UndoPolicy, XaPhaseTwo,
+            BranchKey, Ended, PhaseTwoError, PreparedTransaction, PreparedTransactions, UndoPolicy,
+            XaPhaseTwo,
         },
         tables::own_tables::OwnTables as _,
         xa::{
             BARRED,
-            missing::commit_without,
-            orders::{self, Finds, Search},
+            missing::commit_missing,
+            orders::{self, BranchSearch, FindsBranches},
         },
     },
 };
@@ -50,7 +51,7 @@ impl XaPhaseTwo for AtPool {
         Box::pin(AtPool::end_open(self))
     }
 
-    fn is_another(&self) {
+    fn reset_identity(&self) {
         self.renew_xa();
     }
 
@@ -91,7 +92,7 @@ impl XaPhaseTwo for AtPool {
         &self,
         older_than: Duration,
         limit: usize,
-    ) -> BoxFuture<'_, Result<PreparedOnes, PhaseTwoError>> {
+    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>> {
         Box::pin(prepared(self, older_than, limit))
     }
 }
@@ -119,11 +120,11 @@ pub(crate) async fn commit_prepared(
         if commit(pool, key, &name).await? {
             return Ok(());
         }
-        let mut held = lend(pool).await?;
-        match look(&mut held, pool, key, &name).await? {
+        let mut pooled = acquire_connection(pool).await?;
+        match look(&mut pooled, pool, key, &name).await? {
             // A session that ends hands it over, for which it may leave the list.
             Look::Gone(None) if !gone => gone = true,
-            Look::Gone(status) => return commit_without(key, &name.to_string(), status),
+            Look::Gone(status) => return commit_missing(key, &name.to_string(), status),
             Look::Prepared => gone = false,
         }
     }
@@ -158,11 +159,11 @@ pub(crate) async fn commit_open(
     orders::commit_open(pool, key, payload).await
 }
 
-impl Finds for AtPool {
-    type Search = InDatabase;
+impl FindsBranches for AtPool {
+    type BranchSearch = BranchLookup;
 
-    async fn search(&self, key: BranchKey, payload: &[u8]) -> Result<InDatabase, PhaseTwoError> {
-        Ok(InDatabase {
+    async fn search(&self, key: BranchKey, payload: &[u8]) -> Result<BranchLookup, PhaseTwoError> {
+        Ok(BranchLookup {
             name: name(self, key, payload).await?,
             pool: self.clone(),
             key,
@@ -172,7 +173,7 @@ impl Finds for AtPool {
 }
 
 /// A branch that is looked for.
-pub(in crate::store) struct InDatabase {
+pub(in crate::store) struct BranchLookup {
     pool: AtPool,
     key: BranchKey,
     name: XaName,
@@ -180,11 +181,16 @@ pub(in crate::store) struct InDatabase {
     is_rollback_in_doubt: bool,
 }
 
-impl Search for InDatabase {
+impl BranchSearch for BranchLookup {
     const COMMITS_BY_HAND: &'static str = "XA COMMIT";
 
     async fn is_prepared(&mut self) -> Result<bool, PhaseTwoError> {
-        is_listed(&mut lend(&self.pool).await?, &self.pool, &self.name).await
+        is_listed(
+            &mut acquire_connection(&self.pool).await?,
+            &self.pool,
+            &self.name,
+        )
+        .await
     }
 
     async fn commit(&mut self) -> Result<bool, PhaseTwoError> {
@@ -199,14 +205,19 @@ impl Search for InDatabase {
     }
 
     async fn bar(&mut self) -> Result<Option<i16>, PhaseTwoError> {
-        bar(&mut lend(&self.pool).await?, &self.pool, self.key).await
+        bar(
+            &mut acquire_connection(&self.pool).await?,
+            &self.pool,
+            self.key,
+        )
+        .await
     }
 
     async fn pause(&mut self) {
         sleep(limits::XA_LOOK_AGAIN).await;
     }
 
-    fn in_the_way(&self) -> PhaseTwoError {
+    fn obstructed_error(&self) -> PhaseTwoError {
         match self.is_rollback_in_doubt {
             true => hidden("ROLLBACK", &self.name),
             false => held_elsewhere(&self.name),
@@ -226,8 +237,10 @@ fn held_elsewhere(name: &XaName) -> PhaseTwoError {
     }
 }
 
-async fn lend(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
-    pool.lend_to_finish().await.map_err(|error| failure(&error))
+async fn acquire_connection(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
+    pool.acquire_for_phase_two()
+        .await
+        .map_err(|error| failure(&error))
 }
 
 async fn names(pool: &AtPool) -> Result<&Names, PhaseTwoError> {
@@ -280,13 +293,13 @@ async fn end(
     verb: &str,
     name: &XaName,
 ) -> Result<End, PhaseTwoError> {
-    if let Some(mut held) = pool.parked().take(key) {
+    if let Some(mut pooled) = pool.parked().take(key) {
         let message = format!("XA {verb} {name}; {XA_SETTINGS}");
-        let ended = sqlx::raw_sql(AssertSqlSafe(message)).execute(held.get());
+        let ended = sqlx::raw_sql(AssertSqlSafe(message)).execute(pooled.get());
         match ended.await {
             Ok(_) => {
-                held.session().xa = None;
-                held.clean();
+                pooled.session().xa = None;
+                pooled.clean();
                 return Ok(End::Done);
             }
             // It is closed, and the others are asked.
@@ -294,17 +307,17 @@ async fn end(
                 tracing::debug!(%name, %error, "a parked session failed to end the prepared transaction")
             }
         }
-        held.close().await;
+        pooled.close().await;
     }
     pool.parked().handed_over(key).await;
-    let mut held = lend(pool).await?;
+    let mut pooled = acquire_connection(pool).await?;
     // Whoever has prepared it may not have detached it, and then MariaDB's answer can be wrong. After a
     // commit the branch's row is visible; after a rollback it is not locked.
     let commits = verb == "COMMIT";
     let lock = if commits { "" } else { " FOR UPDATE NOWAIT" };
     let message = format!("XA {verb} {name}; {}{lock}", read_status(key));
     // A connection that was at hand may be gone: sent twice, it finds what it did.
-    let send = held.first(pool.phase_two(), |connection, _| {
+    let send = pooled.first(pool.phase_two(), |connection, _| {
         Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).fetch_all(connection))
     });
     let ended = match send.await {
@@ -316,25 +329,25 @@ async fn end(
             _ => return Err(failure(&error)),
         },
     };
-    held.clean();
+    pooled.clean();
     Ok(ended)
 }
 
 /// Looks for a branch in the list of what is prepared, then for its row.
 async fn look(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,
     name: &XaName,
 ) -> Result<Look, PhaseTwoError> {
-    if is_listed(held, pool, name).await? {
+    if is_listed(pooled, pool, name).await? {
         return Ok(Look::Prepared);
     }
     let rows = sqlx::raw_sql(AssertSqlSafe(read_status(key)))
-        .fetch_all(held.get())
+        .fetch_all(pooled.get())
         .await
         .map_err(|error| failure(&error))?;
-    held.clean();
+    pooled.clean();
     let status = rows.first().map(|row: &MySqlRow| row.try_get(0));
     let status = status.transpose().map_err(|error| failure(&error))?;
     Ok(Look::Gone(status))
@@ -390,24 +403,24 @@ impl Listed {
 
 /// Whether it is prepared, in whose hands ever.
 async fn is_listed(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     name: &XaName,
 ) -> Result<bool, PhaseTwoError> {
-    let listed = listed(held).await?;
+    let listed = listed(pooled).await?;
     let names = names(pool).await?;
     let is_it = |row: &Listed| row.name(names).is_some_and(|(_, found)| found == *name);
     Ok(listed.iter().any(is_it))
 }
 
 /// All prepared transactions of the server.
-async fn listed(held: &mut PooledConnection) -> Result<Vec<Listed>, PhaseTwoError> {
-    held.soil();
+async fn listed(pooled: &mut PooledConnection) -> Result<Vec<Listed>, PhaseTwoError> {
+    pooled.mark_dirty();
     let rows = sqlx::raw_sql("XA RECOVER")
-        .fetch_all(held.get())
+        .fetch_all(pooled.get())
         .await
         .map_err(|error| failure(&error))?;
-    held.clean();
+    pooled.clean();
     let listed = rows.iter().map(Listed::read).collect::<Result<_, _>>();
     listed.map_err(|error| failure(&error))
 }
@@ -415,7 +428,7 @@ async fn listed(held: &mut PooledConnection) -> Result<Vec<Listed>, PhaseTwoErro
 /// Makes sure that a branch which is not prepared never will be. The status of its row; `None` if
 /// an agent prepares it at this moment, or has done so.
 async fn bar(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,
 ) -> Result<Option<i16>, PhaseTwoError> {
@@ -438,15 +451,15 @@ async fn bar(
         key.branch_column(),
         enter(&insert, "accede_fence", key, "status"),
     );
-    held.soil();
+    pooled.mark_dirty();
     let answer = sqlx::raw_sql(AssertSqlSafe(message))
-        .fetch_all(held.get())
+        .fetch_all(pooled.get())
         .await;
     let rows = match answer {
         Ok(rows) => rows,
         Err(error) => {
             // The settings of connections that finish branches are this library's own.
-            held.close().await;
+            pooled.close().await;
             return match error_number(&error) {
                 Some(codes::LOCK_WAIT_TIMEOUT | codes::LOCK_NOWAIT | codes::LOCK_DEADLOCK) => {
                     Ok(None)
@@ -455,7 +468,7 @@ async fn bar(
             };
         }
     };
-    held.clean();
+    pooled.clean();
     let status = rows.last().map(|row| row.try_get(0));
     match status.transpose().map_err(|error| failure(&error))? {
         Some(status) => Ok(Some(status)),
@@ -471,23 +484,23 @@ pub(crate) async fn prepared(
     pool: &AtPool,
     older_than: Duration,
     limit: usize,
-) -> Result<PreparedOnes, PhaseTwoError> {
+) -> Result<PreparedTransactions, PhaseTwoError> {
     let names = match pool.xa_known().names(pool).await {
         // Without a cluster, nothing is ours.
-        Err(Error::Configuration(_)) => return Ok(PreparedOnes::default()),
+        Err(Error::Configuration(_)) => return Ok(PreparedTransactions::default()),
         _ => self::names(pool).await?,
     };
-    let mut held = lend(pool).await?;
-    let listed = listed(&mut held).await?;
+    let mut pooled = acquire_connection(pool).await?;
+    let listed = listed(&mut pooled).await?;
     let ours: Vec<_> = listed.iter().filter_map(|row| row.name(names)).collect();
     let texts: Vec<String> = ours.iter().map(|(_, name)| name.to_string()).collect();
     let ages = pool.xa_known().ages(&texts);
-    let mut old: Vec<PreparedOne> = ours
+    let mut old: Vec<PreparedTransaction> = ours
         .iter()
         .zip(texts)
         .zip(&ages)
         .filter(|(_, age)| **age >= older_than)
-        .map(|(((xid, _), name), age)| PreparedOne {
+        .map(|(((xid, _), name), age)| PreparedTransaction {
             xid: *xid,
             branch: None,
             name,
@@ -496,7 +509,7 @@ pub(crate) async fn prepared(
         .collect();
     old.sort_by_key(|one| std::cmp::Reverse(one.age));
     old.truncate(limit.min(limits::PHASE_TWO_BATCH));
-    Ok(PreparedOnes {
+    Ok(PreparedTransactions {
         old,
         ours: ours.len() as u64,
         oldest: ages.iter().max().copied().unwrap_or_default(),

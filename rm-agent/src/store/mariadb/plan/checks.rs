@@ -20,7 +20,7 @@ use crate::{
     error::Error,
     store::planning::{
         allowed::{Allowed, check_escrow, table_refusal},
-        fired::{DELETE, Events, INSERT, UPDATE},
+        trigger_events::{DELETE, Events, INSERT, UPDATE},
     },
 };
 

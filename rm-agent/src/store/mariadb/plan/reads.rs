@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     at::{
-        mysql::{functions::is_harmless_there, quote_qualified, statement::Uses, view},
+        mysql::{functions::is_harmless_on_server, quote_qualified, statement::Uses, view},
         statement::TableName,
     },
     clock,
@@ -44,7 +44,7 @@ impl Planner {
     /// `place`: where they are called, if not in the statement itself.
     fn check_functions(&self, uses: &Uses, server: Server, place: &str) -> Result<(), Error> {
         let unknown = |name: &&String| {
-            !is_harmless_there(name, server == Server::MySql)
+            !is_harmless_on_server(name, server == Server::MySql)
                 && !self.allowed.functions.contains(*name)
         };
         match uses.functions.iter().find(unknown) {

@@ -8,7 +8,9 @@ use super::{
     super::catalog::{self, TableInfo, references::References},
     Age, Planner, refuse,
 };
-use crate::{at::statement::TableName, clock, error::Error, store::planning::renewal::Renews};
+use crate::{
+    at::statement::TableName, clock, error::Error, store::planning::renewal::RenewsMetadata,
+};
 
 impl Planner {
     /// Forgets everything about tables, after one of them proved to have changed.
@@ -139,7 +141,7 @@ impl Planner {
     }
 }
 
-impl Renews for Planner {
+impl RenewsMetadata for Planner {
     async fn renew(&self) -> bool {
         let is_idle = self.tables.in_use().is_empty() && self.harmless.in_use().is_empty();
         let Some(pool) = self.background.as_ref().filter(|_| !is_idle) else {

@@ -3,6 +3,7 @@
 mod batches;
 mod catalog;
 mod commits;
+mod dependent_rows;
 mod escrow;
 mod fence;
 mod galera;
@@ -15,6 +16,7 @@ mod outages;
 mod phase_one;
 mod proof;
 mod refusals;
+mod round_trips;
 mod savepoints;
 mod sessions;
 mod settings;
@@ -22,12 +24,10 @@ mod shapes;
 mod sizes;
 mod snapshots;
 mod strict;
-mod trips;
 mod unique_keys;
 mod upserts;
 mod variables;
 mod views;
-mod way_back;
 mod xa;
 
 use accede_test_servers::mariadb as server;
@@ -36,7 +36,7 @@ use super::{AtPool, AtPoolBuilder, codes, phase_two};
 use crate::store::{
     phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy},
     tests::{
-        self as suite, Tested, inside, proxy,
+        self as suite, TestDatabase, inside, proxy,
         registrar::{self, TestRegistrar},
         xid,
     },

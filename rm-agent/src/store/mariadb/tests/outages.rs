@@ -1,8 +1,8 @@
 //! Tests servers that respond but are temporarily unable to write.
 
 use accede_proto::v1::{
-    Action, branch_event::Body as Answer, branch_finished::Result as End,
-    branch_request::Body as Ask,
+    Action, branch_event::Body as EventBody, branch_finished::Result as End,
+    branch_request::Body as RequestBody,
 };
 use accede_test_servers::scripted::{Coordinator, soon};
 use sqlx::Executor as _;
@@ -73,9 +73,9 @@ async fn a_rollback_outlasts_a_server_that_may_only_read() {
             assert_ne!(f.dump("stock").await, before, "not undone yet");
             f.execute("SET GLOBAL read_only = 0").await;
         }
-        connection.answer(0, Answer::Order(order.clone())).await;
+        connection.answer(0, EventBody::Order(order.clone())).await;
         let finished = match soon(connection.next()).await.body {
-            Some(Ask::Finished(finished)) => finished.result,
+            Some(RequestBody::Finished(finished)) => finished.result,
             other => panic!("expected the branch's end, got {other:?}"),
         };
         match finished {

@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Executor as _};
 use super::{Fixture, xid};
 use crate::{
     Error,
-    store::tests::registrar::Answer,
+    store::tests::registrar::ScriptedResponse,
     store::tests::{inside, own},
 };
 
@@ -45,7 +45,7 @@ async fn the_deadline_holds_for_a_branch_that_skips_the_check() {
     let first = inside(xid(1), async { connection.execute(UPDATE).await });
     first.await.expect("in time");
     f.registrar.release();
-    f.registrar.answer(Answer::GiveUp(Duration::ZERO));
+    f.registrar.answer(ScriptedResponse::GiveUp(Duration::ZERO));
     let second = inside(xid(2), async { connection.execute(UPDATE).await });
     let error = second.await.expect_err("too late");
     assert!(matches!(own(&error), Error::GaveUp { .. }), "{error}");

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use sqlx::mysql::{MySqlArguments, MySqlQueryResult};
 
-use self::stories::{ON_MYSQL, STORIES, Said, Story};
+use self::stories::{ON_MYSQL, STORIES, SqlWithParameters, Story};
 use super::{AtPoolBuilder, Fixture, server::is_mysql, xid};
 use crate::{Error, is_retryable, store::phase_two::finish::PhaseTwoError};
 
-fn bound((sql, values): Said) -> sqlx::query::Query<'static, sqlx::MySql, MySqlArguments> {
+fn bound(
+    (sql, values): SqlWithParameters,
+) -> sqlx::query::Query<'static, sqlx::MySql, MySqlArguments> {
     let query = sqlx::query(sql);
     values.iter().fold(query, |query, value| query.bind(*value))
 }

@@ -13,27 +13,27 @@ use crate::store::mariadb::{
 /// Opens it by a message that ends in `XA START`; the row that the message shows.
 pub(in crate::store::mariadb) async fn begin(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     xid: Xid,
     message: impl Fn(&XaName) -> String + Send + Sync,
 ) -> Result<Option<MySqlRow>, sqlx::Error> {
-    held.session().xa = None;
+    pooled.session().xa = None;
     let names = pool.xa_known().names(pool).await?;
     let mut name = names.of(xid, 0);
-    let begin = held.first(pool.sqlx_pool(), |connection, _| {
+    let begin = pooled.first(pool.sqlx_pool(), |connection, _| {
         // A connection that was lost may still hold the former one.
         name = names.of(xid, rand::random());
         Box::pin(session::send(connection, message(&name)))
     });
     let row = begin.await?;
-    held.session().xa = Some(name);
+    pooled.session().xa = Some(name);
     Ok(row)
 }
 
 /// The text that ends one that has written nothing.
-pub(in crate::store::mariadb) fn commit_unwritten(held: &mut PooledConnection) -> String {
-    match held.session().xa.take() {
+pub(in crate::store::mariadb) fn commit_unwritten(pooled: &mut PooledConnection) -> String {
+    match pooled.session().xa.take() {
         Some(name) => format!("XA END {name}; XA COMMIT {name} ONE PHASE; {XA_SETTINGS}"),
-        None => held.session().commit_text().to_owned(),
+        None => pooled.session().commit_text().to_owned(),
     }
 }

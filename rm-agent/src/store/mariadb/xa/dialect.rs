@@ -55,18 +55,18 @@ impl Concurrent for MySql {
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    fn commit_unwritten(held: &mut PooledConnection) -> String {
-        commit_unwritten(held)
+    fn commit_unwritten(pooled: &mut PooledConnection) -> String {
+        commit_unwritten(pooled)
     }
 
     fn prepare_xa<'c>(
         pool: &'c AtPool,
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
         locks: RowLocks,
     ) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(prepare(pool, held, xid, branch, locks))
+        Box::pin(prepare(pool, pooled, xid, branch, locks))
     }
 
     fn end_local<'c>(
@@ -104,7 +104,7 @@ async fn inspect(connection: &XaConnection, sql: &str) -> Result<Text, Error> {
 /// The lock timeout, what the session is like and XA START in one message.
 async fn begin_branch(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let XaConnection {
-        at, held, branch, ..
+        at, pooled, branch, ..
     } = connection;
     let branch = branch.as_mut().expect("only called for a branch");
     let xid = branch
@@ -112,7 +112,7 @@ async fn begin_branch(connection: &mut XaConnection) -> Result<(), sqlx::Error> 
         .expect("XA has no branch outside of a transaction");
     // In whole seconds; rather too long than none at all.
     let seconds = branch.remaining().as_secs().max(1);
-    let row = begin(at, held, xid, |name| session::begin_xa(seconds, name)).await?;
+    let row = begin(at, pooled, xid, |name| session::begin_xa(seconds, name)).await?;
     let row = row.ok_or(sqlx::Error::RowNotFound)?;
     branch.begin(session::read_xa(&row)?);
     Ok(())

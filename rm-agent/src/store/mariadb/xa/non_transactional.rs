@@ -8,8 +8,8 @@ use crate::{
     clock,
     error::Error,
     store::planning::{
-        remembered::Remembered,
-        renewal::{Renewal, Renews},
+        metadata_cache::MetadataCache,
+        renewal::{Renewal, RenewsMetadata},
     },
 };
 
@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::store::mariadb) struct NonTransactional {
     pool: MySqlPool,
-    names: Remembered<(), Arc<[String]>>,
+    names: MetadataCache<(), Arc<[String]>>,
     renewal: Renewal,
 }
 
@@ -25,7 +25,7 @@ impl NonTransactional {
     pub(in crate::store::mariadb) fn new(pool: MySqlPool) -> Arc<Self> {
         Arc::new(Self {
             pool,
-            names: Remembered::new(1),
+            names: MetadataCache::new(1),
             renewal: Renewal::default(),
         })
     }
@@ -58,7 +58,7 @@ impl NonTransactional {
     }
 }
 
-impl Renews for NonTransactional {
+impl RenewsMetadata for NonTransactional {
     async fn renew(&self) -> bool {
         if self.names.in_use().is_empty() {
             return false;

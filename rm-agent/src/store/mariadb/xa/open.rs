@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{XaName, prepare::Last};
+use super::{XaName, prepare::FinalMessage};
 use crate::{
     clock, limits,
     store::{
@@ -21,7 +21,7 @@ use crate::{
 /// The local transaction of such a branch.
 #[derive(Debug)]
 pub(in crate::store) struct Local {
-    pub(super) held: PooledConnection,
+    pub(super) pooled: PooledConnection,
     pub(super) name: XaName,
     /// What the database said when it began.
     pub(super) session: Session,
@@ -45,28 +45,28 @@ impl Local {
             // anything: what bars the branch does not stay for ever.
             End::CommitOnePhase => (clock::now(), limits::XA_ONE_PHASE_WITHIN),
         };
-        let last = Last {
+        let last = FinalMessage {
             key,
             name: &self.name,
             backend: self.session.backend,
             created: in_time(&self.session, left(self.begun, sent, give_up)),
         };
-        let Err(failed) = last.send(pool, &mut self.held, end).await else {
+        let Err(failed) = last.send(pool, &mut self.pooled, end).await else {
             return Vote::Yes;
         };
         let failed = not_committed(key.xid, failed);
         let why = failed.error.to_string();
         if !failed.certain {
-            self.held.close().await;
+            self.pooled.close().await;
             return Vote::Unknown(why);
         }
         // The connection is closed if this fails, which rolls back as well.
-        let _ = self.held.roll_back().await;
+        let _ = self.pooled.roll_back().await;
         Vote::No(why)
     }
 
     /// Whether it is certain.
     pub(in crate::store::mariadb) async fn roll_back(&mut self) -> bool {
-        self.held.roll_back().await.is_ok()
+        self.pooled.roll_back().await.is_ok()
     }
 }

@@ -45,15 +45,15 @@ impl Slots {
 #[derive(Debug)]
 struct Slot {
     /// Not clean: it is closed when it is dropped.
-    held: PooledConnection,
+    pooled: PooledConnection,
     since: Instant,
 }
 
 impl Parked {
     /// Keeps a connection for a branch's order, for a while.
-    pub(in crate::store::mariadb) fn park(&self, key: BranchKey, held: PooledConnection) {
+    pub(in crate::store::mariadb) fn park(&self, key: BranchKey, pooled: PooledConnection) {
         let slot = Slot {
-            held,
+            pooled,
             since: clock::now(),
         };
         let mut slots = self.0.lock();
@@ -67,7 +67,7 @@ impl Parked {
     /// The connection on which the branch is prepared, if it is still here.
     pub(in crate::store::mariadb) fn take(&self, key: BranchKey) -> Option<PooledConnection> {
         let slot = self.0.lock().held.remove(&key);
-        slot.map(|slot| slot.held)
+        slot.map(|slot| slot.pooled)
     }
 
     /// Gives a session that was just closed the time to end. MariaDB can lose an order that comes meanwhile.

@@ -31,12 +31,12 @@ use crate::{
 /// leaves the coordinator knowing the truth.
 pub(in crate::store::mariadb) async fn prepare(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     xid: Xid,
     branch: &Branch,
     row_locks: RowLocks,
 ) -> Result<(), Error> {
-    let Some(name) = held.session().xa.clone() else {
+    let Some(name) = pooled.session().xa.clone() else {
         return Err(Error::Broken {
             reason: "it was not begun as a branch".to_owned(),
         });
@@ -46,14 +46,14 @@ pub(in crate::store::mariadb) async fn prepare(
     let joined = match joined.await {
         Ok(joined) => joined,
         Err(refused) => {
-            let _ = held.roll_back().await;
+            let _ = pooled.roll_back().await;
             return Err(refused.into());
         }
     };
     let session = branch.session();
     if joined.stays_open() {
         let local = Local {
-            held: held.take(),
+            pooled: pooled.take(),
             name,
             begun: branch.begun.expect("an open branch has begun"),
             session: session.clone(),
@@ -70,20 +70,20 @@ pub(in crate::store::mariadb) async fn prepare(
         give_up,
         ..
     } = joined;
-    let last = Last {
+    let last = FinalMessage {
         key,
         name: &name,
         backend: session.backend,
         created: in_time(session, branch.left(sent, give_up)),
     };
     outcome.sent = true;
-    let prepared = last.send(pool, held, End::Prepare).await;
+    let prepared = last.send(pool, pooled, End::Prepare).await;
     let prepared = prepared.map_err(|failed| not_committed(xid, failed));
-    outcome.settle(held, prepared).await
+    outcome.settle(pooled, prepared).await
 }
 
 /// The last message of a branch.
-pub(super) struct Last<'b> {
+pub(super) struct FinalMessage<'b> {
     pub(super) key: BranchKey,
     pub(super) name: &'b XaName,
     /// The session's number in the database.
@@ -92,13 +92,13 @@ pub(super) struct Last<'b> {
     pub(super) created: String,
 }
 
-impl Last<'_> {
+impl FinalMessage<'_> {
     /// Sends it. On an error: whether the branch certainly did not end so; then it is still to be
     /// rolled back.
     pub(super) async fn send(
         self,
         pool: &AtPool,
-        held: &mut PooledConnection,
+        pooled: &mut PooledConnection,
         end: End,
     ) -> Result<(), (sqlx::Error, bool)> {
         let name = self.name;
@@ -131,15 +131,15 @@ impl Last<'_> {
             MySql::text(pool.resource()),
             self.created,
         );
-        let sent = send_commit(held.get(), message, before, self.backend);
+        let sent = send_commit(pooled.get(), message, before, self.backend);
         let watch = Watch::new(pool, Some(self.key.xid), self.backend);
         watch.over(sent).await?;
         match end {
             // Before anybody is told, for the order may come at once.
-            End::Prepare if !lets_go => pool.parked().park(self.key, held.take()),
+            End::Prepare if !lets_go => pool.parked().park(self.key, pooled.take()),
             End::Prepare | End::CommitOnePhase => {
-                held.session().xa = None;
-                held.clean();
+                pooled.session().xa = None;
+                pooled.clean();
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ use crate::{
     error::Error,
     limits,
     store::{
-        planning::fired,
+        planning::trigger_events,
         postgres::{
             Branch,
             catalog::TableInfo,
@@ -28,7 +28,7 @@ use crate::{
             plan::{Planner, rejected},
             values::{RawValue, for_table, is_rejected_value, persists},
         },
-        transaction::cascade::is_passed_on,
+        transaction::cascade::is_cascaded,
     },
 };
 
@@ -178,7 +178,7 @@ async fn record_as_planned(
         let mut next = |row: &Option<Vec<u8>>| row.as_ref().and_then(|_| images.next());
         let change = (next(before), next(after));
         if rows.follow(table, &change)? {
-            branch.changed_referenced |= change.1.is_some() && is_passed_on(table, &change);
+            branch.changed_referenced |= change.1.is_some() && is_cascaded(table, &change);
             branch.changes.record_observed(table, change.0, change.1)?;
             branch.changes.end_statement()?;
         }
@@ -190,7 +190,7 @@ async fn record_as_planned(
 async fn check_undoer(planner: &Planner, table: &Table, notes: &[&Note]) -> Result<(), Error> {
     let events = notes
         .iter()
-        .map(|note| fired::undoing(note.rows[0].is_some(), note.rows[1].is_some()));
+        .map(|note| trigger_events::undoing(note.rows[0].is_some(), note.rows[1].is_some()));
     let undo = events.fold(0, |all, events| all | events);
     planner.check_undoer(table, undo).await
 }

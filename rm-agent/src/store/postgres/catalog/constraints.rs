@@ -161,7 +161,7 @@ async fn read_index(
     if is_primary {
         return Ok(());
     }
-    let formerly = if formerly_whole {
+    let legacy_columns = if formerly_whole {
         Some(Vec::new())
     } else {
         columns.iter().any(is_vague).then(|| columns.clone())
@@ -169,7 +169,7 @@ async fn read_index(
     depends_on.retain(|column| !locked.contains(column));
     table.unique.push(UniqueIndex {
         name: first.try_get::<String, _>(0)?.into(),
-        formerly: formerly.filter(|formerly| *formerly != locked),
+        legacy_columns: legacy_columns.filter(|legacy_columns| *legacy_columns != locked),
         columns: locked,
         depends_on,
         nulls_are_equal: first.try_get(2)?,

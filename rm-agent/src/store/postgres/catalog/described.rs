@@ -12,7 +12,7 @@ use crate::{
         definition::{ColumnDefinition, Definition, Storage},
         table::{Table, quote_qualified},
     },
-    store::planning::fired::Events,
+    store::planning::trigger_events::Events,
 };
 
 /// How many bits of a transaction id tell the versions of a column apart.

@@ -163,7 +163,7 @@ impl Definition {
 
 /// What each of these functions can change, with all that it calls. Overloads and schemas are not
 /// told apart. `allowed`: functions that the application vouches for.
-pub(in crate::store::postgres) async fn what_they_write(
+pub(in crate::store::postgres) async fn write_effects(
     connection: &mut PgConnection,
     names: &[String],
     allowed: &BTreeSet<String>,
@@ -225,7 +225,7 @@ fn judge(name: &str, known: &HashMap<String, Vec<Definition>>) -> Writes {
 }
 
 /// The functions behind this table if it is a view, except built-in ones that are harmless.
-pub(in crate::store::postgres) async fn functions_behind(
+pub(in crate::store::postgres) async fn view_functions(
     connection: &mut PgConnection,
     table: &TableName,
 ) -> Result<Vec<String>, sqlx::Error> {

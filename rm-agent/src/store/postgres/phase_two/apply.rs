@@ -24,23 +24,23 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UndoStrategy {
     /// Each by its net change, the last one first.
-    Straight,
+    NetChange,
     /// Through all states that constraints made the branch go through.
-    SameWay,
-    /// As [`Straight`](Self::Straight), and what meets a constraint waits for the others.
-    Patient,
+    Replay,
+    /// As [`NetChange`](Self::NetChange), and what meets a constraint waits for the others.
+    RetryEach,
 }
 
 impl UndoStrategy {
     /// In the order in which they are tried.
-    pub(super) const ALL: [Self; 3] = [Self::Straight, Self::SameWay, Self::Patient];
+    pub(super) const ALL: [Self; 3] = [Self::NetChange, Self::Replay, Self::RetryEach];
 }
 
 /// Why rows could not be changed back.
 #[derive(Debug)]
 pub(super) enum Failure {
     /// Another row is in the way; it may be one that has its turn later.
-    InTheWay(PhaseTwoError),
+    Obstructed(PhaseTwoError),
     /// Anything else.
     Final(PhaseTwoError),
 }
@@ -49,7 +49,7 @@ impl From<sqlx::Error> for Failure {
     fn from(error: sqlx::Error) -> Self {
         // Integrity constraints.
         if sql_state(&error).is_some_and(|state| state.starts_with("23")) {
-            Self::InTheWay(error.into())
+            Self::Obstructed(error.into())
         } else {
             Self::Final(error.into())
         }
@@ -65,7 +65,7 @@ impl From<PhaseTwoError> for Failure {
 impl From<Failure> for PhaseTwoError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::InTheWay(error) | Failure::Final(error) => error,
+            Failure::Obstructed(error) | Failure::Final(error) => error,
         }
     }
 }
@@ -78,14 +78,14 @@ pub(super) async fn apply_all(
     steps: Vec<Step>,
     ends: &[u32],
     forced: bool,
-    manner: UndoStrategy,
+    strategy: UndoStrategy,
 ) -> Result<(), Failure> {
-    match manner {
-        UndoStrategy::Straight => apply(connection, tables, &steps, forced).await,
-        UndoStrategy::SameWay => {
-            row_history::go_back(connection, tables, &steps, ends, forced).await
+    match strategy {
+        UndoStrategy::NetChange => apply(connection, tables, &steps, forced).await,
+        UndoStrategy::Replay => {
+            row_history::replay_in_reverse(connection, tables, &steps, ends, forced).await
         }
-        UndoStrategy::Patient => apply_patiently(connection, tables, steps, forced).await,
+        UndoStrategy::RetryEach => apply_patiently(connection, tables, steps, forced).await,
     }
 }
 
@@ -105,7 +105,7 @@ async fn apply_patiently(
             connection.execute("SAVEPOINT accede_step").await?;
             match apply(connection, tables, std::slice::from_ref(&step), forced).await {
                 Ok(()) => connection.execute("RELEASE accede_step").await?,
-                Err(Failure::InTheWay(error)) => {
+                Err(Failure::Obstructed(error)) => {
                     first.get_or_insert(error);
                     left.push(step);
                     connection.execute("ROLLBACK TO accede_step").await?
@@ -117,7 +117,7 @@ async fn apply_patiently(
             && left.len() == before
             && !park_one(connection, tables, &mut left).await?
         {
-            return Err(Failure::InTheWay(error));
+            return Err(Failure::Obstructed(error));
         }
         // What one row waits for often stands right behind it.
         left.reverse();
@@ -147,7 +147,7 @@ async fn park_one(
                 step.current = None;
                 return Ok(true);
             }
-            Err(Failure::InTheWay(_)) => {
+            Err(Failure::Obstructed(_)) => {
                 connection.execute("ROLLBACK TO accede_step").await?;
             }
             Err(failure) => return Err(failure),
@@ -275,7 +275,7 @@ impl CurrentTable {
     ) -> Result<(), Failure> {
         let as_wanted = match (change.wanted, done, change.now) {
             (None, done, now) => done.is_some() || now.is_none(),
-            (Some(wanted), Some(restored), _) => self.is_as_wanted(wanted, change.rest, restored),
+            (Some(wanted), Some(restored), _) => self.matches_target(wanted, change.rest, restored),
             (Some(wanted), None, Some(now)) => {
                 // Only computed columns may differ.
                 Work::of(&self.undo, &change).is_none()
@@ -299,7 +299,7 @@ impl CurrentTable {
 
     /// Whether an undone row is as it should be, and nothing touched what the images do not have,
     /// which `was` so before.
-    pub(super) fn is_as_wanted(
+    pub(super) fn matches_target(
         &self,
         wanted: &RowImage,
         was: Option<&str>,

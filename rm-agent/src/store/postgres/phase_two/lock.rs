@@ -32,7 +32,7 @@ pub(super) struct LockedRow {
 
 /// What to do about rows that others have locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Locked {
+pub(super) enum OnLocked {
     Wait,
     Skip,
 }
@@ -47,13 +47,13 @@ impl CurrentTable {
         let images: Option<Vec<&RowImage>> = rows.iter().map(UndoRow::any_image).collect();
         let images =
             images.ok_or_else(|| PhaseTwoError::stuck("the undo record has an empty row"))?;
-        let mut found = self.read(connection, &images, Locked::Wait).await?;
+        let mut found = self.read(connection, &images, OnLocked::Wait).await?;
         let of_row = |image: &&RowImage| found.remove(&self.undo.key_of(image)).unwrap_or_default();
         let mut all: Vec<LockedRow> = images.iter().map(of_row).collect();
         if !found.is_empty() {
             let missing = all.iter_mut().zip(&images);
             for (place, image) in missing.filter(|(found, _)| found.current.is_none()) {
-                let found = self.read(connection, &[image], Locked::Wait).await?;
+                let found = self.read(connection, &[image], OnLocked::Wait).await?;
                 place.equal = found.into_values().find_map(|found| found.current);
             }
         }
@@ -66,7 +66,7 @@ impl CurrentTable {
         &self,
         connection: &mut PgConnection,
         images: &[&RowImage],
-        locked: Locked,
+        locked: OnLocked,
     ) -> Result<HashMap<Vec<Value>, LockedRow>, PhaseTwoError> {
         let mut found = HashMap::with_capacity(images.len());
         for images in images.chunks(UNDO_STATEMENT_ROWS) {
@@ -81,8 +81,8 @@ impl CurrentTable {
                 self.keys_condition(&mut bound, images),
                 self.key_names().join(", "),
                 match locked {
-                    Locked::Wait => "",
-                    Locked::Skip => " SKIP LOCKED",
+                    OnLocked::Wait => "",
+                    OnLocked::Skip => " SKIP LOCKED",
                 },
             );
             let mut by_key = HashMap::with_capacity(images.len());

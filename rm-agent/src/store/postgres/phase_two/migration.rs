@@ -30,11 +30,11 @@ use crate::{
     at::{
         codec::{UndoColumn, UndoRow, UndoTable},
         definition::{ColumnDefinition, Definition},
-        outdated::{self, Now},
+        outdated::{self, ColumnStatus},
         table::{quote, quote_qualified},
     },
     limits::BACKFILL_PROBE_ROWS,
-    store::planning::fired,
+    store::planning::trigger_events,
 };
 
 /// Lower oids belong to built-in types, and are the same in every database.
@@ -45,7 +45,7 @@ pub(super) const ALTERED_MEANWHILE: &str = "a table was altered while its rows w
 
 /// The circumstances of an undo.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Undoing {
+pub(super) struct UndoContext {
     /// An operator has asked for it with `apply`.
     pub(super) forced: bool,
     pub(super) without_triggers: bool,
@@ -75,7 +75,7 @@ struct Comparison<'a> {
     /// `then`, if it is of this very table and not of one that `now` is a copy of.
     same: Option<&'a Definition>,
     now: &'a Described,
-    undoing: Undoing,
+    undoing: UndoContext,
 }
 
 /// Fits the record to the table as it is now. Columns that the undo can do without are left out.
@@ -85,7 +85,7 @@ struct Comparison<'a> {
 pub(super) fn adapt(
     undo: &mut UndoTable,
     now: &Described,
-    undoing: Undoing,
+    undoing: UndoContext,
 ) -> Result<Migrated, PhaseTwoError> {
     let name = quote_qualified(&undo.schema, &undo.name);
     let then = undo.definition.take();
@@ -174,21 +174,21 @@ impl Comparison<'_> {
         };
         let has_new = self.now.columns.iter().any(is_new);
         outdated::leave_out(undo, has_new, |known| match self.column(&known.name) {
-            None => Now::Gone,
-            Some(column) if known.type_oid != column.type_oid => Now::OtherType,
-            Some(column) if self.has_other_attributes(column) => Now::OtherType,
+            None => ColumnStatus::Gone,
+            Some(column) if known.type_oid != column.type_oid => ColumnStatus::OtherType,
+            Some(column) if self.has_other_attributes(column) => ColumnStatus::OtherType,
             Some(column) if self.is_rewritten(column) && !self.has_same_type_name(column) => {
-                Now::OtherType
+                ColumnStatus::OtherType
             }
-            Some(_) => Now::AsBefore,
+            Some(_) => ColumnStatus::AsBefore,
         })
         .map_err(|what| changed(&self.name, &what))?;
         if self.undoing.forced {
             return Ok(());
         }
         outdated::leave_out(undo, has_new, |known| match self.column(&known.name) {
-            Some(column) if self.is_rewritten(column) => Now::OtherType,
-            _ => Now::AsBefore,
+            Some(column) if self.is_rewritten(column) => ColumnStatus::OtherType,
+            _ => ColumnStatus::AsBefore,
         })
         .map_err(|what| {
             PhaseTwoError::stuck(format!(
@@ -207,7 +207,7 @@ impl Comparison<'_> {
         let Some(then) = self.then.filter(|_| skips_triggers) else {
             return Ok(());
         };
-        let events = fired::by_undo(undo);
+        let events = trigger_events::by_undo(undo);
         let mut triggers = self.now.triggers.iter();
         match triggers.find(|t| t.events & events != 0 && !then.triggers.contains(&t.hash)) {
             None => Ok(()),
@@ -241,7 +241,7 @@ impl Comparison<'_> {
             if constraint.references_partition || without_triggers && is_unchecked {
                 return stuck(format!("the undo cannot check the new constraint {name}"));
             }
-            let is_passed_on = |(at, known): (usize, &UndoColumn)| {
+            let is_cascaded = |(at, known): (usize, &UndoColumn)| {
                 let column = self.now.column(&known.name);
                 let differs = |row: &UndoRow| match (&row.before, &row.after) {
                     (Some(before), Some(after)) => before.values[at] != after.values[at],
@@ -250,7 +250,7 @@ impl Comparison<'_> {
                 column.is_some_and(|c| constraint.passes_on.contains(&c.definition().number))
                     && undo.rows.iter().any(differs)
             };
-            if !without_triggers && undo.columns.iter().enumerate().any(is_passed_on) {
+            if !without_triggers && undo.columns.iter().enumerate().any(is_cascaded) {
                 return stuck(format!(
                     "the new foreign key {name} would pass the undo on to other rows"
                 ));
@@ -261,7 +261,8 @@ impl Comparison<'_> {
 
     fn later_columns(&self, undo: &UndoTable) -> Vec<(String, Option<String>)> {
         // Rows that came or went are recorded with all the columns that there were.
-        let is_whole = fired::by_undo(undo) & (fired::INSERT | fired::DELETE) != 0;
+        let is_whole =
+            trigger_events::by_undo(undo) & (trigger_events::INSERT | trigger_events::DELETE) != 0;
         let is_later = |column: &&DescribedColumn| {
             let number = column.definition().number;
             let is_new =

@@ -7,7 +7,7 @@ use super::{PhaseTwoError, rows::Step, table::CurrentTable};
 use crate::{
     at::{image::RowImage, table::quote},
     store::{
-        phase_two::report::{LOST, Report, Row, Table, Told},
+        phase_two::report::{LOST, Report, ReportValue, Row, Table},
         postgres::values::Bound,
     },
 };
@@ -118,7 +118,7 @@ async fn read(
                 Some(text) => format!("'{}'::{name}", text.replace('\'', "''")),
             };
             let shown = text.unwrap_or_else(|| "NULL".to_owned());
-            Told { shown, literal }
+            ReportValue { shown, literal }
         });
     Ok(Some(told.collect()))
 }

@@ -30,7 +30,7 @@ struct Leg {
 }
 
 /// What a row is on its way.
-struct Place {
+struct RowPosition {
     now: Option<RowImage>,
     /// The whole row as text, if it left for a moment and the images do not show all of it.
     left: Option<String>,
@@ -38,7 +38,7 @@ struct Place {
 
 /// Undoes all steps. `ends`: the orders of the last changes of the branch's statements; none, if no
 /// row was changed twice: then all can go by one statement.
-pub(super) async fn go_back(
+pub(super) async fn replay_in_reverse(
     connection: &mut PgConnection,
     tables: &mut [CurrentTable],
     steps: &[Step],
@@ -53,11 +53,11 @@ pub(super) async fn go_back(
     }
     let mut legs: Vec<Leg> = steps.iter().enumerate().flat_map(legs).collect();
     legs.sort_by_key(|leg| Reverse(leg.order));
-    let place = |step: &Step| Place {
+    let place = |step: &Step| RowPosition {
         now: step.current.clone(),
         left: None,
     };
-    let mut places: Vec<Place> = steps.iter().map(place).collect();
+    let mut places: Vec<RowPosition> = steps.iter().map(place).collect();
     let mut left = legs.as_slice();
     while !left.is_empty() {
         let (legs, others) = left.split_at(in_one_statement(left, tables, steps, ends));
@@ -90,13 +90,13 @@ fn legs((number, step): (usize, &Step)) -> Vec<Leg> {
     };
     let target = step.target.clone();
     let is_there = step.current.is_some() == step.row.after.is_some();
-    let Some(way) = step.row.way.as_ref().filter(|_| is_there) else {
+    let Some(history) = step.row.history.as_ref().filter(|_| is_there) else {
         return vec![leg(step.row.order, target, true)];
     };
-    let between = way.states.iter().rev();
+    let between = history.states.iter().rev();
     between
         .map(|state| leg(state.left, state.image.as_ref().map(with_theirs), false))
-        .chain([leg(way.began, target, true)])
+        .chain([leg(history.began, target, true)])
         .collect()
 }
 
@@ -134,7 +134,7 @@ async fn take(
     tables: &[CurrentTable],
     steps: &[Step],
     legs: &[Leg],
-    places: &mut [Place],
+    places: &mut [RowPosition],
     forced: bool,
 ) -> Result<(), Failure> {
     let mut parts: Vec<Part<'_>> = Vec::new();
@@ -185,11 +185,11 @@ async fn take(
         }
         if number.is_some() {
             places[leg.step] = match (restored, &leg.wanted) {
-                (Some((image, _)), Some(_)) => Place {
+                (Some((image, _)), Some(_)) => RowPosition {
                     now: Some(image),
                     left: None,
                 },
-                (restored, _) => Place {
+                (restored, _) => RowPosition {
                     now: None,
                     left: restored.and_then(|(_, left)| left),
                 },
@@ -200,7 +200,7 @@ async fn take(
 }
 
 impl Leg {
-    fn change<'a>(&'a self, steps: &'a [Step], places: &'a [Place]) -> Change<'a> {
+    fn change<'a>(&'a self, steps: &'a [Step], places: &'a [RowPosition]) -> Change<'a> {
         let place = &places[self.step];
         Change {
             now: place.now.as_ref(),

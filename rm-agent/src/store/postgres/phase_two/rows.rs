@@ -11,7 +11,7 @@ use super::{
     apply::{Failure, UndoStrategy, apply_all},
     constraints,
     lock::LockedRow,
-    migration::Undoing,
+    migration::UndoContext,
     report::{self, Mismatch},
     sets::{Change, Work},
     table::CurrentTable,
@@ -20,7 +20,7 @@ use crate::{
     at::{
         codec::{UndoRecord, UndoRow},
         image::RowImage,
-        merge::Aim,
+        merge::UndoTarget,
     },
     store::phase_two::finish::BranchKey,
 };
@@ -75,12 +75,12 @@ fn respell(steps: &mut Vec<Step>) {
 }
 
 /// Undoes a record inside the open transaction of `connection`. After
-/// [`Failure::InTheWay`] it may work in another manner, in a new transaction.
+/// [`Failure::Obstructed`] it may work in another manner, in a new transaction.
 pub(super) async fn undo(
     connection: &mut PgConnection,
     (key, mut record): (BranchKey, UndoRecord),
-    undoing: Undoing,
-    manner: UndoStrategy,
+    undoing: UndoContext,
+    strategy: UndoStrategy,
 ) -> Result<(), Failure> {
     record
         .tables
@@ -98,7 +98,7 @@ pub(super) async fn undo(
     let (mut found, forced) = (Found::default(), undoing.forced);
     for (number, table) in tables.iter_mut().enumerate() {
         found
-            .add(connection, (number, table), forced, manner)
+            .add(connection, (number, table), forced, strategy)
             .await?;
     }
     let Found {
@@ -123,7 +123,15 @@ pub(super) async fn undo(
         }
     }
     let checks = constraints::checks(&constraints, &tables, &steps)?;
-    apply_all(connection, &mut tables, steps, &record.ends, forced, manner).await?;
+    apply_all(
+        connection,
+        &mut tables,
+        steps,
+        &record.ends,
+        forced,
+        strategy,
+    )
+    .await?;
     for check in checks {
         check.run(connection).await?;
     }
@@ -156,11 +164,11 @@ impl Found {
         connection: &mut PgConnection,
         (number, table): (usize, &mut CurrentTable),
         forced: bool,
-        manner: UndoStrategy,
+        strategy: UndoStrategy,
     ) -> Result<(), PhaseTwoError> {
         let mut rows = std::mem::take(&mut table.undo.rows);
         // One that is as it was only matters to others, for which it made way.
-        rows.retain(|row| row.before != row.after || manner == UndoStrategy::SameWay);
+        rows.retain(|row| row.before != row.after || strategy == UndoStrategy::Replay);
         let found = table.lock(connection, &rows).await?;
         let absent = rows.iter().zip(&found);
         let absent =
@@ -183,19 +191,19 @@ impl Found {
             } = found;
             let aim = if row.before == row.after {
                 // It is only there to make way for others.
-                (current == row.after).then(|| Aim {
+                (current == row.after).then(|| UndoTarget {
                     target: row.before.clone(),
                     clean: true,
                 })
             } else {
                 let columns = &table.undo.columns;
-                let aim = Aim::of(columns, &row, current.as_ref(), has_new_values, forced);
-                aim.map(|aim| Aim {
+                let aim = UndoTarget::of(columns, &row, current.as_ref(), has_new_values, forced);
+                aim.map(|aim| UndoTarget {
                     clean: aim.clean && !has_new_values,
                     ..aim
                 })
             };
-            let Some(Aim { target, clean }) = aim else {
+            let Some(UndoTarget { target, clean }) = aim else {
                 continue;
             };
             if !forced && !clean {
@@ -204,7 +212,7 @@ impl Found {
                     has_new_values,
                 });
             }
-            if target.is_none() || row.way.is_some() && manner == UndoStrategy::SameWay {
+            if target.is_none() || row.history.is_some() && strategy == UndoStrategy::Replay {
                 table.read_cascades(connection).await?;
             }
             self.steps.push(Step {

@@ -53,7 +53,7 @@ pub(super) struct Part<'a> {
 pub(super) type Restored = (RowImage, Option<String>);
 
 /// By their keys, what a statement left of the rows of each part.
-pub(super) type Done = Vec<HashMap<Vec<Value>, Restored>>;
+pub(super) type RestoredRows = Vec<HashMap<Vec<Value>, Restored>>;
 
 impl Work {
     /// `None`: nothing is to be written.
@@ -201,7 +201,7 @@ impl Part<'_> {
 pub(super) async fn run(
     connection: &mut PgConnection,
     parts: &[Part<'_>],
-) -> Result<Done, Failure> {
+) -> Result<RestoredRows, Failure> {
     let mut bound = Bound::default();
     let mut guarded = HashSet::new();
     let text = |part: &Part<'_>| {
@@ -293,7 +293,7 @@ impl CurrentTable {
             {
                 if !matches!(part.work, Work::Delete { .. }) {
                     // It may be one that has just come to reference a row of that key.
-                    return Err(cascade.in_the_way(&self.name));
+                    return Err(cascade.obstructed_error(&self.name));
                 }
                 let rows = rows_of(&part.changes, |change| change.now);
                 let gone = part.table.keys_condition(&mut bound, &rows);
@@ -301,7 +301,7 @@ impl CurrentTable {
             }
             let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", cascade.child);
             if !bound.fetch(connection, sql).await?.is_empty() {
-                return Err(cascade.in_the_way(&self.name));
+                return Err(cascade.obstructed_error(&self.name));
             }
         }
         Ok(())

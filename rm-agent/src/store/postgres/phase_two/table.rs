@@ -6,7 +6,7 @@ use super::{
     super::{catalog::Described, values::Bound},
     PhaseTwoError,
     apply::Failure,
-    migration::{self, Migrated, Undoing},
+    migration::{self, Migrated, UndoContext},
     rows::Step,
 };
 use crate::at::{
@@ -60,7 +60,7 @@ impl CurrentTable {
     pub(super) fn new(
         mut undo: UndoTable,
         now: Option<&Described>,
-        undoing: Undoing,
+        undoing: UndoContext,
     ) -> Result<Self, PhaseTwoError> {
         let name = quote_qualified(&undo.schema, &undo.name);
         let now = now.ok_or_else(|| changed(&name, "the table no longer exists"))?;
@@ -199,8 +199,8 @@ impl CurrentTable {
 
 impl Cascade {
     /// Rows reference one of this table.
-    pub(super) fn in_the_way(&self, table: &str) -> Failure {
-        Failure::InTheWay(PhaseTwoError::stuck(format!(
+    pub(super) fn obstructed_error(&self, table: &str) -> Failure {
+        Failure::Obstructed(PhaseTwoError::stuck(format!(
             "rows of {} reference a row of {table} that the branch inserted, and the foreign key {} \
              would change them when it is deleted; remove them and repair with retry, or accept the \
              rows",

@@ -9,20 +9,21 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
-use super::super::{AtPool, codes, connection::PooledConnection, pooler::TO_FINISH};
+use super::super::{AtPool, codes, connection::PooledConnection, pooler::PHASE_TWO_SETTINGS};
 use crate::{
     error::{Error, sql_state},
     limits,
     store::{
         phase_two::finish::{
-            BranchKey, Ended, PhaseTwoError, PreparedOne, PreparedOnes, UndoPolicy, XaPhaseTwo,
+            BranchKey, Ended, PhaseTwoError, PreparedTransaction, PreparedTransactions, UndoPolicy,
+            XaPhaseTwo,
         },
         tables::own_tables::OwnTables as _,
         xa::{
             BARRED,
-            missing::commit_without,
+            missing::commit_missing,
             name::{branch_of, of_branch},
-            orders::{self, Finds, Search},
+            orders::{self, BranchSearch, FindsBranches},
         },
     },
 };
@@ -36,7 +37,7 @@ impl XaPhaseTwo for AtPool {
         Box::pin(AtPool::end_open(self))
     }
 
-    fn is_another(&self) {
+    fn reset_identity(&self) {
         self.renew_xa();
     }
 
@@ -77,7 +78,7 @@ impl XaPhaseTwo for AtPool {
         &self,
         older_than: Duration,
         limit: usize,
-    ) -> BoxFuture<'_, Result<PreparedOnes, PhaseTwoError>> {
+    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>> {
         Box::pin(prepared(self, older_than, limit))
     }
 }
@@ -88,18 +89,20 @@ pub(crate) async fn commit_prepared(pool: &AtPool, key: BranchKey) -> Result<(),
     if search.commit().await? {
         return Ok(());
     }
-    let InDatabase { name, mut held, .. } = search;
+    let BranchLookup {
+        name, mut pooled, ..
+    } = search;
     let read = format!(
         "SELECT status FROM accede_fence WHERE xid = {} AND branch_id = {}",
         key.xid_column(),
         key.branch_column()
     );
     let rows = sqlx::raw_sql(AssertSqlSafe(read))
-        .fetch_all(held.get())
+        .fetch_all(pooled.get())
         .await?;
-    held.clean();
+    pooled.clean();
     let status: Option<i16> = rows.first().map(|row| row.try_get(0)).transpose()?;
-    commit_without(key, &name, status)
+    commit_missing(key, &name, status)
 }
 
 /// Rolls a branch back, and keeps it from being prepared later. Durable when it returns.
@@ -121,13 +124,13 @@ pub(crate) async fn commit_open(pool: &AtPool, key: BranchKey) -> Result<Ended, 
     orders::commit_open(pool, key, &[]).await
 }
 
-impl Finds for AtPool {
-    type Search = InDatabase;
+impl FindsBranches for AtPool {
+    type BranchSearch = BranchLookup;
 
-    async fn search(&self, key: BranchKey, _: &[u8]) -> Result<InDatabase, PhaseTwoError> {
-        Ok(InDatabase {
+    async fn search(&self, key: BranchKey, _: &[u8]) -> Result<BranchLookup, PhaseTwoError> {
+        Ok(BranchLookup {
             name: of_branch(prefix(self).await?, key),
-            held: self.lend_to_finish().await?,
+            pooled: self.acquire_for_phase_two().await?,
             pool: self.clone(),
             key,
         })
@@ -135,15 +138,15 @@ impl Finds for AtPool {
 }
 
 /// A branch that is looked for.
-pub(in crate::store) struct InDatabase {
+pub(in crate::store) struct BranchLookup {
     pool: AtPool,
     key: BranchKey,
     /// The database's name for it, once it is prepared.
     name: String,
-    held: PooledConnection,
+    pooled: PooledConnection,
 }
 
-impl Search for InDatabase {
+impl BranchSearch for BranchLookup {
     const COMMITS_BY_HAND: &'static str = "COMMIT PREPARED";
 
     async fn is_prepared(&mut self) -> Result<bool, PhaseTwoError> {
@@ -153,11 +156,11 @@ impl Search for InDatabase {
             self.name
         );
         let pool = self.pool.phase_two();
-        let send = self.held.first(pool, |connection, _| {
+        let send = self.pooled.first(pool, |connection, _| {
             Box::pin(sqlx::raw_sql(AssertSqlSafe(ask.clone())).fetch_all(connection))
         });
         let rows = send.await?;
-        self.held.clean();
+        self.pooled.clean();
         Ok(!rows.is_empty())
     }
 
@@ -170,10 +173,10 @@ impl Search for InDatabase {
     }
 
     async fn bar(&mut self) -> Result<Option<i16>, PhaseTwoError> {
-        bar(&mut self.held, &self.pool, self.key).await
+        bar(&mut self.pooled, &self.pool, self.key).await
     }
 
-    fn in_the_way(&self) -> PhaseTwoError {
+    fn obstructed_error(&self) -> PhaseTwoError {
         PhaseTwoError::Failed {
             reason: format!(
                 "an agent is currently preparing or ending {}; the order will be retried",
@@ -183,26 +186,26 @@ impl Search for InDatabase {
     }
 }
 
-impl InDatabase {
+impl BranchLookup {
     /// Ends it by `verb` if it is prepared; false if there is none of its name.
     async fn end(&mut self, verb: &str) -> Result<bool, PhaseTwoError> {
         let message = format!("{verb} PREPARED '{}'", self.name);
         let pool = self.pool.phase_two();
         // A connection that was at hand may be gone: sent twice, it finds what it did.
-        let send = self.held.first(pool, |connection, _| {
+        let send = self.pooled.first(pool, |connection, _| {
             Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).execute(connection))
         });
         let Err(error) = send.await else {
-            self.held.clean();
+            self.pooled.clean();
             return Ok(true);
         };
         match sql_state(&error).as_deref() {
             Some(codes::UNDEFINED_OBJECT) => {
-                self.held.clean();
+                self.pooled.clean();
                 Ok(false)
             }
             Some(codes::INSUFFICIENT_PRIVILEGE) => Err(PhaseTwoError::Failed {
-                reason: other_role(&mut self.held, &self.name).await?,
+                reason: other_role(&mut self.pooled, &self.name).await?,
             }),
             // Another session ends it at this moment.
             Some(codes::OBJECT_NOT_IN_PREREQUISITE_STATE) => Err(PhaseTwoError::Failed {
@@ -219,7 +222,7 @@ pub(crate) async fn prepared(
     pool: &AtPool,
     older_than: Duration,
     limit: usize,
-) -> Result<PreparedOnes, PhaseTwoError> {
+) -> Result<PreparedTransactions, PhaseTwoError> {
     let prefix = prefix(pool).await?;
     let numbers = format!(
         "SELECT current_setting('max_prepared_transactions')::bigint, count(*),
@@ -235,7 +238,7 @@ pub(crate) async fn prepared(
     let number = |column: usize| -> Result<u64, sqlx::Error> {
         Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or_default())
     };
-    let mut found = PreparedOnes {
+    let mut found = PreparedTransactions {
         most: number(0)?,
         used: number(1)?,
         ours: number(2)?,
@@ -259,7 +262,7 @@ pub(crate) async fn prepared(
         let name: String = row.try_get(0)?;
         let age = u64::try_from(row.try_get::<i64, _>(1)?).unwrap_or_default();
         if let Some(key) = branch_of(prefix, &name) {
-            found.old.push(PreparedOne {
+            found.old.push(PreparedTransaction {
                 xid: key.xid,
                 branch: Some(key.branch),
                 name,
@@ -281,15 +284,15 @@ async fn prefix(pool: &AtPool) -> Result<&str, PhaseTwoError> {
 }
 
 /// Why the database does not let this role end the prepared transaction.
-async fn other_role(held: &mut PooledConnection, name: &str) -> Result<String, PhaseTwoError> {
+async fn other_role(pooled: &mut PooledConnection, name: &str) -> Result<String, PhaseTwoError> {
     let ask = format!(
         "SELECT current_user::text, \
          (SELECT owner::text FROM pg_catalog.pg_prepared_xacts WHERE gid = '{name}')"
     );
     let rows = sqlx::raw_sql(AssertSqlSafe(ask))
-        .fetch_all(held.get())
+        .fetch_all(pooled.get())
         .await?;
-    held.clean();
+    pooled.clean();
     let role = |column: usize| -> Result<String, sqlx::Error> {
         let role = rows
             .first()
@@ -309,7 +312,7 @@ async fn other_role(held: &mut PooledConnection, name: &str) -> Result<String, P
 
 /// Makes sure that a branch which is not prepared never will be; `None` if an agent is in the way.
 async fn bar(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     pool: &AtPool,
     key: BranchKey,
 ) -> Result<Option<i16>, PhaseTwoError> {
@@ -320,27 +323,27 @@ async fn bar(
          VALUES ({}, {}, {BARRED}, {}, clock_timestamp()) \
          ON CONFLICT (xid, branch_id) DO UPDATE SET xid = accede_fence.xid RETURNING status; COMMIT",
         pool.begins(),
-        *TO_FINISH,
+        *PHASE_TWO_SETTINGS,
         limits::XA_BAR_LOCK_TIMEOUT.as_millis(),
         key.xid_column(),
         key.branch_column(),
         Postgres::text(pool.resource()),
     );
-    held.soil();
+    pooled.mark_dirty();
     let answer = sqlx::raw_sql(AssertSqlSafe(message))
-        .fetch_all(held.get())
+        .fetch_all(pooled.get())
         .await;
     let rows = match answer {
         Ok(rows) => rows,
         Err(error) => {
-            held.roll_back().await?;
+            pooled.roll_back().await?;
             return match sql_state(&error).as_deref() {
                 Some(codes::LOCK_NOT_AVAILABLE) => Ok(None),
                 _ => Err(error.into()),
             };
         }
     };
-    held.clean();
+    pooled.clean();
     match rows.first() {
         Some(row) => Ok(Some(row.try_get(0)?)),
         None => Err(PhaseTwoError::Failed {

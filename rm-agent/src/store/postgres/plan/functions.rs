@@ -22,7 +22,7 @@ impl Planning<'_> {
         self.check_calls(called.collect(), "it calls", &refuse)
             .await?;
         for table in &uses.tables {
-            let behind = self.functions_behind(table).await?.to_vec();
+            let behind = self.view_functions(table).await?.to_vec();
             let caller = format!("it uses the view {}, which calls", table.name);
             self.check_calls(behind, &caller, &refuse).await?;
         }
@@ -73,7 +73,7 @@ impl Planning<'_> {
             return Ok(known);
         }
         let read = clock::now();
-        let found = catalog::what_they_write(self.connection, names, &shared.allowed.functions);
+        let found = catalog::write_effects(self.connection, names, &shared.allowed.functions);
         let found = found.await.map_err(catalog_error)?;
         for (name, writes) in names.iter().zip(&found) {
             shared.functions.insert(name.clone(), writes.clone(), read);
@@ -81,15 +81,15 @@ impl Planning<'_> {
         Ok(found)
     }
 
-    async fn functions_behind(&mut self, table: &TableName) -> Result<Arc<[String]>, Error> {
-        let remembered = &self.planner.behind;
-        if let Some((functions, _)) = remembered.get(table) {
+    async fn view_functions(&mut self, table: &TableName) -> Result<Arc<[String]>, Error> {
+        let cache = &self.planner.behind;
+        if let Some((functions, _)) = cache.get(table) {
             return Ok(functions);
         }
         let read = clock::now();
-        let functions = catalog::functions_behind(self.connection, table).await;
+        let functions = catalog::view_functions(self.connection, table).await;
         let functions: Arc<[String]> = functions.map_err(catalog_error)?.into();
-        remembered.insert(table.clone(), Arc::clone(&functions), read);
+        cache.insert(table.clone(), Arc::clone(&functions), read);
         Ok(functions)
     }
 }

@@ -11,19 +11,19 @@ use crate::{
     error::Error,
     limits,
     store::{
-        planning::renewal::Renews,
+        planning::renewal::RenewsMetadata,
         postgres::{capture::Setup, catalog::TableInfo, connection::PooledConnection},
     },
 };
 
 /// A pool's planner, and the connections on which its caches are renewed.
 #[derive(Debug)]
-pub(in crate::store::postgres) struct Renewed {
+pub(in crate::store::postgres) struct RenewalTarget {
     pub(in crate::store::postgres) planner: Planner,
     pub(in crate::store::postgres) connections: PgPool,
 }
 
-impl Renews for Renewed {
+impl RenewsMetadata for RenewalTarget {
     async fn renew(&self) -> bool {
         let Planner { tables, shared, .. } = &self.planner;
         if tables.in_use().is_empty() && shared.written.in_use().is_empty() {
@@ -36,20 +36,20 @@ impl Renews for Renewed {
     }
 }
 
-impl Renewed {
+impl RenewalTarget {
     async fn renew_on_a_connection(&self) -> Result<(), Error> {
-        let mut held =
+        let mut pooled =
             PooledConnection::new(self.connections.acquire().await.map_err(catalog_error)?);
-        held.soil();
+        pooled.mark_dirty();
         // A table that a migration has locked must not keep the connection from phase two.
         let begin = format!(
             "BEGIN; SET LOCAL lock_timeout = {}",
             limits::MIN_LOCK_TIMEOUT.as_millis()
         );
-        let begin = sqlx::raw_sql(AssertSqlSafe(begin)).execute(held.get());
+        let begin = sqlx::raw_sql(AssertSqlSafe(begin)).execute(pooled.get());
         begin.await.map_err(catalog_error)?;
-        let renewed = self.planner.renew(held.get()).await;
-        held.roll_back().await.map_err(catalog_error)?;
+        let renewed = self.planner.renew(pooled.get()).await;
+        pooled.roll_back().await.map_err(catalog_error)?;
         renewed
     }
 }

@@ -21,7 +21,7 @@ use crate::{
         planning::allowed::table_refusal,
         postgres::{
             catalog::key_join,
-            pooler::TO_FINISH,
+            pooler::PHASE_TWO_SETTINGS,
             settings::literal,
             values::{Bound, MAX_PARAMETERS, is_rejected_value, padded},
         },
@@ -80,7 +80,7 @@ impl Planner {
         if old.is_empty() && !by_key && !may_adopt {
             return Ok(());
         }
-        let begin = AssertSqlSafe(format!("BEGIN READ ONLY; {}", *TO_FINISH));
+        let begin = AssertSqlSafe(format!("BEGIN READ ONLY; {}", *PHASE_TWO_SETTINGS));
         let mut transaction = self.shared.undoer.begin_with(begin).await?;
         if by_key {
             let rows = part.undo.rows.iter().filter_map(UndoRow::any_image);

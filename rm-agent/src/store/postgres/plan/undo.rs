@@ -20,7 +20,7 @@ use crate::{
     store::{
         planning::{
             allowed::{Allowed, table_refusal},
-            fired::{DELETE, Events, INSERT},
+            trigger_events::{DELETE, Events, INSERT},
         },
         postgres::{
             Branch,

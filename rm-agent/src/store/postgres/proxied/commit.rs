@@ -22,7 +22,7 @@ use crate::{
                 Capture, kept, notes,
                 report::{Report, unknown_format},
             },
-            commit::{ID, Inquiry},
+            commit::{CommitInquiry, ID},
             connection::XaSession,
             undone, xa,
         },
@@ -279,7 +279,7 @@ async fn end(
         return outcome.report(Ok(()));
     };
     let returned = connection.rows_before_error().concat();
-    let mut inquiry = Inquiry::new(xid, error, returned.first().map(String::as_str));
+    let mut inquiry = CommitInquiry::new(xid, error, returned.first().map(String::as_str));
     while let Some(question) = inquiry.question() {
         let status = connection.ask(&[request(question)]).await;
         let status = status.map(|rows| rows.concat().concat());

@@ -114,7 +114,7 @@ impl Local<'_> {
         };
         unless(&mut self.canceled, waits).await?;
         match check {
-            Some(check) => undone::check_aside(pool, &check).await,
+            Some(check) => undone::check_on_own_connection(pool, &check).await,
             None => Ok(()),
         }
     }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     at::{
         lock_key::named_keys,
-        named::{Which, postgres::named_images},
+        named::{RowSelection, postgres::named_images},
         postgres::{
             analysis::{analyse, split},
             skim::nested_statements,
@@ -49,7 +49,7 @@ fn searched_table(sql: &str, found: u64) -> Option<TableName> {
         }
         _ => return None,
     };
-    (expected.which == Which::Sought && found < expected.rows as u64).then_some(table)
+    (expected.which == RowSelection::Sought && found < expected.rows as u64).then_some(table)
 }
 
 impl Local<'_> {
@@ -138,7 +138,7 @@ impl Local<'_> {
                 .map(|info| Arc::clone(&info.table));
             lookups.extend(table.and_then(|table| {
                 Some(Lookup {
-                    query: in_hex(&named_images(sql, Which::Sought, &table)?),
+                    query: in_hex(&named_images(sql, RowSelection::Sought, &table)?),
                     table,
                     is_counted,
                     has_parameters,

@@ -9,7 +9,7 @@ use crate::{
     schema::{CaptureStatus, KeptKey},
     store::postgres::{
         capture::{Setup, install::WRAPPERS},
-        pooler::BEGIN_AFRESH,
+        pooler::BEGIN_AND_DEALLOCATE,
     },
 };
 
@@ -67,7 +67,7 @@ pub(super) async fn problem_and_kept(
     }
     // Behind a pooler, only a transaction keeps its session.
     let mut connection = pool.acquire().await?;
-    sqlx::raw_sql(BEGIN_AFRESH)
+    sqlx::raw_sql(BEGIN_AND_DEALLOCATE)
         .execute(&mut *connection)
         .await?;
     let setup = Setup::read(&mut connection).await;

@@ -15,15 +15,15 @@ use crate::{
     error::Error,
     schema::{KeptKey, ProxySupport, Refusal, TableSupport},
     store::{
-        planning::{fired, samples::refusal},
+        planning::{samples::refusal, trigger_events},
         postgres::{
             AtPool, Branch,
-            begin::begin_plainly,
+            begin::begin_non_branch,
             capture::Capture,
             plan::lacks_capture,
             proxied::{Mode, Proxied},
         },
-        transaction::{cascade::is_passed_on, modes::Modes},
+        transaction::{cascade::is_cascaded, modes::Modes},
         xa::Ending,
     },
 };
@@ -163,15 +163,15 @@ async fn describe(pool: &AtPool, listed: &Listed) -> Result<Arc<Table>, Error> {
         });
     }
     let failed = || Error::database("reading the catalog");
-    let mut held = pool.lend().await?;
+    let mut pooled = pool.acquire_connection().await?;
     // Behind a pooler, only a transaction keeps its session.
-    let begin = begin_plainly(&mut held, pool, true, Modes::default());
+    let begin = begin_non_branch(&mut pooled, pool, true, Modes::default());
     begin.await.map_err(failed())?;
     let info = pool
         .planner()
-        .captured_table((listed.oid, 0), held.get())
+        .captured_table((listed.oid, 0), pooled.get())
         .await;
-    held.roll_back().await.map_err(failed())?;
+    pooled.roll_back().await.map_err(failed())?;
     Ok(Arc::clone(&info?.table))
 }
 
@@ -198,13 +198,13 @@ fn sample_changes(table: &Table) -> [RowChange; 3] {
 }
 
 async fn try_change(pool: &AtPool, table: &Arc<Table>, change: RowChange) -> Result<(), Error> {
-    let undo = fired::undoing(change.0.is_some(), change.1.is_some());
+    let undo = trigger_events::undoing(change.0.is_some(), change.1.is_some());
     pool.planner().check_undoer(table, undo).await?;
     let xid = Xid::from_u64(1).expect("1 is an XID");
     let kind = Kind::Branch(TransactionContext::new(xid));
     let mut branch = Branch::new(kind, pool, Ending::Recorded).expect("it has an XID");
     branch.own.capture = Some(Capture::default());
-    branch.changed_referenced = change.1.is_some() && is_passed_on(table, &change);
+    branch.changed_referenced = change.1.is_some() && is_cascaded(table, &change);
     branch.changes.record_observed(table, change.0, change.1)?;
     branch.changes.end_statement()?;
     // The values are made up, so the checks that depend on them are left out.

@@ -243,7 +243,7 @@ async fn what_is_finished_is_durable_in_whatever_session() {
     phase_two::roll_back(&pool, key(2), true, UndoPolicy::Check)
         .await
         .expect("undone");
-    let together = phase_two::roll_back_together(&pool, &[key(1)]).await;
+    let together = phase_two::roll_back_batch(&pool, &[key(1)]).await;
     assert_eq!(together, Ok(vec![key(1)]));
     let seen = f.dump("(SELECT DISTINCT what, durable FROM seen)").await;
     assert_eq!(seen, ["(DELETE,on)", "(INSERT,on)", "(UPDATE,on)"]);

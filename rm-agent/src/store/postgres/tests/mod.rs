@@ -1,15 +1,16 @@
 //! Tests AT against a real PostgreSQL server.
 
 mod aside;
+mod batched_undo;
 mod blocked;
 mod bouncer;
 mod capture;
 mod cascades;
+mod connection_cache;
 mod escrow;
 mod executor;
 mod fence;
 mod images;
-mod lending;
 mod locking;
 mod merging;
 mod messages;
@@ -24,15 +25,14 @@ mod refusals;
 mod restorable;
 mod retyped;
 mod rollback;
+mod round_trips;
 mod savepoints;
 mod settings;
 mod shapes;
 mod sizes;
 mod spellings;
 mod strict;
-mod together;
 mod triggers;
-mod trips;
 mod without_triggers;
 mod xa;
 

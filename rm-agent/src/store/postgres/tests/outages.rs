@@ -13,7 +13,7 @@ use crate::{
     AtPool, Error,
     store::{
         phase_two::{finish::Ended, ledger},
-        tests::{Tested as _, xa::ends},
+        tests::{TestDatabase as _, xa::ends},
         xa::open::KeepsOpen as _,
     },
 };
@@ -50,7 +50,7 @@ fn server_is_lost() -> Vec<u8> {
 }
 
 /// A pool behind a pooler that can lose the server.
-async fn behind_proxy(f: &Fixture) -> (AtPool, Arc<proxy::Trips>) {
+async fn behind_proxy(f: &Fixture) -> (AtPool, Arc<proxy::RoundTrips>) {
     let (url, trips) = proxy::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
@@ -152,7 +152,7 @@ async fn a_server_that_only_reads_is_waited_for() {
     // More often than a branch may fail.
     for _ in 0..20 {
         let alone = f.roll_back(xid(1), 1).await;
-        let together = phase_two::roll_back_together(&f.pool, &[key(1)]).await;
+        let together = phase_two::roll_back_batch(&f.pool, &[key(1)]).await;
         let commit = ledger::delete_undo(&f.pool, &[key(2)]).await;
         for answer in [alone, together.map(drop), commit.map(drop)] {
             assert!(

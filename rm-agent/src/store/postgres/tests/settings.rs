@@ -67,7 +67,7 @@ async fn a_tenant_is_undone_by_a_role_that_sees_all_rows() {
     assert_eq!(f.dump("item").await, ["(2,2,b)", "(3,1,c)"]);
     undo(&pool, 1).await.expect("undone");
     assert_eq!(f.dump("item").await, before);
-    let both = phase_two::roll_back_together;
+    let both = phase_two::roll_back_batch;
     f.registrar.release();
     branch(
         &pool,

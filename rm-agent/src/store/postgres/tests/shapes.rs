@@ -8,8 +8,9 @@ use std::fmt::Write as _;
 use super::{Fixture, captured, xid};
 use crate::Error;
 use list::{
-    Answer::{Captured, Refused, Runs, Undone},
-    SCHEMA, SHAPES, TABLES,
+    SCHEMA, SHAPES,
+    ShapeResult::{Captured, Refused, Runs, Undone},
+    TABLES,
 };
 
 async fn dump(f: &Fixture) -> Vec<Vec<String>> {

@@ -54,8 +54,8 @@ impl Concurrent for Postgres {
         done.rows_affected()
     }
 
-    fn has_written(held: &mut PooledConnection) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
-        Box::pin(has_written(held))
+    fn has_written(pooled: &mut PooledConnection) -> BoxFuture<'_, Result<bool, sqlx::Error>> {
+        Box::pin(has_written(pooled))
     }
 
     fn commit_unwritten(_: &mut PooledConnection) -> String {
@@ -64,12 +64,12 @@ impl Concurrent for Postgres {
 
     fn prepare_xa<'c>(
         pool: &'c AtPool,
-        held: &'c mut PooledConnection,
+        pooled: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
         locks: RowLocks,
     ) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(prepare(pool, held, xid, branch, locks))
+        Box::pin(prepare(pool, pooled, xid, branch, locks))
     }
 
     fn end_local<'c>(
@@ -90,7 +90,7 @@ fn inspect(connection: &mut XaConnection, sql: &str) -> Result<Text, Error> {
     let (text, words) = DIALECT.read(sql)?;
     let takes_away = |word: &Token| word.is_word(sql, "DEALLOCATE") || word.is_word(sql, "DISCARD");
     if words.iter().any(takes_away) {
-        connection.held.session().xa = XaSession::Unknown;
+        connection.pooled.session().xa = XaSession::Unknown;
         if let Some(branch) = &mut connection.branch {
             branch.own.unsure = true;
         }
@@ -102,22 +102,22 @@ fn inspect(connection: &mut XaConnection, sql: &str) -> Result<Text, Error> {
 /// with it: which process of the database it is, and whether the fence's statement is prepared.
 async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let XaConnection {
-        at, held, branch, ..
+        at, pooled, branch, ..
     } = connection;
     let known = if at.sessions_stay() {
-        held.session().xa
+        pooled.session().xa
     } else {
         XaSession::Unknown
     };
     // AT does not know what statements of XA do to a session.
-    *held.session() = Session {
+    *pooled.session() = Session {
         xa: known,
         ..Session::default()
     };
     let branch = branch.as_mut().expect("only called for a branch");
     let timeout = branch.remaining().max(limits::MIN_LOCK_TIMEOUT).as_millis();
     let begin = at.begins();
-    let send = held.first(at.sqlx_pool(), |connection, session| {
+    let send = pooled.first(at.sqlx_pool(), |connection, session| {
         let message = match session.xa {
             XaSession::XaState { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
             XaSession::Unknown => format!(
@@ -130,7 +130,7 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     });
     let answer = send.await?;
     branch.begun = Some(clock::now());
-    let session = held.session();
+    let session = pooled.session();
     if let Some(row) = answer.first() {
         let backend = i64::from(row.try_get::<i32, _>(0)?);
         branch.backend = Some(backend);

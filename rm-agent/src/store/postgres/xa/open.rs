@@ -23,7 +23,7 @@ use crate::{
 /// The local transaction of such a branch.
 #[derive(Debug)]
 pub(in crate::store) struct Local {
-    held: PooledConnection,
+    pooled: PooledConnection,
     /// When the answer to its BEGIN was received, and its process in the database.
     begun: Instant,
     backend: Option<i64>,
@@ -33,12 +33,12 @@ pub(in crate::store) struct Local {
 
 impl Local {
     pub(super) fn new(
-        held: PooledConnection,
+        pooled: PooledConnection,
         (begun, backend): (Instant, Option<i64>),
         left: Duration,
     ) -> Self {
         Self {
-            held,
+            pooled,
             begun,
             backend,
             left,
@@ -55,7 +55,7 @@ impl Local {
             Ok(message) => self.send_message(pool, key, message).await,
             Err(why) => {
                 // The connection is closed if this fails, which rolls back as well.
-                let _ = self.held.roll_back().await;
+                let _ = self.pooled.roll_back().await;
                 Vote::No(why)
             }
         }
@@ -63,7 +63,7 @@ impl Local {
 
     /// Whether it is certain.
     pub(in crate::store::postgres) async fn roll_back(&mut self) -> bool {
-        self.held.roll_back().await.is_ok()
+        self.pooled.roll_back().await.is_ok()
     }
 
     async fn message(&mut self, pool: &AtPool, key: BranchKey, end: End) -> Result<String, String> {
@@ -83,32 +83,32 @@ impl Local {
                 (open + limits::XA_ONE_PHASE_WITHIN, "COMMIT".to_owned())
             }
         };
-        let session = self.held.session().xa;
+        let session = self.pooled.session().xa;
         let fence = write_fence(fence, key, pool.resource(), session, left);
         Ok(format!("{fence}; SELECT {ID}; {last}"))
     }
 
     async fn send_message(&mut self, pool: &AtPool, key: BranchKey, message: String) -> Vote {
         // What a failed message leaves in the session is asked for the next time.
-        let session = std::mem::take(self.held.session());
-        let sent = commit::send(self.held.get(), key.xid, message);
+        let session = std::mem::take(self.pooled.session());
+        let sent = commit::send(self.pooled.get(), key.xid, message);
         let answer = Watch::new(pool, Some(key.xid), self.backend)
             .over(sent)
             .await;
         pool.learn_from(&answer);
         let Err(failed) = answer else {
-            self.held.clean();
+            self.pooled.clean();
             if pool.sessions_stay() {
-                *self.held.session() = after(session);
+                *self.pooled.session() = after(session);
             }
             return Vote::Yes;
         };
         let why = failed.error.to_string();
         if !failed.certain {
-            self.held.close().await;
+            self.pooled.close().await;
             return Vote::Unknown(why);
         }
-        let _ = self.held.roll_back().await;
+        let _ = self.pooled.roll_back().await;
         Vote::No(why)
     }
 }

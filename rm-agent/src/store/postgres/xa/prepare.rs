@@ -30,10 +30,10 @@ use crate::{
 
 /// Asks the database whether anything was written or locked after all, by a function say.
 pub(in crate::store::postgres) async fn has_written(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
 ) -> Result<bool, sqlx::Error> {
     let rows = sqlx::raw_sql("SELECT pg_current_xact_id_if_assigned() IS NOT NULL")
-        .fetch_all(held.get())
+        .fetch_all(pooled.get())
         .await?;
     rows.first().map_or(Ok(true), |row| row.try_get(0))
 }
@@ -42,7 +42,7 @@ pub(in crate::store::postgres) async fn has_written(
 /// leaves the coordinator knowing the truth.
 pub(in crate::store::postgres) async fn prepare(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     xid: Xid,
     branch: &Branch,
     row_locks: RowLocks,
@@ -52,7 +52,7 @@ pub(in crate::store::postgres) async fn prepare(
     let joined = match joined.await {
         Ok(joined) => joined,
         Err(refused) => {
-            let _ = held.roll_back().await;
+            let _ = pooled.roll_back().await;
             return Err(refused.into());
         }
     };
@@ -62,7 +62,7 @@ pub(in crate::store::postgres) async fn prepare(
     let begun = branch.begun.expect("an open branch has begun");
     let left = branch.left(joined.sent, joined.give_up);
     if joined.stays_open() {
-        let local = Local::new(held.take(), (begun, branch.backend), left);
+        let local = Local::new(pooled.take(), (begun, branch.backend), left);
         joined.keep(pool, local);
         return Ok(());
     }
@@ -70,22 +70,22 @@ pub(in crate::store::postgres) async fn prepare(
         key, mut outcome, ..
     } = joined;
     // What a failed message leaves in the session is asked for the next time.
-    let session = std::mem::take(held.session());
+    let session = std::mem::take(pooled.session());
     let message = format!(
         "{}; SELECT {ID}; PREPARE TRANSACTION '{}'",
         write_fence(fence, key, resource, session.xa, left),
         of_branch(prefix, key),
     );
     outcome.sent = true;
-    let prepare = commit::send(held.get(), xid, message);
+    let prepare = commit::send(pooled.get(), xid, message);
     let prepared = Watch::new(pool, Some(xid), branch.backend)
         .over(prepare)
         .await;
     pool.learn_from(&prepared);
-    let settled = outcome.settle(held, prepared).await;
+    let settled = outcome.settle(pooled, prepared).await;
     settled.map_err(|error| explain(error, resource))?;
     if pool.sessions_stay() {
-        *held.session() = after(session);
+        *pooled.session() = after(session);
     }
     Ok(())
 }

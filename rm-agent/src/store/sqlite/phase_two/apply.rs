@@ -21,7 +21,7 @@ use crate::at::{image::RowImage, merge::is_undone};
 /// Why a row could not be changed back.
 enum Failure {
     /// Another row is in the way; it may be one that has its turn later.
-    InTheWay(PhaseTwoError),
+    Obstructed(PhaseTwoError),
     /// Anything else.
     Final(PhaseTwoError),
 }
@@ -29,7 +29,7 @@ enum Failure {
 impl From<sqlx::Error> for Failure {
     fn from(error: sqlx::Error) -> Self {
         match error_number(&error) {
-            Some(number) if NOT_UNIQUE.contains(&number) => Self::InTheWay(failure(&error)),
+            Some(number) if NOT_UNIQUE.contains(&number) => Self::Obstructed(failure(&error)),
             _ => Self::Final(failure(&error)),
         }
     }
@@ -42,16 +42,16 @@ impl From<PhaseTwoError> for Failure {
 }
 
 /// What keeps the application's AFTER triggers from running on this connection.
-pub(super) struct Quieted(Vec<String>);
+pub(super) struct SuppressedTriggers(Vec<String>);
 
 /// Keeps the triggers of these tables from running: what they wrote when the branch ran
 /// is undone as rows of its own. A temporary trigger comes first, and ends the work on
 /// the row without taking the change back. That it does is seen from what each
 /// statement changes.
-pub(super) async fn quiet(
+pub(super) async fn suppress_triggers(
     connection: &mut SqliteConnection,
     tables: &[CurrentTable],
-) -> Result<Quieted, PhaseTwoError> {
+) -> Result<SuppressedTriggers, PhaseTwoError> {
     let mut quieted = Vec::new();
     let mut script = String::new();
     for table in tables
@@ -70,7 +70,7 @@ pub(super) async fn quiet(
         }
     }
     run(connection, script).await?;
-    Ok(Quieted(quieted))
+    Ok(SuppressedTriggers(quieted))
 }
 
 async fn run(connection: &mut SqliteConnection, script: String) -> Result<(), PhaseTwoError> {
@@ -81,7 +81,7 @@ async fn run(connection: &mut SqliteConnection, script: String) -> Result<(), Ph
         .map_err(|error| failure(&error))
 }
 
-impl Quieted {
+impl SuppressedTriggers {
     /// Lets them run again.
     pub(super) async fn end(self, connection: &mut SqliteConnection) -> Result<(), PhaseTwoError> {
         let drops = self
@@ -107,7 +107,7 @@ pub(super) async fn apply_all(
         for step in steps {
             match tables[step.table].apply(connection, &step, forced).await {
                 Ok(()) => {}
-                Err(Failure::InTheWay(error)) => {
+                Err(Failure::Obstructed(error)) => {
                     first.get_or_insert(error);
                     left.push(step);
                 }
@@ -148,7 +148,7 @@ async fn park_one(
                 step.current = None;
                 return Ok(true);
             }
-            Err(Failure::InTheWay(_)) => {}
+            Err(Failure::Obstructed(_)) => {}
             Err(Failure::Final(error)) => return Err(error),
         }
     }

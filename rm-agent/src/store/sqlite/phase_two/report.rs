@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     at::{image::RowImage, sqlite::value::Datum, table::quote},
-    store::phase_two::report::{Report, Row, Table, Told},
+    store::phase_two::report::{Report, ReportValue, Row, Table},
 };
 
 fn told(table: &CurrentTable) -> Table<'_> {
@@ -58,7 +58,7 @@ pub(super) fn stuck(
 fn read(image: &RowImage) -> Row {
     let told = image.values.iter().map(|value| {
         let literal = Datum::decode(value).map_or_else(|| "?".to_owned(), Datum::literal);
-        Told {
+        ReportValue {
             shown: literal.clone(),
             literal,
         }

@@ -13,7 +13,7 @@ use super::{
         rows::read_row,
     },
     PhaseTwoError,
-    apply::{apply_all, quiet},
+    apply::{apply_all, suppress_triggers},
     failure,
     references::References,
     renamed, report,
@@ -21,8 +21,8 @@ use super::{
 use crate::at::{
     codec::{UndoRecord, UndoRow, UndoTable},
     image::RowImage,
-    merge::Aim,
-    outdated::{self, Now},
+    merge::UndoTarget,
+    outdated::{self, ColumnStatus},
     sqlite::value,
     table::quote_qualified,
 };
@@ -77,14 +77,14 @@ pub(super) async fn undo(
         for row in std::mem::take(&mut table.undo.rows) {
             let current = table.current(connection, &row).await?;
             let has_more = table.has_new_columns;
-            let aim = Aim::of(
+            let aim = UndoTarget::of(
                 &table.undo.columns,
                 &row,
                 current.as_ref(),
                 has_more,
                 forced,
             );
-            let Some(Aim { target, clean }) = aim else {
+            let Some(UndoTarget { target, clean }) = aim else {
                 continue;
             };
             if !forced && !clean {
@@ -104,7 +104,7 @@ pub(super) async fn undo(
     }
     steps.sort_by_key(|step| std::cmp::Reverse(step.row.order));
     let references = References::of(connection, &tables, &steps).await?;
-    let quieted = quiet(connection, &tables).await?;
+    let quieted = suppress_triggers(connection, &tables).await?;
     apply_all(connection, &tables, steps, forced).await?;
     quieted.end(connection).await?;
     references.check(connection).await
@@ -126,8 +126,8 @@ impl CurrentTable {
         };
         let has_new = now.columns.iter().any(is_new);
         outdated::leave_out(&mut undo, has_new, |column| match position(&column.name) {
-            Some(_) => Now::AsBefore,
-            None => Now::Gone,
+            Some(_) => ColumnStatus::AsBefore,
+            None => ColumnStatus::Gone,
         })
         .map_err(|what| changed(&name, &what))?;
         let Some(positions) = undo

@@ -15,7 +15,7 @@ mod shapes;
 use super::{AtPool, phase_two};
 use crate::store::{
     phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy},
-    tests::{self as suite, Tested, inside, registrar, sqlite::folder, xid},
+    tests::{self as suite, TestDatabase, inside, registrar, sqlite::folder, xid},
 };
 
 type Fixture = suite::Fixture<sqlx::Sqlite>;

@@ -52,7 +52,7 @@ const TABLES: &[&str] = &[
 ];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Answer {
+enum ShapeResult {
     /// Changes rows, and a rollback brings them back.
     Undone,
     /// Changes nothing.
@@ -60,10 +60,10 @@ enum Answer {
     /// Refused before it runs.
     Refused,
 }
-use Answer::{Refused, Runs, Undone};
+use ShapeResult::{Refused, Runs, Undone};
 
 /// What it is called, statements of that shape, and the answer to each of them.
-const SHAPES: &[(&str, Answer, &[&str])] = &[
+const SHAPES: &[(&str, ShapeResult, &[&str])] = &[
     (
         "INSERT of one or more rows, including DEFAULT VALUES, INSERT … SELECT and RETURNING",
         Undone,

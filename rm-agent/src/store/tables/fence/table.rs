@@ -26,8 +26,8 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
 
     fn begin(&self, patience: Duration) -> BoxFuture<'_, Result<FencedTransaction<DB>, Error>> {
         Box::pin(async move {
-            let held = self.lend().await?;
-            begin(self, held, self.sqlx_pool(), patience).await
+            let pooled = self.acquire_connection().await?;
+            begin(self, pooled, self.sqlx_pool(), patience).await
         })
     }
 
@@ -37,8 +37,8 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
     ) -> BoxFuture<'_, Result<FencedTransaction<DB>, PhaseTwoError>> {
         Box::pin(async move {
             let begun = async {
-                let held = self.lend_to_step().await?;
-                begin(self, held, self.steps(), patience).await
+                let pooled = self.acquire_for_step().await?;
+                begin(self, pooled, self.steps(), patience).await
             };
             begun.await.map_err(|error| match error {
                 Error::Database { source, .. } => DB::failure_of_handler(&source),
@@ -64,7 +64,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         tried: Tried<'t>,
     ) -> BoxFuture<'t, Result<(), NotCommitted>> {
         Box::pin(async move {
-            let FencedTransaction { held, begun, .. } = transaction;
+            let FencedTransaction { pooled, begun, .. } = transaction;
             let broken = |reason: &str| NotCommitted {
                 error: Error::Broken {
                     reason: reason.to_owned(),
@@ -74,7 +74,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
             let begun = begun
                 .as_ref()
                 .ok_or_else(|| broken("it was not begun as a try"))?;
-            if !held.peek().is_in_transaction() {
+            if !pooled.peek().is_in_transaction() {
                 return Err(broken(ROLLED_BACK));
             }
             let insert = format!(
@@ -89,9 +89,9 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
                 DB::in_time(begun, left(begun.at, tried.sent, tried.give_up)),
             );
             let watch = Watch::new(self, Some(tried.key.xid), begun.backend);
-            let commit = DB::commit_with(held, tried.key.xid, begun, insert);
+            let commit = DB::commit_with(pooled, tried.key.xid, begun, insert);
             watch.over(commit).await?;
-            held.clean();
+            pooled.clean();
             Ok(())
         })
     }
@@ -105,14 +105,14 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         // this moment is waited for.
         let enter = enter::<DB>(TABLE, key, resource, Status::Barred);
         Box::pin(async move {
-            let (mut held, rows) = DB::open(self, enter).await?;
-            nesting::enter::<DB>(held.get())
+            let (mut pooled, rows) = DB::open(self, enter).await?;
+            nesting::enter::<DB>(pooled.get())
                 .await
                 .map_err(|error| DB::failure(&error))?;
             let status = status::<DB>(&rows)?;
             let transaction = FencedTransaction {
                 pool: self.clone(),
-                held,
+                pooled,
                 begun: None,
                 key: Some(key),
                 is_undecided: false,
@@ -130,7 +130,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         let enter = enter::<DB>(&DB::table(self, TABLE), key, resource, Status::Running);
         Box::pin(async move {
             transaction.key = Some(key);
-            let rows = DB::ask(transaction.held.get(), enter).await;
+            let rows = DB::ask(transaction.pooled.get(), enter).await;
             status::<DB>(&rows.map_err(|error| DB::failure(&error))?)
         })
     }
@@ -148,7 +148,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         );
         Box::pin(async move {
             let read = async {
-                let rows = DB::ask(transaction.held.get(), select).await?;
+                let rows = DB::ask(transaction.pooled.get(), select).await?;
                 let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
                 DB::read_bytes(row, 0)
             };
@@ -168,7 +168,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
             DB::text(subscription),
         );
         Box::pin(async move {
-            match DB::send(transaction.held.get(), insert).await {
+            match DB::send(transaction.pooled.get(), insert).await {
                 Ok(_) => Ok(true),
                 Err(sqlx::Error::Database(error)) if error.is_unique_violation() => Ok(false),
                 Err(error) => Err(DB::failure(&error)),
@@ -239,10 +239,10 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
     fn roll_back(transaction: &mut FencedTransaction<DB>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if transaction.begun.is_none() {
-                return DB::give_back(&mut transaction.held).await;
+                return DB::give_back(&mut transaction.pooled).await;
             }
-            if transaction.held.roll_back().await.is_err() {
-                transaction.held.close().await;
+            if transaction.pooled.roll_back().await.is_err() {
+                transaction.pooled.close().await;
             }
         })
     }
@@ -263,27 +263,27 @@ async fn commit_after<DB: OwnTables>(
     }
     let commit = DB::commit_fenced(transaction.begun.is_some());
     let closed = DB::send(
-        transaction.held.get(),
+        transaction.pooled.get(),
         [DB::STILL_OPEN, &last, commit].concat(),
     );
     closed.await.map_err(|error| DB::failure(&error))?;
-    transaction.held.clean();
+    transaction.pooled.clean();
     Ok(())
 }
 
 async fn begin<DB: OwnTables>(
     at: &AtPool<DB>,
-    mut held: PooledConnection<DB>,
+    mut pooled: PooledConnection<DB>,
     of: &Pool<DB>,
     patience: Duration,
 ) -> Result<FencedTransaction<DB>, Error> {
-    let begun = DB::begin_try(at, &mut held, of, patience).await?;
-    nesting::enter::<DB>(held.get())
+    let begun = DB::begin_try(at, &mut pooled, of, patience).await?;
+    nesting::enter::<DB>(pooled.get())
         .await
         .map_err(Error::database("beginning the branch"))?;
     Ok(FencedTransaction {
         pool: at.clone(),
-        held,
+        pooled,
         begun: Some(begun),
         key: None,
         is_undecided: false,

@@ -18,7 +18,7 @@ use crate::store::{
 /// [`sqlx::Connection`]).
 pub struct FencedTransaction<DB: OwnTables> {
     pub(super) pool: AtPool<DB>,
-    pub(super) held: PooledConnection<DB>,
+    pub(super) pooled: PooledConnection<DB>,
     /// Of a try; `None`: it finishes a branch.
     pub(super) begun: Option<Begun<DB>>,
     pub(super) key: Option<BranchKey>,
@@ -52,11 +52,11 @@ impl<DB: OwnTables> FencedTransaction<DB> {
     }
 
     pub(crate) fn connection(&mut self) -> &mut DB::Connection {
-        self.held.get()
+        self.pooled.get()
     }
 
-    pub(in crate::store) fn held(&mut self) -> &mut PooledConnection<DB> {
-        &mut self.held
+    pub(in crate::store) fn pooled(&mut self) -> &mut PooledConnection<DB> {
+        &mut self.pooled
     }
 
     #[expect(
@@ -67,7 +67,7 @@ impl<DB: OwnTables> FencedTransaction<DB> {
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
-        Ok(DB::fetch_many(self.held.get(), statement))
+        Ok(DB::fetch_many(self.pooled.get(), statement))
     }
 }
 
@@ -83,13 +83,13 @@ impl<DB: OwnTables> std::ops::Deref for FencedTransaction<DB> {
     type Target = DB::Connection;
 
     fn deref(&self) -> &DB::Connection {
-        self.held.peek()
+        self.pooled.peek()
     }
 }
 
 impl<DB: OwnTables> std::ops::DerefMut for FencedTransaction<DB> {
     fn deref_mut(&mut self) -> &mut DB::Connection {
-        self.held.get()
+        self.pooled.get()
     }
 }
 
@@ -98,7 +98,7 @@ impl<DB: OwnTables> Drop for FencedTransaction<DB> {
         // What finishes branches has few connections with settings of their own: one that
         // is not given back clean is closed.
         if self.begun.is_some() {
-            self.held.abandon();
+            self.pooled.abandon();
         }
     }
 }

@@ -49,12 +49,12 @@ pub(super) async fn check<DB: OwnTables>(pool: &AtPool<DB>) -> Result<(), WriteE
         return Ok(());
     }
     let opened = answered(async { Ok(DB::open(pool, "SELECT 1".to_owned()).await) }).await;
-    let (mut held, _) = opened.map_err(|error| DB::failure(&error))??;
-    let left = answered(DB::ask(held.get(), statements::<DB>(&rows))).await;
+    let (mut pooled, _) = opened.map_err(|error| DB::failure(&error))??;
+    let left = answered(DB::ask(pooled.get(), statements::<DB>(&rows))).await;
     if matches!(left, Ok(_) | Err(sqlx::Error::Database(_))) {
-        DB::give_back(&mut held).await;
+        DB::give_back(&mut pooled).await;
     }
-    drop(held);
+    drop(pooled);
     let error = match left {
         Ok(left) => return verify::<DB>(&rows, &left),
         Err(error) => error,

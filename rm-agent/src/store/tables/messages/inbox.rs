@@ -6,9 +6,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use uuid::Uuid;
 
-use super::{Done, MessageTables as _, finds, missing};
+use super::{DbResult, MessageTables as _, finds, missing};
 use crate::{
-    limits::{ANSWERS_GO_EARLIER, INBOX_DELETE_BATCH},
+    limits::{INBOX_DELETE_BATCH, RESPONSE_EXPIRY_MARGIN},
     store::{pool::AtPool, tables::own_tables::OwnTables, transaction::AtConnection},
 };
 
@@ -19,11 +19,11 @@ pub(crate) trait Inbox {
     async fn note_in_branch(&self, message: Uuid, subscription: &str) -> sqlx::Result<bool>;
 
     /// Deletes what was received so long ago that it cannot come again.
-    async fn forget_received(&self, age: Duration) -> Done;
+    async fn forget_received(&self, age: Duration) -> DbResult;
 }
 
 #[async_trait]
-impl<DB: Notes> Inbox for AtPool<DB> {
+impl<DB: InboxTables> Inbox for AtPool<DB> {
     async fn note_in_branch(&self, message: Uuid, subscription: &str) -> sqlx::Result<bool> {
         let mut tx = self.begin().await?;
         let is_new = DB::note(&mut tx, message, subscription).await?;
@@ -31,8 +31,8 @@ impl<DB: Notes> Inbox for AtPool<DB> {
         Ok(is_new)
     }
 
-    async fn forget_received(&self, age: Duration) -> Done {
-        let of_answers = age.saturating_sub(ANSWERS_GO_EARLIER);
+    async fn forget_received(&self, age: Duration) -> DbResult {
+        let of_answers = age.saturating_sub(RESPONSE_EXPIRY_MARGIN);
         for (table, age) in [("accede_answer", of_answers), ("accede_inbox", age)] {
             let old = format!("received <= {}", DB::before(age));
             // More grow old all the time, so a batch that is not full is the last.
@@ -55,7 +55,7 @@ impl<DB: Notes> Inbox for AtPool<DB> {
 /// These tables in a local transaction of the application. Their statements run as its own do, so a
 /// branch takes them back when it is undone.
 #[async_trait]
-pub(crate) trait Notes: OwnTables {
+pub(crate) trait InboxTables: OwnTables {
     /// False: it is noted already. A note whose transaction is undecided is waited for.
     async fn note(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool>;
 
@@ -73,7 +73,7 @@ pub(crate) trait Notes: OwnTables {
 macro_rules! notes {
     ($($database:ident: $id:literal, $second:literal, $insert:literal, $unless_taken:literal;)*) => {$(
         #[async_trait]
-        impl Notes for sqlx::$database {
+        impl InboxTables for sqlx::$database {
             async fn note(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool> {
                 let insert = concat!(
                     $insert, " INTO accede_inbox (message_id, subscription) VALUES (", $id, ", ", $second, ")",

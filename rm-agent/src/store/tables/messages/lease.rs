@@ -7,12 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use uuid::Uuid;
 
-use super::{Done, finds};
+use super::{DbResult, finds};
 use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
 
 /// An agent that wants a lease.
 #[derive(Clone, Debug)]
-pub(crate) struct Applicant {
+pub(crate) struct LeaseCandidate {
     owner: Uuid,
     /// Shown to operators.
     name: String,
@@ -20,7 +20,7 @@ pub(crate) struct Applicant {
     subscription: Option<String>,
 }
 
-impl Applicant {
+impl LeaseCandidate {
     pub(crate) fn new(name: &str, subscription: Option<&str>) -> Self {
         Self {
             owner: Uuid::new_v4(),
@@ -33,12 +33,12 @@ impl Applicant {
 #[async_trait]
 pub(crate) trait Leases {
     /// Takes or keeps a lease for this long by the database's clock. False: somebody else has it.
-    async fn apply_for_lease(&self, applicant: &Applicant, term: Duration) -> Done<bool>;
+    async fn apply_for_lease(&self, applicant: &LeaseCandidate, term: Duration) -> DbResult<bool>;
 }
 
 #[async_trait]
 impl<DB: OwnTables> Leases for AtPool<DB> {
-    async fn apply_for_lease(&self, applicant: &Applicant, term: Duration) -> Done<bool> {
+    async fn apply_for_lease(&self, applicant: &LeaseCandidate, term: Duration) -> DbResult<bool> {
         let (owner, name) = (applicant.owner, DB::text(&applicant.name));
         let (now, until) = (DB::NOW, DB::after(term));
         let (table, row, make) = match applicant.subscription.as_deref().map(DB::text) {

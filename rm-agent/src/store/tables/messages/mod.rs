@@ -18,7 +18,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use self::{
-    inbox::{Inbox, Notes},
+    inbox::{Inbox, InboxTables},
     lease::Leases,
     outbox::Outbox,
     parked::Parked,
@@ -29,7 +29,7 @@ use super::own_tables::OwnTables;
 use crate::error::Error;
 use crate::store::{phase_two::finish::PhaseTwoError, pool::AtPool};
 
-type Done<T = ()> = Result<T, PhaseTwoError>;
+type DbResult<T = ()> = Result<T, PhaseTwoError>;
 
 /// Names a row of `accede_outbox` or `accede_parked` on any connection. Its id alone does not: a promoted
 /// replica or a restored database gives the same ids to other messages.
@@ -65,20 +65,20 @@ pub(crate) trait MessageTables:
     Outbox + Inbox + Leases + Parked + Positions + Unsettled
 {
     /// Whether there is this table. Databases of older versions do not have all.
-    async fn has(&self, table: &'static str) -> Done<bool>;
+    async fn has(&self, table: &'static str) -> DbResult<bool>;
 
     /// How many messages wait in `accede_outbox` or `accede_parked`, and how long the first of them has.
     /// Nothing if that is less than `at_least`.
-    async fn backlog(&self, table: &'static str, at_least: Duration) -> Done<(u64, Duration)>;
+    async fn backlog(&self, table: &'static str, at_least: Duration) -> DbResult<(u64, Duration)>;
 }
 
 #[async_trait]
-impl<DB: Notes> MessageTables for AtPool<DB> {
-    async fn has(&self, table: &'static str) -> Done<bool> {
+impl<DB: InboxTables> MessageTables for AtPool<DB> {
+    async fn has(&self, table: &'static str) -> DbResult<bool> {
         finds(self, DB::find_table(table)).await
     }
 
-    async fn backlog(&self, table: &'static str, at_least: Duration) -> Done<(u64, Duration)> {
+    async fn backlog(&self, table: &'static str, at_least: Duration) -> DbResult<(u64, Duration)> {
         if !self.has(table).await? {
             return Ok(Default::default());
         }
@@ -131,14 +131,14 @@ async fn select<DB: OwnTables, T>(
     pool: &AtPool<DB>,
     ask: String,
     read: impl Fn(&DB::Row) -> Result<T, sqlx::Error>,
-) -> Done<Vec<T>> {
+) -> DbResult<Vec<T>> {
     let rows = DB::look(pool.phase_two(), ask).await;
     let found = rows.and_then(|rows| rows.iter().map(read).collect());
     found.map_err(|error| refusal::of_read::<DB>(&error))
 }
 
 /// Whether a statement finds a row.
-async fn finds<DB: OwnTables>(pool: &AtPool<DB>, ask: String) -> Done<bool> {
+async fn finds<DB: OwnTables>(pool: &AtPool<DB>, ask: String) -> DbResult<bool> {
     Ok(!select(pool, ask, |_| Ok(())).await?.is_empty())
 }
 

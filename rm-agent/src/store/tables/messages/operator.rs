@@ -7,10 +7,10 @@ use accede_proto::v1::{
 use uuid::Uuid;
 
 use super::{
-    Done, MessageTables as _, RowKey, count, decoded,
-    inbox::Notes,
+    DbResult, MessageTables as _, RowKey, count, decoded,
+    inbox::InboxTables,
     missing, no_table,
-    outbox::{Fate, fate},
+    outbox::{Disposition, disposition},
     parked,
     row::{self, COLUMNS},
     select, text, words,
@@ -37,7 +37,7 @@ pub enum Repair {
     },
 }
 
-pub(crate) async fn list<DB: Notes>(
+pub(crate) async fn list<DB: InboxTables>(
     pool: &AtPool<DB>,
     wanted: &ListMessagesRequest,
 ) -> Result<ListMessagesResponse, Error> {
@@ -55,7 +55,7 @@ pub(crate) async fn list<DB: Notes>(
 }
 
 /// The rows of a table that are wanted, and one more, under the table's name.
-fn matching<DB: Notes>(
+fn matching<DB: InboxTables>(
     table: &str,
     wanted: &ListMessagesRequest,
     own: [Option<String>; 3],
@@ -86,10 +86,10 @@ fn matching<DB: Notes>(
     format!("(SELECT * FROM {table} WHERE {all} ORDER BY id LIMIT {limit}) {table} ORDER BY id")
 }
 
-async fn unsent<DB: Notes>(
+async fn unsent<DB: InboxTables>(
     pool: &AtPool<DB>,
     wanted: &ListMessagesRequest,
-) -> Done<Vec<WaitingMessage>> {
+) -> DbResult<Vec<WaitingMessage>> {
     let own = [
         wanted
             .key
@@ -106,7 +106,7 @@ async fn unsent<DB: Notes>(
          (SELECT name FROM accede_relay WHERE until > {}) FROM {}",
         row::columns::<DB>(&wanted.message_id.is_some().to_string()),
         DB::age_ms("created"),
-        fate(),
+        disposition(),
         DB::NOW,
         matching::<DB>("accede_outbox", wanted, own),
     );
@@ -114,9 +114,9 @@ async fn unsent<DB: Notes>(
         let number = |column| DB::read_int(row, COLUMNS + column);
         let text = |column| DB::read_text(row, COLUMNS + column);
         let (problem, earlier) = (text(4)?, text(5)?);
-        let waits_for = match Fate::read(number(3)?) {
+        let waits_for = match Disposition::read(number(3)?) {
             _ if problem.is_some() => For::Person,
-            Fate::Wait => For::Decision,
+            Disposition::Wait => For::Decision,
             _ if earlier.is_some() => For::EarlierOfKey,
             _ => For::Relay,
         };
@@ -135,10 +135,10 @@ async fn unsent<DB: Notes>(
     select(pool, ask, read).await
 }
 
-async fn parked<DB: Notes>(
+async fn parked<DB: InboxTables>(
     pool: &AtPool<DB>,
     wanted: &ListMessagesRequest,
-) -> Done<Vec<WaitingMessage>> {
+) -> DbResult<Vec<WaitingMessage>> {
     let own = [
         wanted
             .key
@@ -190,7 +190,7 @@ async fn parked<DB: Notes>(
     select(pool, ask, read).await
 }
 
-pub(crate) async fn mend<DB: Notes>(
+pub(crate) async fn repair_messages<DB: InboxTables>(
     pool: &AtPool<DB>,
     found: &WaitingMessage,
     repair: &Repair,
@@ -214,7 +214,7 @@ pub(crate) async fn mend<DB: Notes>(
     };
     let message = found.message.clone().unwrap_or_default();
     let mut tx = pool.begin_plain().await?;
-    tx.begin_plainly().await?;
+    tx.begin_non_branch().await?;
     DB::send(tx.connection(), format!("DELETE FROM {table} WHERE {row}")).await?;
     // The note keeps a repeat from taking effect. If it is there, the message has taken effect after all.
     let id = Uuid::from_slice(&message.message_id).unwrap_or_default();
@@ -235,7 +235,7 @@ pub(crate) async fn mend<DB: Notes>(
 }
 
 /// The row of a message that was listed, perhaps before a failover.
-async fn still_there<DB: Notes>(
+async fn still_there<DB: InboxTables>(
     pool: &AtPool<DB>,
     table: &str,
     found: &WaitingMessage,

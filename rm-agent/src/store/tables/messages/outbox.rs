@@ -4,7 +4,7 @@ use accede_proto::{Xid, v1::OutgoingMessage};
 use async_trait::async_trait;
 
 use super::{
-    Done, RowKey, delete, finds, missing,
+    DbResult, RowKey, delete, finds, missing,
     refusal::WriteError,
     row::{self, COLUMNS},
     select, text, words,
@@ -21,7 +21,7 @@ use crate::{
 
 /// What becomes of a message that the table holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Disposition {
     /// It is to be sent.
     Send,
     /// The global transaction that wrote it is not decided, or it needs manual repair.
@@ -30,8 +30,8 @@ pub(crate) enum Fate {
     Drop,
 }
 
-impl Fate {
-    /// As [`fate`] tells it.
+impl Disposition {
+    /// As [`disposition`] tells it.
     pub(super) fn read(number: i64) -> Self {
         match number {
             0 => Self::Send,
@@ -49,7 +49,7 @@ pub(crate) struct Waiting {
     pub(crate) message: OutgoingMessage,
     /// Why it cannot be sent as it is. `message` is then incomplete.
     pub(crate) defect: Option<String>,
-    pub(crate) fate: Fate,
+    pub(crate) disposition: Disposition,
     /// The last row of the table when this one was read. Only on a first page.
     pub(crate) newest: Option<RowKey>,
 }
@@ -61,10 +61,10 @@ pub(crate) trait Outbox: Send + Sync + 'static {
     async fn written(&self);
 
     /// Whether there is no message at all. Costs less than to read.
-    async fn is_empty(&self) -> Done<bool>;
+    async fn is_empty(&self) -> DbResult<bool>;
 
     /// The first messages, at most `limit`, in their order. Those of closed topics are left out.
-    async fn read(&self, limit: usize, closed: &[String]) -> Done<Vec<Waiting>>;
+    async fn read(&self, limit: usize, closed: &[String]) -> DbResult<Vec<Waiting>>;
 
     /// The same behind the id `after`, up to `end`. None if that row is gone: the database may be a
     /// promoted replica, whose earlier rows this would skip.
@@ -74,16 +74,16 @@ pub(crate) trait Outbox: Send + Sync + 'static {
         end: &RowKey,
         limit: usize,
         closed: &[String],
-    ) -> Done<Vec<Waiting>>;
+    ) -> DbResult<Vec<Waiting>>;
 
     /// The first messages without these rows. It costs a third, because it looks at no undo records and
     /// fences: all messages of global transactions wait. `newest` is not known.
-    async fn glance(
+    async fn read_fast(
         &self,
         limit: usize,
         closed: &[String],
         without: &[RowKey],
-    ) -> Done<Vec<Waiting>>;
+    ) -> DbResult<Vec<Waiting>>;
 
     /// Deletes messages that were sent or dropped.
     async fn delete(&self, rows: &[RowKey]) -> Result<(), WriteError>;
@@ -92,7 +92,7 @@ pub(crate) trait Outbox: Send + Sync + 'static {
     async fn check_delete(&self) -> Result<(), WriteError>;
 
     /// Notes why a message can never be sent as it is.
-    async fn set_aside(&self, row: &RowKey, problem: &str) -> Done;
+    async fn set_aside(&self, row: &RowKey, problem: &str) -> DbResult;
 }
 
 /// A message that may be written.
@@ -146,12 +146,13 @@ pub(in crate::store) fn explain<DB: OwnTables>(error: sqlx::Error) -> sqlx::Erro
     missing::<DB>("accede_outbox", "writing a message")(error).into()
 }
 
-/// What becomes of a row, as a number: 0 is [`Fate::Send`], 1 [`Fate::Wait`], 2 [`Fate::Drop`].
+/// What becomes of a row, as a number: 0 is [`Disposition::Send`], 1 [`Disposition::Wait`],
+/// 2 [`Disposition::Drop`].
 ///
 /// A branch of AT is undecided as long as its undo record is there, one with a fence as long as that is
 /// tried. Their markers say that they were rolled back. Asked in the statement that reads the messages:
 /// otherwise a rollback could delete the record in between.
-pub(super) fn fate() -> String {
+pub(super) fn disposition() -> String {
     format!(
         "CASE WHEN accede_outbox.xid IS NULL THEN 0 \
          WHEN accede_outbox.branch_id IS NULL THEN COALESCE( \
@@ -170,7 +171,7 @@ pub(super) fn fate() -> String {
 pub(in crate::store) async fn drop_unsent<DB: OwnTables>(
     pool: &AtPool<DB>,
     branches: &[BranchKey],
-) -> Done {
+) -> DbResult {
     let xids: Vec<String> = branches
         .iter()
         .map(|key| key.xid_column().to_string())
@@ -181,7 +182,7 @@ pub(in crate::store) async fn drop_unsent<DB: OwnTables>(
     {
         return Ok(());
     }
-    DB::finish(pool, format!("DELETE {of} AND {} = 2", fate())).await
+    DB::finish(pool, format!("DELETE {of} AND {} = 2", disposition())).await
 }
 
 #[async_trait]
@@ -190,14 +191,14 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
         AtPool::written(self).notified().await;
     }
 
-    async fn is_empty(&self) -> Done<bool> {
+    async fn is_empty(&self) -> DbResult<bool> {
         Ok(!finds(self, "SELECT id FROM accede_outbox LIMIT 1".to_owned()).await?)
     }
 
-    async fn read(&self, limit: usize, closed: &[String]) -> Done<Vec<Waiting>> {
+    async fn read(&self, limit: usize, closed: &[String]) -> DbResult<Vec<Waiting>> {
         let newest = "(SELECT MAX(id) FROM accede_outbox), \
                       (SELECT message_id FROM accede_outbox ORDER BY id DESC LIMIT 1)";
-        page(self, (&fate(), Some(newest)), "TRUE", limit, closed).await
+        page(self, (&disposition(), Some(newest)), "TRUE", limit, closed).await
     }
 
     async fn read_on(
@@ -206,27 +207,27 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
         end: &RowKey,
         limit: usize,
         closed: &[String],
-    ) -> Done<Vec<Waiting>> {
+    ) -> DbResult<Vec<Waiting>> {
         let rows = format!(
             "id > {after} AND id <= {} AND EXISTS (SELECT 1 FROM accede_outbox WHERE {})",
             end.id,
             end.matches::<DB>()
         );
-        page(self, (&fate(), None), &rows, limit, closed).await
+        page(self, (&disposition(), None), &rows, limit, closed).await
     }
 
-    async fn glance(
+    async fn read_fast(
         &self,
         limit: usize,
         closed: &[String],
         without: &[RowKey],
-    ) -> Done<Vec<Waiting>> {
-        let fate = "CASE WHEN xid IS NULL THEN 0 ELSE 1 END";
+    ) -> DbResult<Vec<Waiting>> {
+        let disposition = "CASE WHEN xid IS NULL THEN 0 ELSE 1 END";
         let rows = match without {
             [] => "TRUE".to_owned(),
             _ => format!("NOT ({})", DB::is_one_of(without)),
         };
-        page(self, (fate, None), &rows, limit, closed).await
+        page(self, (disposition, None), &rows, limit, closed).await
     }
 
     async fn delete(&self, rows: &[RowKey]) -> Result<(), WriteError> {
@@ -240,7 +241,7 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
         delete::check(self).await
     }
 
-    async fn set_aside(&self, row: &RowKey, problem: &str) -> Done {
+    async fn set_aside(&self, row: &RowKey, problem: &str) -> DbResult {
         let (problem, row) = (words::<DB>(problem), row.matches::<DB>());
         DB::finish(
             self,
@@ -250,14 +251,14 @@ impl<DB: OwnTables> Outbox for AtPool<DB> {
     }
 }
 
-/// `fate` and `newest` are the SQL for those fields, `rows` is a condition.
+/// `disposition` and `newest` are the SQL for those fields, `rows` is a condition.
 async fn page<DB: OwnTables>(
     pool: &AtPool<DB>,
-    (fate, newest): (&str, Option<&str>),
+    (disposition, newest): (&str, Option<&str>),
     rows: &str,
     limit: usize,
     closed: &[String],
-) -> Done<Vec<Waiting>> {
+) -> DbResult<Vec<Waiting>> {
     let closed: Vec<String> = closed.iter().map(|topic| DB::text(topic)).collect();
     let open = if closed.is_empty() {
         String::new()
@@ -265,7 +266,7 @@ async fn page<DB: OwnTables>(
         format!("AND topic NOT IN ({}) ", closed.join(", "))
     };
     let ask = format!(
-        "SELECT {}, id, CASE WHEN problem IS NULL THEN {fate} ELSE 1 END, {} \
+        "SELECT {}, id, CASE WHEN problem IS NULL THEN {disposition} ELSE 1 END, {} \
          FROM accede_outbox WHERE {rows} {open}ORDER BY id LIMIT {limit}",
         row::columns::<DB>("problem IS NULL"),
         newest.unwrap_or("NULL"),
@@ -279,7 +280,7 @@ async fn page<DB: OwnTables>(
                 id: DB::read_int(row, COLUMNS)?,
                 message_id: text::<DB>(row, 0)?,
             },
-            fate: Fate::read(DB::read_int(row, COLUMNS + 1)?),
+            disposition: Disposition::read(DB::read_int(row, COLUMNS + 1)?),
             newest: newest
                 .map(|_| RowKey::read::<DB>(row, COLUMNS + 2))
                 .transpose()?,

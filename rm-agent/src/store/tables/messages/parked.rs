@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{Done, RowKey, count, decoded, select, text, words};
+use super::{DbResult, RowKey, count, decoded, select, text, words};
 use crate::{
     limits::PARKED_BATCH,
     store::{pool::AtPool, tables::own_tables::OwnTables},
@@ -26,14 +26,14 @@ pub(crate) fn key_id(message: &MessageDelivery) -> String {
 
 /// What a parked message waits for.
 #[derive(Clone, Debug)]
-pub(crate) struct Setback {
+pub(crate) struct ParkReason {
     pub(crate) failures: u32,
     pub(crate) problem: String,
     /// Until the next attempt; `None`: it needs manual repair.
     pub(crate) pause: Option<Duration>,
 }
 
-impl Setback {
+impl ParkReason {
     /// It only waits for an earlier one of its key.
     pub(crate) const BEHIND: Self = Self {
         failures: 0,
@@ -57,24 +57,29 @@ pub(crate) struct Due {
 #[async_trait]
 pub(crate) trait Parked {
     /// Those of these [`key_id`]s of which a message is parked.
-    async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> Done<HashSet<String>>;
+    async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> DbResult<HashSet<String>>;
 
     /// Keeps a message, durably, unless it is there.
-    async fn park(&self, subscription: &str, message: &MessageDelivery, setback: &Setback) -> Done;
+    async fn park(
+        &self,
+        subscription: &str,
+        message: &MessageDelivery,
+        setback: &ParkReason,
+    ) -> DbResult;
 
     /// Some that are due and the first of their keys; or the one of this [`key_id`].
-    async fn due(&self, subscription: &str, key: Option<&str>) -> Done<Vec<Due>>;
+    async fn due(&self, subscription: &str, key: Option<&str>) -> DbResult<Vec<Due>>;
 
     /// Another attempt has failed.
-    async fn park_again(&self, row: &RowKey, setback: &Setback) -> Done;
+    async fn park_again(&self, row: &RowKey, setback: &ParkReason) -> DbResult;
 
     /// It has taken effect.
-    async fn unpark(&self, row: RowKey) -> Done;
+    async fn unpark(&self, row: RowKey) -> DbResult;
 }
 
 #[async_trait]
 impl<DB: OwnTables> Parked for AtPool<DB> {
-    async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> Done<HashSet<String>> {
+    async fn parked_keys(&self, subscription: &str, keys: &[&str]) -> DbResult<HashSet<String>> {
         let ask = format!(
             "SELECT DISTINCT key_id FROM accede_parked WHERE subscription = {} AND key_id IN ('{}')",
             DB::text(subscription),
@@ -86,7 +91,12 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
             .collect())
     }
 
-    async fn park(&self, subscription: &str, message: &MessageDelivery, setback: &Setback) -> Done {
+    async fn park(
+        &self,
+        subscription: &str,
+        message: &MessageDelivery,
+        setback: &ParkReason,
+    ) -> DbResult {
         let insert = format!(
             "INSERT INTO accede_parked (subscription, message_id, topic, key_id, delivery, failures, problem, due) \
              VALUES ({}, '{}', {}, '{}', {}, {}, {}, {}) {}",
@@ -103,7 +113,7 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
         DB::finish(self, insert).await
     }
 
-    async fn due(&self, subscription: &str, key: Option<&str>) -> Done<Vec<Due>> {
+    async fn due(&self, subscription: &str, key: Option<&str>) -> DbResult<Vec<Due>> {
         let of_keys = key.map_or_else(
             || "GROUP BY key_id".to_owned(),
             |key| format!("AND key_id = '{key}'"),
@@ -125,7 +135,7 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
         select(self, ask, read).await
     }
 
-    async fn park_again(&self, row: &RowKey, setback: &Setback) -> Done {
+    async fn park_again(&self, row: &RowKey, setback: &ParkReason) -> DbResult {
         let note = format!(
             "UPDATE accede_parked SET failures = {}, problem = {}, due = {} WHERE {}",
             setback.failures,
@@ -136,7 +146,7 @@ impl<DB: OwnTables> Parked for AtPool<DB> {
         DB::finish(self, note).await
     }
 
-    async fn unpark(&self, row: RowKey) -> Done {
+    async fn unpark(&self, row: RowKey) -> DbResult {
         DB::finish(self, DB::delete_messages("accede_parked", &[row])).await
     }
 }

@@ -2,21 +2,21 @@
 
 use async_trait::async_trait;
 
-use super::{Done, select, text};
+use super::{DbResult, select, text};
 use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
 
 #[async_trait]
 pub(crate) trait Positions {
     /// In the broker's own words.
-    async fn position(&self, subscription: &str) -> Done<Option<String>>;
+    async fn position(&self, subscription: &str) -> DbResult<Option<String>>;
 
     /// Stores it, durably.
-    async fn store_position(&self, subscription: &str, position: &str) -> Done;
+    async fn store_position(&self, subscription: &str, position: &str) -> DbResult;
 }
 
 #[async_trait]
 impl<DB: OwnTables> Positions for AtPool<DB> {
-    async fn position(&self, subscription: &str) -> Done<Option<String>> {
+    async fn position(&self, subscription: &str) -> DbResult<Option<String>> {
         let ask = format!(
             "SELECT offsets FROM accede_position WHERE subscription = {}",
             DB::text(subscription)
@@ -24,7 +24,7 @@ impl<DB: OwnTables> Positions for AtPool<DB> {
         Ok(select(self, ask, |row| text::<DB>(row, 0)).await?.pop())
     }
 
-    async fn store_position(&self, subscription: &str, position: &str) -> Done {
+    async fn store_position(&self, subscription: &str, position: &str) -> DbResult {
         let (subscription, position) = (DB::text(subscription), DB::text(position));
         let store = format!(
             "INSERT INTO accede_position (subscription, offsets) VALUES ({subscription}, {position}) {}; \

@@ -45,7 +45,7 @@ impl<DB: OwnTables> AtConnection<DB> {
         Box::pin(async move {
             let one = self.one_transaction().await?;
             let id = one.0.publish(message).await?;
-            one.0.finish_and_stay().await.map(|()| id)
+            one.0.commit_keeping_connection().await.map(|()| id)
         })
     }
 }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use prost::Message as _;
 
 use super::{
-    Done, decoded, finds,
+    DbResult, decoded, finds,
     refusal::{Write, WriteError},
     select,
 };
@@ -29,13 +29,13 @@ pub(crate) trait Unsettled {
     async fn keep_unsettled(&self, messages: &Publish) -> Result<(), WriteError>;
 
     /// Whether any are kept.
-    async fn has_unsettled(&self) -> Done<bool>;
+    async fn has_unsettled(&self) -> DbResult<bool>;
 
     /// The next few rows behind this one, in the order in which they were sent.
-    async fn unsettled(&self, after: i64) -> Done<Vec<(i64, Publish)>>;
+    async fn unsettled(&self, after: i64) -> DbResult<Vec<(i64, Publish)>>;
 
     /// Deletes those that were sent at least so long ago.
-    async fn settle(&self, age: Duration) -> Done;
+    async fn settle(&self, age: Duration) -> DbResult;
 }
 
 #[async_trait]
@@ -46,11 +46,11 @@ impl<DB: OwnTables> Unsettled for AtPool<DB> {
         KEEP.run(self, text).await.map(drop)
     }
 
-    async fn has_unsettled(&self) -> Done<bool> {
+    async fn has_unsettled(&self) -> DbResult<bool> {
         finds(self, "SELECT id FROM accede_unsettled LIMIT 1".to_owned()).await
     }
 
-    async fn unsettled(&self, after: i64) -> Done<Vec<(i64, Publish)>> {
+    async fn unsettled(&self, after: i64) -> DbResult<Vec<(i64, Publish)>> {
         let ask = format!(
             "SELECT id, messages FROM accede_unsettled WHERE id > {after} ORDER BY id LIMIT {UNSETTLED_BATCH}"
         );
@@ -60,7 +60,7 @@ impl<DB: OwnTables> Unsettled for AtPool<DB> {
         .await
     }
 
-    async fn settle(&self, age: Duration) -> Done {
+    async fn settle(&self, age: Duration) -> DbResult {
         DB::finish(
             self,
             format!(

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
-use super::super::{Fixture, Tested, random::Random, run, xid};
+use super::super::{Fixture, TestDatabase, random::Random, run, xid};
 use crate::{
     Error,
     registrar::LockKey,
@@ -133,7 +133,7 @@ impl Case {
     }
 
     /// Runs `first` and the branch, and undoes it. `None` if the database rejected the branch.
-    pub(in crate::store) async fn run<DB: Tested>(
+    pub(in crate::store) async fn run<DB: TestDatabase>(
         &self,
         f: &Fixture<DB>,
         graph: &Graph,
@@ -177,7 +177,7 @@ impl Case {
     }
 }
 
-pub(in crate::store) async fn generated_cascades_are_undone<DB: Tested>() {
+pub(in crate::store) async fn generated_cascades_are_undone<DB: TestDatabase>() {
     let mut undone = 0;
     for seed in seeds() {
         let mut random = Random::new(seed);

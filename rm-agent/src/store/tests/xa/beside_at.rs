@@ -7,7 +7,7 @@ use crate::{
     Error, RefusalCode, is_retryable,
     store::tests::{
         own,
-        registrar::{Answer, Event},
+        registrar::{Event, ScriptedResponse},
         run, xid,
     },
 };
@@ -67,7 +67,7 @@ pub(in crate::store::tests) async fn beside_at_xa_builds_on_nothing_undecided<DB
 pub(in crate::store::tests) async fn beside_at_xa_can_repeat_a_passing_refusal<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     let passing = RefusalCode::HolderRollingBack;
-    g.f.registrar.answer(Answer::Refuse(passing));
+    g.f.registrar.answer(ScriptedResponse::Refuse(passing));
     let error = g.prepare_beside_at(1, TAKE).await.expect_err("refused");
     assert!(is_retryable(&error), "{error}");
     g.prepare_beside_at(1, TAKE).await.expect("prepared");

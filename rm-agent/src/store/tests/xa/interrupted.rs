@@ -12,7 +12,7 @@ use crate::{
     store::tests::{
         cancelled::assert_fits,
         own,
-        registrar::{Answer, Event},
+        registrar::{Event, ScriptedResponse},
         run, xid,
     },
 };
@@ -29,12 +29,13 @@ pub(in crate::store::tests) async fn a_late_prepare_fails<DB: Server>() {
         "{error}"
     );
     // The give-up time has passed.
-    g.f.registrar.answer(Answer::GiveUp(Duration::ZERO));
+    g.f.registrar
+        .answer(ScriptedResponse::GiveUp(Duration::ZERO));
     let error = g.prepare(2, TAKE).await.expect_err("too late");
     assert!(matches!(own(&error), Error::GaveUp { .. }), "{error}");
     // The coordinator says no.
     let decided = RefusalCode::AlreadyDecided;
-    g.f.registrar.answer(Answer::Refuse(decided));
+    g.f.registrar.answer(ScriptedResponse::Refuse(decided));
     let error = g.prepare(3, TAKE).await.expect_err("refused");
     assert!(matches!(own(&error), Error::Refused(_)), "{error}");
     assert_eq!(

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use sqlx::{Pool, pool::PoolOptions};
 use tokio::time::timeout;
 
-use super::{Fixture, Tested, key, run, xid};
+use super::{Fixture, TestDatabase, key, run, xid};
 use crate::{
     Error,
     store::{
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// A database whose sessions write side by side, and which can prepare what they did.
-pub(in crate::store) trait Server: Tested + Concurrent {
+pub(in crate::store) trait Server: TestDatabase + Concurrent {
     /// Asks a session for its number.
     const SESSION: &'static str;
 
@@ -205,7 +205,7 @@ impl<DB: Server> XaFixture<DB> {
 
 /// A session that could still say that it was ended has not committed; of one that broke nobody
 /// knows.
-pub(super) fn assert_tells_the_truth(f: &Fixture<impl Tested>, error: &sqlx::Error) {
+pub(super) fn assert_tells_the_truth(f: &Fixture<impl TestDatabase>, error: &sqlx::Error) {
     use super::registrar::Event::{Doomed, Registered, Withdrawn};
 
     match (&f.registrar.take_events()[..], Error::from_sqlx(error)) {

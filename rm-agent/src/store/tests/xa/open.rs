@@ -14,7 +14,7 @@ use crate::{
         phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
         tests::{
             key, proxy,
-            registrar::{Answer, Event},
+            registrar::{Event, ScriptedResponse},
             run, stuck, xid,
         },
         xa::open::{End, KeepsOpen as _, end_all},
@@ -335,7 +335,8 @@ pub(in crate::store::tests) async fn the_deadline_counts_for_the_vote_and_not_fo
 >() {
     let g = &XaFixture::<DB>::keeping().await;
     for _ in 0..2 {
-        g.f.registrar.answer(Answer::GiveUp(Duration::ZERO));
+        g.f.registrar
+            .answer(ScriptedResponse::GiveUp(Duration::ZERO));
     }
     g.open(1).await;
     refused(g.vote(&g.f.pool, 1).await);

@@ -14,7 +14,7 @@ use crate::{
         },
         tests::{
             Fixture, On, inside, key, own, proxy,
-            registrar::{Answer, Event},
+            registrar::{Event, ScriptedResponse},
             run, stuck, xid,
         },
     },
@@ -189,7 +189,7 @@ pub(in crate::store::tests) async fn outside_of_a_global_transaction_xa_is_a_pla
 pub(in crate::store::tests) async fn xa_repeats_what_failed_for_a_passing_reason<DB: Server>() {
     let g = XaFixture::<DB>::new().await;
     let passing = RefusalCode::HolderRollingBack;
-    g.f.registrar.answer(Answer::Refuse(passing));
+    g.f.registrar.answer(ScriptedResponse::Refuse(passing));
     let mut runs = 0;
     let work = g.xa.run(|tx| {
         runs += 1;

@@ -18,7 +18,7 @@ use crate::{
     store::{
         mariadb::{AtTransaction, error_number},
         tests::{
-            proof::{self, CONTROL, Did, Effect, Statement, World},
+            proof::{self, CONTROL, Effect, Statement, StatementResult, World},
             random::Random,
         },
     },
@@ -108,11 +108,11 @@ impl World for Databases {
         statements::branch(random, &self.schema)
     }
 
-    async fn run(tx: &mut AtTransaction, statement: &Statement) -> Did<Value> {
+    async fn run(tx: &mut AtTransaction, statement: &Statement) -> StatementResult<Value> {
         effect(tx, statement).await
     }
 
-    async fn run_in_shadow(&mut self, statement: &Statement) -> Did<Value> {
+    async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Value> {
         effect(&mut self.shadow, statement).await
     }
 
@@ -132,7 +132,7 @@ impl World for Databases {
             && (least..=most).contains(&there.affected)
     }
 
-    fn may_fail(here: &Did<Value>, there: &Did<Value>) -> bool {
+    fn may_fail(here: &StatementResult<Value>, there: &StatementResult<Value>) -> bool {
         let own = here.as_ref().err().and_then(Error::from_sqlx);
         let theirs = there.as_ref().err();
         match (here, there) {
@@ -195,7 +195,7 @@ fn class(error: &sqlx::Error) -> Option<String> {
 async fn effect<'c>(
     executor: impl Executor<'c, Database = MySql>,
     statement: &Statement,
-) -> Did<Value> {
+) -> StatementResult<Value> {
     let mut effect = Effect::default();
     let text = AssertSqlSafe(statement.sql.clone());
     let mut steps = match statement.parameters {

@@ -1,8 +1,8 @@
 //! The statement shapes and their expected results on MariaDB.
 
 use super::{
-    Answer::{Refused, Runs, Undone},
     Shape,
+    ShapeResult::{Refused, Runs, Undone},
 };
 
 pub(super) const SHAPES: &[Shape] = &[

@@ -47,7 +47,7 @@ const TABLES: &[&str] = &[
 ];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Answer {
+enum ShapeResult {
     /// Changes rows, and a rollback brings them back.
     Undone,
     /// Changes nothing.
@@ -55,10 +55,10 @@ enum Answer {
     /// Refused before it runs.
     Refused,
 }
-use Answer::{Refused, Runs, Undone};
+use ShapeResult::{Refused, Runs, Undone};
 
 /// What it is called, the answer, and statements of that shape that all get it.
-type Shape = (&'static str, Answer, &'static [&'static str]);
+type Shape = (&'static str, ShapeResult, &'static [&'static str]);
 
 /// All shapes of the server that is tested.
 fn shapes() -> Vec<&'static Shape> {

@@ -1,8 +1,8 @@
 //! The statement shapes whose results differ on MySQL.
 
 use super::{
-    Answer::{Refused, Runs, Undone},
     Shape,
+    ShapeResult::{Refused, Runs, Undone},
 };
 
 /// The name of a shape on MariaDB, and what takes its place.

@@ -1,13 +1,13 @@
 //! Upsert scenarios as applications write them.
 
 /// A statement and its parameters.
-pub(super) type Said = (&'static str, &'static [&'static str]);
+pub(super) type SqlWithParameters = (&'static str, &'static [&'static str]);
 
 pub(super) struct Story {
     pub(super) name: &'static str,
     /// Makes the table t.
     pub(super) setup: &'static str,
-    pub(super) statements: &'static [Said],
+    pub(super) statements: &'static [SqlWithParameters],
 }
 
 pub(super) const STORIES: &[Story] = &[

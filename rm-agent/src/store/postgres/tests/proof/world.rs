@@ -17,7 +17,7 @@ use crate::{
     store::{
         postgres::AtTransaction,
         tests::{
-            proof::{self, Did, Effect, Statement, World},
+            proof::{self, Effect, Statement, StatementResult, World},
             random::Random,
         },
     },
@@ -98,15 +98,15 @@ impl World for Schemas {
         statements::branch(random, &self.schema)
     }
 
-    async fn run(tx: &mut AtTransaction, statement: &Statement) -> Did<Value> {
+    async fn run(tx: &mut AtTransaction, statement: &Statement) -> StatementResult<Value> {
         effect(tx, statement).await
     }
 
-    async fn run_in_shadow(&mut self, statement: &Statement) -> Did<Value> {
+    async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Value> {
         effect(&mut self.shadow, statement).await
     }
 
-    fn may_fail(here: &Did<Value>, there: &Did<Value>) -> bool {
+    fn may_fail(here: &StatementResult<Value>, there: &StatementResult<Value>) -> bool {
         match (here, there) {
             (Err(here), Err(there)) => {
                 class(here) == class(there) && Error::from_sqlx(here).is_none()
@@ -149,7 +149,7 @@ fn class(error: &sqlx::Error) -> Option<String> {
 async fn effect<'c>(
     executor: impl Executor<'c, Database = Postgres>,
     statement: &Statement,
-) -> Did<Value> {
+) -> StatementResult<Value> {
     use futures_util::TryStreamExt as _;
 
     let mut effect = Effect::default();

@@ -70,7 +70,7 @@ pub(super) const TABLES: &[&str] = &[
 ];
 
 #[derive(Clone, Copy)]
-pub(super) enum Answer {
+pub(super) enum ShapeResult {
     /// Changes rows, and a rollback brings them back.
     Undone,
     /// The same with the capture; refused without it.
@@ -80,10 +80,10 @@ pub(super) enum Answer {
     /// Refused before it runs.
     Refused,
 }
-use Answer::{Captured, Refused, Runs, Undone};
+use ShapeResult::{Captured, Refused, Runs, Undone};
 
 /// What it is called, statements of that shape, and the answer to each of them.
-pub(super) type Shape = (&'static str, Answer, &'static [&'static str]);
+pub(super) type Shape = (&'static str, ShapeResult, &'static [&'static str]);
 
 pub(super) const SHAPES: &[Shape] = &[
     (

@@ -17,7 +17,7 @@ use crate::{
     store::{
         sqlite::{AtTransaction, FOREIGN_KEY, error_number, rows},
         tests::{
-            proof::{self, Did, Effect, Statement, World},
+            proof::{self, Effect, Statement, StatementResult, World},
             random::Random,
         },
     },
@@ -82,15 +82,15 @@ impl World for Files {
         statements::branch(random, &self.schema)
     }
 
-    async fn run(tx: &mut AtTransaction, statement: &Statement) -> Did<Value> {
+    async fn run(tx: &mut AtTransaction, statement: &Statement) -> StatementResult<Value> {
         effect(tx, statement).await
     }
 
-    async fn run_in_shadow(&mut self, statement: &Statement) -> Did<Value> {
+    async fn run_in_shadow(&mut self, statement: &Statement) -> StatementResult<Value> {
         effect(&mut self.shadow, statement).await
     }
 
-    fn may_fail(here: &Did<Value>, there: &Did<Value>) -> bool {
+    fn may_fail(here: &StatementResult<Value>, there: &StatementResult<Value>) -> bool {
         match (here, there) {
             (Err(here), Err(there)) => {
                 class(here).is_some()
@@ -158,7 +158,7 @@ fn class(error: &sqlx::Error) -> Option<i32> {
 async fn effect<'c>(
     executor: impl Executor<'c, Database = Sqlite>,
     statement: &Statement,
-) -> Did<Value> {
+) -> StatementResult<Value> {
     let mut effect = Effect::default();
     let text = AssertSqlSafe(statement.sql.clone());
     let mut steps = match statement.parameters {

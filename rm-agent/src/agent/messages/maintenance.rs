@@ -8,10 +8,10 @@ use std::{
 use accede_proto::v1::MessagesSeen;
 use tokio::time::sleep;
 
-use super::{Coordinator, Trouble, coordinator::attached};
+use super::{BoxError, Coordinator, coordinator::attached};
 use crate::{
     agent::{
-        limits::{BACKLOG_LOOK, INBOX_LOOK, INBOX_RETENTION},
+        limits::{BACKLOG_REPORT_INTERVAL, INBOX_PURGE_INTERVAL, INBOX_RETENTION},
         resource::Resource,
     },
     clock,
@@ -24,9 +24,9 @@ pub(super) async fn run(
     coordinator: Coordinator,
 ) {
     // Not at once: after a long stop, repeats from before it are the first to come.
-    let mut forget_at = clock::now() + INBOX_LOOK;
+    let mut forget_at = clock::now() + INBOX_PURGE_INTERVAL;
     loop {
-        sleep(BACKLOG_LOOK).await;
+        sleep(BACKLOG_REPORT_INTERVAL).await;
         attached(&resource).await;
         match report(&resource, &*tables, &coordinator).await {
             Ok(oldest) if forget_at <= clock::now() => {
@@ -34,7 +34,7 @@ pub(super) async fn run(
                 if let Err(reason) = tables.forget_received(INBOX_RETENTION + oldest).await {
                     tracing::warn!(resource = %resource.name, %reason, "could not delete old rows of accede_inbox");
                 }
-                forget_at = clock::now() + INBOX_LOOK;
+                forget_at = clock::now() + INBOX_PURGE_INTERVAL;
             }
             Ok(_) => {}
             Err(reason) => {
@@ -48,8 +48,10 @@ async fn report(
     database: &Resource,
     tables: &dyn MessageTables,
     coordinator: &Coordinator,
-) -> Result<Duration, Trouble> {
-    let (unsent, unsent_for) = tables.backlog("accede_outbox", BACKLOG_LOOK).await?;
+) -> Result<Duration, BoxError> {
+    let (unsent, unsent_for) = tables
+        .backlog("accede_outbox", BACKLOG_REPORT_INTERVAL)
+        .await?;
     let (parked, parked_for) = tables.backlog("accede_parked", Duration::ZERO).await?;
     let seen = MessagesSeen {
         database: database.name.to_string(),

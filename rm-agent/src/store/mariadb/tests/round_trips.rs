@@ -184,7 +184,7 @@ async fn many_rollbacks_share_those_trips_and_leave_the_connection_patient() {
             });
         }
         counter.take();
-        assert_eq!(MySql::roll_back_together(&pool, &keys).await, Ok(keys));
+        assert_eq!(MySql::roll_back_batch(&pool, &keys).await, Ok(keys));
         settled().await;
         trips = counter.take();
     }

@@ -19,13 +19,13 @@ const IN_USE_FOR: Duration = limits::METADATA_RECHECK.saturating_mul(2);
 /// Answers of the catalog, each for [`METADATA_RECHECK`](limits::METADATA_RECHECK) after it was
 /// read.
 #[derive(Debug)]
-pub(in crate::store) struct Remembered<K, V> {
+pub(in crate::store) struct MetadataCache<K, V> {
     most: usize,
-    answers: Mutex<HashMap<K, Answer<V>>>,
+    answers: Mutex<HashMap<K, CacheEntry<V>>>,
 }
 
 #[derive(Debug)]
-struct Answer<V> {
+struct CacheEntry<V> {
     value: V,
     read: Instant,
     used: Instant,
@@ -33,7 +33,7 @@ struct Answer<V> {
     is_renewed: bool,
 }
 
-impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
+impl<K: Eq + Hash, V: Clone> MetadataCache<K, V> {
     /// `most`: how many answers it holds.
     pub(in crate::store) fn new(most: usize) -> Self {
         Self {
@@ -79,7 +79,7 @@ impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
         }
         answers.insert(
             key,
-            Answer {
+            CacheEntry {
                 value,
                 read,
                 used: clock::now(),
@@ -121,36 +121,36 @@ impl<K: Eq + Hash, V: Clone> Remembered<K, V> {
 mod tests {
     use super::*;
 
-    fn aged(age: Duration) -> Remembered<(), u8> {
-        let remembered = Remembered::new(1);
-        remembered.insert((), 7, clock::now() - age);
-        remembered
+    fn aged(age: Duration) -> MetadataCache<(), u8> {
+        let cache = MetadataCache::new(1);
+        cache.insert((), 7, clock::now() - age);
+        cache
     }
 
     #[test]
     fn only_one_caller_renews_an_answer_before_it_expires() {
-        let remembered = aged(RENEW_AFTER);
-        assert_eq!(remembered.peek(&()), Some(7));
-        assert!(remembered.get(&()).is_none());
-        assert!(remembered.get(&()).is_some());
+        let cache = aged(RENEW_AFTER);
+        assert_eq!(cache.peek(&()), Some(7));
+        assert!(cache.get(&()).is_none());
+        assert!(cache.get(&()).is_some());
     }
 
     #[test]
     fn a_renewal_replaces_only_an_older_answer() {
-        let remembered = aged(RENEW_AFTER);
-        assert_eq!(remembered.in_use(), [()]);
-        assert!(!remembered.renew(&(), 8, clock::now() - limits::METADATA_RECHECK));
-        assert!(remembered.renew(&(), 9, clock::now()));
-        assert_eq!(remembered.peek(&()), Some(9));
-        remembered.forget();
-        assert!(!remembered.renew(&(), 10, clock::now()));
+        let cache = aged(RENEW_AFTER);
+        assert_eq!(cache.in_use(), [()]);
+        assert!(!cache.renew(&(), 8, clock::now() - limits::METADATA_RECHECK));
+        assert!(cache.renew(&(), 9, clock::now()));
+        assert_eq!(cache.peek(&()), Some(9));
+        cache.forget();
+        assert!(!cache.renew(&(), 10, clock::now()));
     }
 
     #[test]
     fn an_answer_that_was_not_renewed_expires() {
-        let remembered = aged(limits::METADATA_RECHECK);
-        assert!(remembered.get(&()).is_none());
-        assert!(remembered.get(&()).is_none());
-        assert_eq!(remembered.peek(&()), None);
+        let cache = aged(limits::METADATA_RECHECK);
+        assert!(cache.get(&()).is_none());
+        assert!(cache.get(&()).is_none());
+        assert_eq!(cache.peek(&()), None);
     }
 }

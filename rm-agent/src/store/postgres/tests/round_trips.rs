@@ -7,7 +7,7 @@ use super::{AtPool, BranchKey, Fixture, UndoPolicy, phase_two::roll_back, proxy,
 /// A pool for finishing branches whose round trips are counted.
 pub(super) struct Counted {
     pub(super) pool: AtPool,
-    trips: Arc<proxy::Trips>,
+    trips: Arc<proxy::RoundTrips>,
 }
 
 impl Counted {

@@ -78,13 +78,13 @@ impl Finish for Keeper {
 
 const TIMEOUT: Duration = Duration::from_millis(400);
 
-struct Served {
+struct ServedParticipant {
     agent: Agent,
     connection: Connection,
     keeper: Arc<Keeper>,
 }
 
-async fn served() -> Served {
+async fn served() -> ServedParticipant {
     let keeper = Arc::<Keeper>::default();
     let action = Participant::Action {
         finish: Arc::clone(&keeper) as _,
@@ -101,7 +101,7 @@ async fn served() -> Served {
     let mut connection = agent.coordinator.session().await;
     connection.open().await;
     agent.until_attached(0).await;
-    Served {
+    ServedParticipant {
         agent,
         connection,
         keeper,
@@ -120,14 +120,14 @@ fn promise(number: u64, is_pre_committed: bool) -> Promise {
     }
 }
 
-impl Served {
+impl ServedParticipant {
     /// The next question.
     async fn question(&mut self) -> (u64, AskStanding) {
         loop {
             let request = self.connection.next().await;
             match request.body {
-                Some(Ask::AskStanding(asked)) => return (request.tag, asked),
-                Some(Ask::PromisesSeen(_)) => {}
+                Some(RequestBody::AskStanding(asked)) => return (request.tag, asked),
+                Some(RequestBody::PromisesSeen(_)) => {}
                 other => panic!("expected a question, got {other:?}"),
             }
         }
@@ -138,8 +138,8 @@ impl Served {
         loop {
             let request = self.connection.next().await;
             match request.body {
-                Some(Ask::AskStanding(_)) => {}
-                Some(Ask::PromisesSeen(seen)) => {
+                Some(RequestBody::AskStanding(_)) => {}
+                Some(RequestBody::PromisesSeen(seen)) => {
                     assert_eq!((request.tag, &*seen.resource), (0, "account.pay"));
                     return seen;
                 }
@@ -152,7 +152,7 @@ impl Served {
         let (tag, asked) = self.question().await;
         assert_eq!(asked.resource, "account.pay");
         let states = asked.xids.iter().map(|_| state.into()).collect();
-        let standing = Answer::Standing(Standing { states });
+        let standing = EventBody::Standing(Standing { states });
         self.connection.answer(tag, standing).await;
         asked.xids
     }
@@ -303,7 +303,7 @@ async fn an_answer_that_does_not_fit_is_silence() {
     let short = Standing {
         states: vec![State::RollingBack.into()],
     };
-    f.connection.answer(tag, Answer::Standing(short)).await;
+    f.connection.answer(tag, EventBody::Standing(short)).await;
     f.until(|status| status.alone == 1).await;
     assert_eq!(f.done(), [(2, Knows::Silence, b"2".to_vec())]);
 }

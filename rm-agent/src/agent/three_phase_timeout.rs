@@ -11,8 +11,8 @@ use accede_link::session::{BranchFrames, Call, Session};
 use accede_proto::{
     Xid,
     v1::{
-        AskStanding, PromisesSeen, branch_event::Body as Answer, branch_request::Body as Ask,
-        standing::State,
+        AskStanding, PromisesSeen, branch_event::Body as EventBody,
+        branch_request::Body as RequestBody, standing::State,
     },
 };
 use accede_rules::three_phase::{Knows, May, Phase, may};
@@ -22,8 +22,8 @@ use super::{
     AgentLimits,
     database::BranchKey,
     limits::{
-        ALONE_LOOK_LONGEST, ALONE_LOOK_SHARE, ALONE_LOOK_SHORTEST, ASK_STANDING_LONGEST,
-        MAX_ORPHANS,
+        MAX_ORPHANS, PROMISE_POLL_FACTOR, PROMISE_POLL_MAX, PROMISE_POLL_MIN,
+        STANDING_QUERY_TIMEOUT,
     },
     participant::Finish,
     phase_two::within,
@@ -32,7 +32,7 @@ use super::{
 use crate::{clock, store::tables::fence::Promise};
 
 /// Looks after the promises of one action.
-pub(super) struct Alone {
+pub(super) struct TimeoutResolver {
     resource: Arc<Resource>,
     finish: Arc<dyn Finish>,
     session: watch::Receiver<Option<Session<BranchFrames>>>,
@@ -41,12 +41,12 @@ pub(super) struct Alone {
     reported: BTreeSet<BranchKey>,
     /// How long the last look took to read the database.
     read_took: Duration,
-    told: Told,
+    told: ReportedMetrics,
 }
 
 /// What the coordinator knows for its metrics.
 #[derive(Default)]
-struct Told {
+struct ReportedMetrics {
     /// It believes that promises wait.
     that_some_wait: bool,
     /// Steps done alone of which it has not heard.
@@ -61,7 +61,7 @@ enum News {
     Lost(&'static str),
 }
 
-impl Alone {
+impl TimeoutResolver {
     pub(super) fn new(
         resource: Arc<Resource>,
         finish: Arc<dyn Finish>,
@@ -75,21 +75,21 @@ impl Alone {
             limits,
             reported: BTreeSet::new(),
             read_took: Duration::ZERO,
-            told: Told::default(),
+            told: ReportedMetrics::default(),
         }
     }
 
     /// Looks now and then, for ever.
     pub(super) async fn run(mut self) {
         let shortest = self.limits.three_phase_timeout / 4;
-        let shortest = shortest.clamp(ALONE_LOOK_SHORTEST, ALONE_LOOK_LONGEST);
+        let shortest = shortest.clamp(PROMISE_POLL_MIN, PROMISE_POLL_MAX);
         let mut pause = shortest;
         loop {
             // Spread, so that many agents do not ask at the same moment.
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 2.0)).await;
             let looked = self.look().await;
             // Reading takes a small part of the time, whatever the table holds.
-            pause = shortest.max(self.read_took * ALONE_LOOK_SHARE);
+            pause = shortest.max(self.read_took * PROMISE_POLL_FACTOR);
             if let Err(reason) = looked {
                 tracing::info!(
                     resource = %self.resource.name,
@@ -160,7 +160,7 @@ impl Alone {
             return;
         };
         let narrow = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-        let seen = Ask::PromisesSeen(PromisesSeen {
+        let seen = RequestBody::PromisesSeen(PromisesSeen {
             resource: self.resource.name.as_ref().to_owned(),
             waiting: narrow(waiting),
             oldest_ms,
@@ -169,7 +169,7 @@ impl Alone {
         });
         match session.send(seen).await {
             Ok(()) => {
-                self.told = Told {
+                self.told = ReportedMetrics {
                     that_some_wait: waiting > 0,
                     not_of: 0,
                 };
@@ -246,13 +246,13 @@ impl Alone {
             return HashMap::new();
         };
         let xids: BTreeSet<Xid> = found.iter().map(|promise| promise.key.xid).collect();
-        let body = Ask::AskStanding(AskStanding {
+        let body = RequestBody::AskStanding(AskStanding {
             resource: self.resource.name.as_ref().to_owned(),
             xids: xids.iter().map(|xid| xid.as_u64()).collect(),
         });
-        let limit = self.limits.three_phase_timeout.min(ASK_STANDING_LONGEST);
+        let limit = self.limits.three_phase_timeout.min(STANDING_QUERY_TIMEOUT);
         match session.call(body, Call::idempotent(limit)).await {
-            Ok(Answer::Standing(standing)) if standing.states.len() == xids.len() => {
+            Ok(EventBody::Standing(standing)) if standing.states.len() == xids.len() => {
                 xids.into_iter().zip(standing.states().map(news)).collect()
             }
             Ok(other) => {

@@ -4,7 +4,7 @@
 use super::{
     Fixture,
     On::{self, MariaDb, Postgres, Sqlite},
-    Tested, xid,
+    TestDatabase, xid,
 };
 
 const ALL: &[On] = &[Postgres, MariaDb, Sqlite];
@@ -378,16 +378,16 @@ const STORIES: &[Story] = &[
     },
 ];
 
-pub(super) async fn what_was_done_step_by_step_is_taken_back<DB: Tested>() {
+pub(super) async fn what_was_done_step_by_step_is_taken_back<DB: TestDatabase>() {
     play(&Fixture::<DB>::new("").await).await;
 }
 
-pub(super) async fn agents_take_it_back_as_well<DB: Tested>() {
+pub(super) async fn agents_take_it_back_as_well<DB: TestDatabase>() {
     play(&Fixture::<DB>::new("").await.undone_together()).await;
 }
 
 /// Plays all stories of a database, and tells of all that do not end well.
-async fn play<DB: Tested>(f: &Fixture<DB>) {
+async fn play<DB: TestDatabase>(f: &Fixture<DB>) {
     let mut schemas = Vec::new();
     let mut failures = Vec::new();
     let own = STORIES.iter().filter(|story| story.on.contains(&DB::ON));

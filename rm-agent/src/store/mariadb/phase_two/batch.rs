@@ -7,8 +7,8 @@ use sqlx::{AssertSqlSafe, MySql};
 
 use super::{
     super::{AtPool, builder::lock_waits, connection::PooledConnection, session::send},
-    failure, held, mark, rows,
-    table::Locked,
+    failure, mark, phase_two_connection, rows,
+    table::OnLocked,
 };
 use crate::{
     limits,
@@ -22,12 +22,12 @@ use crate::{
 };
 
 /// Undoes those of these branches that can be undone so, and says which. Durable when it returns.
-pub(super) async fn roll_back_together(
+pub(super) async fn roll_back_batch(
     pool: &AtPool,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
-    let mut held = held(pool).await?;
-    let undone = roll_back_inside(pool, &mut held, branches).await;
+    let mut pooled = phase_two_connection(pool).await?;
+    let undone = roll_back_inside(pool, &mut pooled, branches).await;
     let patient = lock_waits(
         limits::PHASE_TWO_LOCK_TIMEOUT,
         limits::PHASE_TWO_STATEMENT_TIMEOUT,
@@ -36,17 +36,17 @@ pub(super) async fn roll_back_together(
         Ok(undone) if !undone.is_empty() => format!("SET SESSION {patient}; {}", mark(undone)),
         _ => format!("SET SESSION {patient}; ROLLBACK"),
     };
-    if let Err(error) = send(held.get(), end).await {
-        held.close().await;
+    if let Err(error) = send(pooled.get(), end).await {
+        pooled.close().await;
         return undone.and(Err(failure(&error)));
     }
-    held.clean();
+    pooled.clean();
     undone
 }
 
 async fn roll_back_inside(
     pool: &AtPool,
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let begin = format!(
@@ -57,16 +57,16 @@ async fn roll_back_inside(
         MySql::is_of_branches("undo_log", branches),
         limits::TOGETHER_UNDO_BYTES,
     );
-    let found = sqlx::raw_sql(AssertSqlSafe(begin)).fetch_all(held.get());
+    let found = sqlx::raw_sql(AssertSqlSafe(begin)).fetch_all(pooled.get());
     let found = found.await.map_err(|error| failure(&error))?;
     let joined = Joined::of(&found);
-    let connection = held.get();
+    let connection = pooled.get();
     rows::undo(
         connection,
         pool.planner(),
         joined.record,
         false,
-        Locked::Fail,
+        OnLocked::Fail,
     )
     .await?;
     Ok(joined.branches)

@@ -13,12 +13,12 @@ use sqlx::pool::PoolOptions;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Fixture, STOCK, Tested, proxy, run,
+    Fixture, STOCK, TestDatabase, proxy, run,
     xa::{SOON, Server},
 };
 use crate::{limits, store::AtPool};
 
-async fn transaction<DB: Tested>(pool: &AtPool<DB>) {
+async fn transaction<DB: TestDatabase>(pool: &AtPool<DB>) {
     let mut tx = pool.begin_plain().await.expect("begins");
     run(
         &mut tx,
@@ -30,7 +30,7 @@ async fn transaction<DB: Tested>(pool: &AtPool<DB>) {
 }
 
 /// With one connection.
-async fn fixture<DB: Tested>() -> Fixture<DB> {
+async fn fixture<DB: TestDatabase>() -> Fixture<DB> {
     Fixture::with(STOCK, |builder| builder.max_connections(1)).await
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn the_next_transaction_needs_no_trip_for_its_connection<DB: Se
     assert_eq!(least, 3, "BEGIN, UPDATE, COMMIT");
 }
 
-pub(super) async fn a_connection_goes_back_to_its_pool_when_nobody_uses_it<DB: Tested>() {
+pub(super) async fn a_connection_goes_back_to_its_pool_when_nobody_uses_it<DB: TestDatabase>() {
     let f = fixture::<DB>().await;
     transaction(&f.pool).await;
     let unused = async {
@@ -58,7 +58,7 @@ pub(super) async fn a_connection_goes_back_to_its_pool_when_nobody_uses_it<DB: T
     timeout(SOON, unused).await.expect("given back");
 }
 
-pub(super) async fn others_of_the_pool_have_their_turn<DB: Tested>() {
+pub(super) async fn others_of_the_pool_have_their_turn<DB: TestDatabase>() {
     let f = fixture::<DB>().await;
     let stop = Arc::new(AtomicBool::new(false));
     let busy = {
@@ -77,7 +77,7 @@ pub(super) async fn others_of_the_pool_have_their_turn<DB: Tested>() {
     busy.await.expect("no panic");
 }
 
-pub(super) async fn a_transaction_that_waits_for_a_connection_is_served<DB: Tested>() {
+pub(super) async fn a_transaction_that_waits_for_a_connection_is_served<DB: TestDatabase>() {
     let f = fixture::<DB>().await;
     let all = join_all((0..40).map(|_| transaction(&f.pool)));
     let all = timeout(SOON, all).await;

@@ -3,7 +3,8 @@
 use sqlx::Connection as _;
 
 use super::{
-    super::pooler::TO_FINISH, BranchKey, Fixture, UndoPolicy, phase_two, trips::Counted, xid,
+    super::pooler::PHASE_TWO_SETTINGS, BranchKey, Fixture, UndoPolicy, phase_two,
+    round_trips::Counted, xid,
 };
 
 const STOCK: &str = "
@@ -26,7 +27,7 @@ impl Fixture {
     async fn together(&self, numbers: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let numbers: Vec<u64> = numbers.into_iter().collect();
         let keys: Vec<BranchKey> = numbers.iter().copied().map(key).collect();
-        let undone = phase_two::roll_back_together(&self.pool, &keys).await;
+        let undone = phase_two::roll_back_batch(&self.pool, &keys).await;
         let undone = undone.expect("nothing fails");
         let is_undone = |number: &u64| undone.contains(&key(*number));
         numbers.into_iter().filter(is_undone).collect()
@@ -59,7 +60,7 @@ async fn trips(f: &Fixture, statement: fn(u64) -> String) -> usize {
         }
         counted.take().await;
         let keys: Vec<BranchKey> = (1..=40).map(|number| key(first + number)).collect();
-        let undone = phase_two::roll_back_together(&counted.pool, &keys).await;
+        let undone = phase_two::roll_back_batch(&counted.pool, &keys).await;
         let mut undone = undone.expect("nothing is in the way");
         undone.sort_unstable();
         assert_eq!(undone, keys);
@@ -119,7 +120,7 @@ async fn rows_go_only_if_nothing_goes_with_them() {
     // Somebody's row is in the way of one of them.
     f.execute("INSERT INTO visit VALUES (9, 4)").await;
     let keys = [key(1), key(3)];
-    let attempt = async || phase_two::roll_back_together(&f.pool, &keys).await;
+    let attempt = async || phase_two::roll_back_batch(&f.pool, &keys).await;
     assert!(attempt().await.is_err());
     assert_eq!(f.dump("place").await, ["(1)", "(2)", "(3)", "(4)"]);
     // It would go as well.
@@ -315,7 +316,7 @@ async fn no_plan_reads_the_whole_undo_log() {
         let mut connection = f.pool.phase_two().acquire().await.expect("connects");
         let prepare = format!(
             "BEGIN; {}; SET LOCAL plan_cache_mode = force_generic_plan; PREPARE asked AS {sql}",
-            *TO_FINISH
+            *PHASE_TWO_SETTINGS
         );
         sqlx::raw_sql(sqlx::AssertSqlSafe(prepare))
             .execute(&mut *connection)
@@ -388,7 +389,7 @@ async fn a_failure_undoes_nothing() {
         .await;
     f.unlocked(3, &["UPDATE noted SET v = 9 WHERE id = 1"])
         .await;
-    let attempt = async || phase_two::roll_back_together(&f.pool, &keys).await;
+    let attempt = async || phase_two::roll_back_batch(&f.pool, &keys).await;
     // A unique value is taken; a trigger changes what the images do not have.
     for (wrong, right) in [
         (
@@ -432,7 +433,7 @@ async fn it_waits_for_nobody() {
         .await
         .expect("inserted");
     let started = crate::clock::now();
-    let together = phase_two::roll_back_together(&f.pool, &[key(1), key(2)]).await;
+    let together = phase_two::roll_back_batch(&f.pool, &[key(1), key(2)]).await;
     assert!(together.is_err(), "{together:?}");
     assert!(started.elapsed() < crate::limits::PHASE_TWO_LOCK_TIMEOUT);
     f.roll_back_by(xid(2), 1, UndoPolicy::Check)

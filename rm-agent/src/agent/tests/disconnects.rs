@@ -20,28 +20,28 @@ struct Heard {
 
 impl Heard {
     /// Takes a request in and answers it, if it is one that wants an answer.
-    fn hear(&mut self, request: &BranchRequest) -> Option<Answer> {
+    fn hear(&mut self, request: &BranchRequest) -> Option<EventBody> {
         match request.body.as_ref()? {
-            Ask::Register(register) => {
+            RequestBody::Register(register) => {
                 let id = register.request.as_ref()?.sequence;
                 let before = self.registered.insert(id, register.xid);
                 assert!(
                     before.is_none_or(|xid| xid == register.xid),
                     "same id, other content"
                 );
-                Some(Answer::Registered(Registered {
+                Some(EventBody::Registered(Registered {
                     branch: 1,
                     give_up_ms: 1000,
                     keep_open: false,
                 }))
             }
-            Ask::Done(done) => {
+            RequestBody::Done(done) => {
                 self.done.insert(done.xid);
-                Some(Answer::Accepted(Empty {}))
+                Some(EventBody::Accepted(Empty {}))
             }
-            Ask::Withdrawn(withdrawn) => {
+            RequestBody::Withdrawn(withdrawn) => {
                 self.withdrawn.insert(withdrawn.xid);
-                Some(Answer::Accepted(Empty {}))
+                Some(EventBody::Accepted(Empty {}))
             }
             other => panic!("unexpected {other:?}"),
         }

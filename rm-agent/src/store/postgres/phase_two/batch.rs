@@ -14,8 +14,8 @@ use sqlx::{PgConnection, Row as _};
 
 use super::{
     BranchKey, PhaseTwoError, begin, columns_of, give_back,
-    lock::Locked,
-    migration::Undoing,
+    lock::OnLocked,
+    migration::UndoContext,
     sets::{Change, Work},
     table::CurrentTable,
     written_by,
@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// Undoes those of these branches that can be undone so, and says which. Durable when it returns.
-pub(crate) async fn roll_back_together(
+pub(crate) async fn roll_back_batch(
     pool: &AtPool,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
@@ -46,33 +46,33 @@ pub(crate) async fn roll_back_together(
         limits::TOGETHER_LOCK_TIMEOUT.as_millis(),
         limits::TOGETHER_STATEMENT_TIMEOUT.as_millis()
     );
-    let mut held = begin(pool, &settings).await?;
-    match roll_back_inside(&mut held, branches).await {
+    let mut pooled = begin(pool, &settings).await?;
+    match roll_back_inside(&mut pooled, branches).await {
         Ok(undone) if !undone.is_empty() => {
-            sqlx::raw_sql("COMMIT").execute(held.get()).await?;
-            held.clean();
+            sqlx::raw_sql("COMMIT").execute(pooled.get()).await?;
+            pooled.clean();
             Ok(undone)
         }
         Ok(nothing) => {
             // The connection is closed if this fails, which rolls back as well.
-            let _ = held.roll_back().await;
+            let _ = pooled.roll_back().await;
             Ok(nothing)
         }
         Err(why) => {
-            give_back(&mut held, &why).await;
+            give_back(&mut pooled, &why).await;
             Err(why)
         }
     }
 }
 
 async fn roll_back_inside(
-    held: &mut PooledConnection,
+    pooled: &mut PooledConnection,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let mut together = Together::default();
     let mut places = Vec::new();
-    for recorded in read_records(held.get(), branches).await? {
-        together.describe(held.get(), &recorded.record).await?;
+    for recorded in read_records(pooled.get(), branches).await? {
+        together.describe(pooled.get(), &recorded.record).await?;
         together.take(recorded.branch, recorded.record, recorded.written_by);
         places.push((recorded.branch, recorded.place));
     }
@@ -80,19 +80,19 @@ async fn roll_back_inside(
         alike
             .rows
             .retain(|row| together.undone.contains(&row.branch));
-        for number in alike.lock(held.get()).await? {
+        for number in alike.lock(pooled.get()).await? {
             together.undone.remove(&alike.rows[number].branch);
         }
     }
     let undone = together.undone;
     for alike in &mut together.alike {
         alike.rows.retain(|row| undone.contains(&row.branch));
-        alike.undo(held.get()).await?;
+        alike.undo(pooled.get()).await?;
     }
     places.retain(|(branch, _)| undone.contains(branch));
     if !places.is_empty() {
         let places: Vec<&str> = places.iter().map(|(_, place)| place.as_str()).collect();
-        mark(held.get(), &places).await?;
+        mark(pooled.get(), &places).await?;
     }
     Ok(undone.into_iter().collect())
 }
@@ -261,7 +261,7 @@ impl Together {
 
     /// `None` if a migration has changed the table.
     fn add(&mut self, branch: BranchKey, table: UndoTable, written_by: u32) -> Option<()> {
-        let undoing = Undoing {
+        let undoing = UndoContext {
             forced: false,
             without_triggers: false,
             written_by,
@@ -313,7 +313,7 @@ impl Alike {
         let mut found = HashMap::new();
         for rows in self.rows.chunks(limits::TOGETHER_STATEMENT_ROWS) {
             let images: Vec<&RowImage> = rows.iter().map(|row| &row.after).collect();
-            found.extend(table.read(connection, &images, Locked::Skip).await?);
+            found.extend(table.read(connection, &images, OnLocked::Skip).await?);
         }
         let mut others = Vec::new();
         for (number, row) in self.rows.iter_mut().enumerate() {

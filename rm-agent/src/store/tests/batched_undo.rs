@@ -1,10 +1,13 @@
 //! Tests undoing a batch of branches in one local transaction.
 
-use super::{Fixture, On, STOCK, Tested, roll_back_as_agents_do, run, xa::Server, xid};
+use super::{Fixture, On, STOCK, TestDatabase, roll_back_as_agents_do, run, xa::Server, xid};
 use crate::store::phase_two::finish::{BranchKey, PhaseTwoError};
 
 /// A committed branch for each statement, each of a transaction of its own.
-async fn branches<DB: Tested>(f: &Fixture<DB>, statements: &[impl AsRef<str>]) -> Vec<BranchKey> {
+async fn branches<DB: TestDatabase>(
+    f: &Fixture<DB>,
+    statements: &[impl AsRef<str>],
+) -> Vec<BranchKey> {
     let mut keys = Vec::new();
     for (xid, sql) in (1..).map(xid).zip(statements) {
         f.registrar.release();
@@ -15,15 +18,13 @@ async fn branches<DB: Tested>(f: &Fixture<DB>, statements: &[impl AsRef<str>]) -
 }
 
 /// Those that were undone. After an error, none were.
-async fn together<DB: Tested>(f: &Fixture<DB>, keys: &[BranchKey]) -> Vec<BranchKey> {
-    let mut undone = DB::roll_back_together(&f.pool, keys)
-        .await
-        .unwrap_or_default();
+async fn together<DB: TestDatabase>(f: &Fixture<DB>, keys: &[BranchKey]) -> Vec<BranchKey> {
+    let mut undone = DB::roll_back_batch(&f.pool, keys).await.unwrap_or_default();
     undone.sort_unstable();
     undone
 }
 
-pub(super) async fn many_branches_are_undone_at_once<DB: Tested>() {
+pub(super) async fn many_branches_are_undone_at_once<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let before = f.dump("stock").await;
     let mut statements = vec![
@@ -48,7 +49,7 @@ pub(super) async fn many_branches_are_undone_at_once<DB: Tested>() {
     assert_eq!(f.dump("stock").await, changed);
 }
 
-pub(super) async fn branches_of_all_kinds_are_undone_at_once<DB: Tested>() {
+pub(super) async fn branches_of_all_kinds_are_undone_at_once<DB: TestDatabase>() {
     let touched = match DB::ON {
         On::MariaDb => "DATETIME(6) ON UPDATE CURRENT_TIMESTAMP(6)",
         On::Postgres | On::Sqlite => "INTEGER",
@@ -107,7 +108,7 @@ pub(super) async fn branches_of_all_kinds_are_undone_at_once<DB: Tested>() {
     assert_eq!(f.dumps(&["orders", "line"]).await, before);
 }
 
-pub(super) async fn a_changed_row_keeps_only_its_own_branch_from_being_undone<DB: Tested>() {
+pub(super) async fn a_changed_row_keeps_only_its_own_branch_from_being_undone<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let change = |n| format!("UPDATE stock SET count = 0 WHERE product = {n}");
     let keys = branches(&f, &[1, 2, 3].map(change)).await;
@@ -122,7 +123,7 @@ pub(super) async fn a_changed_row_keeps_only_its_own_branch_from_being_undone<DB
     assert_eq!(f.stock().await, ["1,10,a", "2,7,b", "3,30,"]);
 }
 
-pub(super) async fn branches_of_one_row_are_not_undone_at_once<DB: Tested>() {
+pub(super) async fn branches_of_one_row_are_not_undone_at_once<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     let set = |count| format!("UPDATE stock SET count = {count} WHERE product = 1");
     let keys = branches(&f, &[11, 12].map(set)).await;

@@ -20,7 +20,7 @@ impl<DB: Dialect> AtPool<DB> {
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         let kind = self.kind();
-        let statement = match DB::run_straight(self, statement, kind).await? {
+        let statement = match DB::run_direct(self, statement, kind).await? {
             Either::Left(steps) => return Ok(steps),
             Either::Right(statement) => statement,
         };
@@ -44,7 +44,7 @@ impl<DB: Dialect> AtPool<DB> {
         let mut retry = Retry::new(kind.patience(self.lock_wait()));
         loop {
             match self.run_alone(statement.clone(), kind).await {
-                Err(error) if retry.may_repeat(&error) => retry.pause(Some(&error)).await,
+                Err(error) if retry.may_retry(&error) => retry.pause(Some(&error)).await,
                 result => return result,
             }
         }

@@ -4,12 +4,12 @@ use std::sync::OnceLock;
 
 /// Former values live as long as this does: for what changes a few times in the life of a process.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Newest<T> {
+pub(in crate::store) struct Replaceable<T> {
     value: T,
     next: OnceLock<Box<Self>>,
 }
 
-impl<T: Default> Newest<T> {
+impl<T: Default> Replaceable<T> {
     pub(in crate::store) fn get(&self) -> &T {
         &self.last().value
     }
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn a_former_value_stays_as_it_was() {
-        let newest = Newest::<Cell<u8>>::default();
+        let newest = Replaceable::<Cell<u8>>::default();
         let former = newest.get();
         former.set(1);
         newest.renew();

@@ -57,7 +57,7 @@ const TRIED: &str = "accede_tried";
 
 /// An INSERT that changes or leaves out the rows that it meets.
 #[derive(Debug)]
-pub(super) struct Met {
+pub(super) struct ConflictingInsert {
     sql: String,
     table: Arc<Table>,
     rows: NamedRows,
@@ -88,7 +88,7 @@ struct Seen {
     after: Rows,
 }
 
-impl Met {
+impl ConflictingInsert {
     pub(super) fn new(
         sql: &str,
         write: &Write,
@@ -133,11 +133,11 @@ impl Met {
         progress: &mut Progress,
     ) -> Result<Vec<Step>, sqlx::Error> {
         let increment = branch.session().increment;
-        let may_repeat = self.rows.generated.is_none() && self.rows.rows > 1;
+        let may_retry = self.rows.generated.is_none() && self.rows.rows > 1;
         if self.updates {
             session::empty_capture(connection, branch).await?;
         }
-        if may_repeat {
+        if may_retry {
             session::send(connection, format!("SAVEPOINT {TRIED}")).await?;
         }
         let mut run = self.insert(connection, statement, progress).await?;
@@ -145,12 +145,12 @@ impl Met {
         let mut seen = None;
         // What IGNORE left out may be any of the rows that the text names. And where a row was met
         // by another value than its key, others may have inserted one under the text's key since.
-        if !may_repeat || all_or_none || self.updates && !run.crossed {
+        if !may_retry || all_or_none || self.updates && !run.crossed {
             seen = self
                 .look(connection, statement, &run, increment, None)
                 .await?;
         }
-        if seen.is_none() && may_repeat {
+        if seen.is_none() && may_retry {
             session::send(connection, format!("ROLLBACK TO SAVEPOINT {TRIED}")).await?;
             let none = (0, 0, increment);
             let there = self.rows.read(connection, statement, none).await?;
@@ -303,7 +303,7 @@ impl Met {
 fn put_aside(write: &Write, parts: &InsertParts, info: &TableInfo) -> String {
     let table = &*info.table;
     let own = parts.own.iter().map(|own| match own {
-        OwnValue::OfNewRow(name) | OwnValue::Told(name) | OwnValue::Kept(name) => name,
+        OwnValue::OfNewRow(name) | OwnValue::LastInsertId(name) | OwnValue::Kept(name) => name,
     });
     let assigned: Vec<&String> = write.assigned.iter().chain(own).collect();
     let fit = (0..table.columns.len()).filter(|&position| {
