@@ -6,7 +6,7 @@ mod counted;
 mod figures;
 mod hot;
 mod local;
-pub(crate) mod proxy;
+mod proxy;
 pub(crate) mod server;
 mod store;
 mod ways;

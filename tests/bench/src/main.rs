@@ -7,7 +7,6 @@ mod clock;
 mod coordinator;
 mod doors;
 mod messages;
-mod modes;
 mod orders;
 mod own_network;
 mod plain_http;
@@ -71,9 +70,6 @@ enum What {
     At(at::Options),
     /// Compare the proxy with PgBouncer and with the Rust library, and measure its memory.
     Proxy(proxy::Options),
-    /// Compare all modes with plain transactions and hand-written two-phase commit, on two
-    /// databases.
-    Modes(modes::Options),
     /// Run one service of the shop; started by `orders`.
     #[command(hide = true)]
     Shop(orders::service::Options),
@@ -100,7 +96,7 @@ fn main() -> ExitCode {
         | What::Services(_)
         | What::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
         // Services have as many as there are cores.
-        What::At(_) | What::Proxy(_) | What::Modes(_) | What::Messages(_) | What::Shop(_) => {
+        What::At(_) | What::Proxy(_) | What::Messages(_) | What::Shop(_) => {
             tokio::runtime::Builder::new_multi_thread()
         }
     };
@@ -143,7 +139,6 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         }
         What::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
         What::Proxy(options) => proxy::run(options, &accede(arguments)?, arguments.json).await,
-        What::Modes(options) => modes::run(options, &accede(arguments)?, arguments.json).await,
         What::Orders(options) => orders::run(options, &accede(arguments)?, arguments.json).await,
         What::Chart { files } => orders::chart::draw(files),
         What::Shop(options) => orders::service::run(options).await,

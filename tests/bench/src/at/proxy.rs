@@ -17,11 +17,11 @@ use tokio::{
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A running proxy; it ends when it is dropped.
-pub(crate) struct Proxy {
+pub(super) struct Proxy {
     /// Of each connection, in the order in which they came.
     trips: Arc<Mutex<Vec<Arc<AtomicU64>>>>,
     /// The port of 127.0.0.1 on which it listens.
-    pub(crate) port: u16,
+    pub(super) port: u16,
     _tasks: JoinSet<()>,
 }
 
@@ -30,7 +30,7 @@ impl Proxy {
     ///
     /// # Errors
     /// When there is no free port.
-    pub(crate) async fn start(target: String) -> std::io::Result<Self> {
+    pub(super) async fn start(target: String) -> std::io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
         let trips = Arc::new(Mutex::new(Vec::new()));
@@ -52,12 +52,7 @@ impl Proxy {
         })
     }
 
-    /// Round trips so far.
-    pub(crate) fn trips(&self) -> u64 {
-        self.trips_of_each().iter().sum()
-    }
-
-    /// The same for each connection. Those that come later are added at the end.
+    /// The round trips of each connection so far. New connections are added at the end.
     pub(super) fn trips_of_each(&self) -> Vec<u64> {
         let trips = self.trips.lock();
         trips.iter().map(|trips| trips.load(SeqCst)).collect()
@@ -122,6 +117,6 @@ mod tests {
             client.write_all(b"b").await.unwrap();
             client.read_exact(&mut one).await.unwrap();
         }
-        assert_eq!(proxy.trips(), 5);
+        assert_eq!(proxy.trips_of_each(), [5]);
     }
 }

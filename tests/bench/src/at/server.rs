@@ -59,7 +59,7 @@ pub(crate) struct Database {
     home: Home,
     pub(super) kind: Kind,
     /// Where it listens, like `127.0.0.1:5432`, or the folder of its file.
-    pub(crate) address: String,
+    pub(super) address: String,
     /// The parts of the connection URL before and after the address.
     around: (&'static str, &'static str),
 }

@@ -9,11 +9,10 @@ use super::{Database, Kind, LOOK, ROWS, START, launch};
 use crate::clock;
 
 /// Quiet in the background; everything that makes a commit durable stays on.
-const SETTINGS: [&str; 10] = [
+const SETTINGS: [&str; 9] = [
     "fsync=on",
     "synchronous_commit=on",
     "max_connections=300",
-    "max_prepared_transactions=300",
     "shared_buffers=512MB",
     "max_wal_size=4GB",
     "checkpoint_timeout=1h",
