@@ -2,14 +2,14 @@
 //! AT.
 
 mod capture;
-mod counted;
+mod counts;
 mod figures;
 mod hot;
 mod local;
 mod proxy;
 pub(crate) mod server;
 mod store;
-mod ways;
+mod variants;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -20,15 +20,15 @@ use tempfile::TempDir;
 use crate::{
     clock,
     coordinator::Coordinator,
-    quiet::Gate,
+    quiet::DiskGate,
     report::{self, Sample, median, progress},
 };
-use counted::Counts;
+use counts::Counts;
 use figures::{Figures, Samples};
-use hot::{Hot, Mode};
+use hot::{HotRowClient, Mode};
 use server::{Database, Kind};
 use store::Work;
-use ways::{Way, Ways};
+use variants::{Runner, Variant};
 
 /// The most tasks that can be asked for; the databases have connections for three pools of them.
 const MAX_CONCURRENCY: i64 = 64;
@@ -137,7 +137,7 @@ struct Bench<'a> {
     options: &'a Options,
     database: Database,
     coordinator: Coordinator,
-    gate: Gate,
+    gate: DiskGate,
 }
 
 /// Runs `at` and prints its table or JSON.
@@ -146,8 +146,8 @@ struct Bench<'a> {
 /// When a database or the coordinator does not come up, or a branch fails.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let folder = TempDir::with_prefix("accede-bench-")?;
-    let patience = Duration::from_secs(options.wait_for_quiet);
-    let mut gate = Gate::new(folder.path(), patience).await?;
+    let max_wait = Duration::from_secs(options.wait_for_quiet);
+    let mut gate = DiskGate::new(folder.path(), max_wait).await?;
     let mut rows = Vec::new();
     for &kind in &options.database {
         // A coordinator of its own: it binds the resource's name to the database.
@@ -188,24 +188,30 @@ impl Bench<'_> {
     async fn random_rows(&mut self) -> anyhow::Result<Vec<Figures>> {
         let random = self.options.wants(Workload::Random);
         let rollback = self.options.wants(Workload::Rollback);
-        let mut ways = Vec::new();
+        let mut variants = Vec::new();
         if random {
-            ways.extend([Way::Plain, Way::At, Way::Naive, Way::WithoutCoordinator]);
-            ways.retain(|way| *way != Way::Naive || self.database.kind.has_server());
+            variants.extend([
+                Variant::Plain,
+                Variant::At,
+                Variant::Naive,
+                Variant::WithoutCoordinator,
+            ]);
+            variants
+                .retain(|variant| *variant != Variant::Naive || self.database.kind.has_server());
         } else if rollback {
-            ways.push(Way::At);
+            variants.push(Variant::At);
         }
         if rollback {
-            ways.push(Way::RolledBack);
+            variants.push(Variant::RolledBack);
         }
-        if ways.is_empty() {
+        if variants.is_empty() {
             return Ok(Vec::new());
         }
         let (kind, work) = (self.database.kind, Work::Random);
         let counts = self.count(work).await?;
         let (mut committed, mut rolled_back) = (Vec::new(), Vec::new());
         for &concurrency in &self.options.concurrency {
-            let samples = self.rounds(work, &ways, concurrency).await?;
+            let samples = self.rounds(work, &variants, concurrency).await?;
             if random {
                 let row = Figures::committed(kind, work, concurrency, &samples, counts);
                 committed.push(row);
@@ -221,13 +227,13 @@ impl Bench<'_> {
     /// Phase two of transactions that have the agent and the coordinator to themselves.
     async fn lone(&mut self) -> anyhow::Result<Figures> {
         let (kind, rounds) = (self.database.kind, self.options.rounds);
-        let open = Arc::new(Ways::open(&self.database, &self.coordinator, 1).await?);
+        let runner = Arc::new(Runner::open(&self.database, &self.coordinator, 1).await?);
         let (mut rates, mut times) = (Vec::new(), Vec::new());
         for round in 1..=rounds {
             let noisy = self.gate.wait().await?;
             let (start, before) = (clock::now(), times.len());
             while clock::now() - start < self.options.time() {
-                let value = open.lone_phase_two().await?.as_secs_f64() * 1e6;
+                let value = runner.lone_phase_two().await?.as_secs_f64() * 1e6;
                 times.push(Sample { value, noisy });
             }
             let value = (times.len() - before) as f64 / (clock::now() - start).as_secs_f64();
@@ -237,13 +243,13 @@ impl Bench<'_> {
             ));
             rates.push(Sample { value, noisy });
         }
-        open.close().await;
+        runner.close().await;
         Ok(Figures::lone(kind, median(rates), median(times)))
     }
 
     /// Statements over many rows, in one task.
     async fn batches(&mut self) -> anyhow::Result<Vec<Figures>> {
-        let ways = [Way::Plain, Way::At, Way::WithoutCoordinator];
+        let variants = [Variant::Plain, Variant::At, Variant::WithoutCoordinator];
         let mut rows = Vec::new();
         for (workload, work) in [
             (Workload::Insert1000, Work::Insert1000),
@@ -252,7 +258,7 @@ impl Bench<'_> {
             if self.options.wants(workload) {
                 let kind = self.database.kind;
                 let counts = self.count(work).await?;
-                let samples = self.rounds(work, &ways, 1).await?;
+                let samples = self.rounds(work, &variants, 1).await?;
                 rows.push(Figures::committed(kind, work, 1, &samples, counts));
             }
         }
@@ -265,7 +271,7 @@ impl Bench<'_> {
         if !kind.has_server() {
             return Ok(None);
         }
-        let counts = counted::count(&self.database, work).await?;
+        let counts = counts::count(&self.database, work).await?;
         progress(format!("{}, {}: {counts:?}", kind.name(), work.name()));
         Ok(Some(counts))
     }
@@ -274,33 +280,33 @@ impl Bench<'_> {
     async fn rounds(
         &mut self,
         work: Work,
-        ways: &[Way],
+        variants: &[Variant],
         concurrency: u32,
     ) -> anyhow::Result<Samples> {
-        let open = Ways::open(&self.database, &self.coordinator, concurrency).await?;
-        let open = Arc::new(open);
+        let runner = Runner::open(&self.database, &self.coordinator, concurrency).await?;
+        let runner = Arc::new(runner);
         let mut samples = Vec::new();
         for round in 1..=self.options.rounds {
             let mut values = Vec::new();
             let mut noisy = false;
-            for &way in ways {
+            for &variant in variants {
                 noisy |= self.gate.wait().await?;
                 let time = self.options.time();
-                let value = open.measure(way, work, concurrency, time).await?;
+                let value = runner.measure(variant, work, concurrency, time).await?;
                 progress(format!(
-                    "at, {}, {}, concurrency {concurrency}, round {round} of {}, {way:?}: \
+                    "at, {}, {}, concurrency {concurrency}, round {round} of {}, {variant:?}: \
                      {value:.0}/s",
                     self.database.kind.name(),
                     work.name(),
                     self.options.rounds
                 ));
-                values.push((way, value));
+                values.push((variant, value));
             }
             // Like is compared with like: a round counts as a whole or not at all.
             let round = values.into_iter();
-            samples.extend(round.map(|(way, value)| (way, Sample { value, noisy })));
+            samples.extend(round.map(|(variant, value)| (variant, Sample { value, noisy })));
         }
-        open.close().await;
+        runner.close().await;
         Ok(samples)
     }
 
@@ -314,8 +320,8 @@ impl Bench<'_> {
             if !self.options.wants(workload) {
                 continue;
             }
-            let hot = Hot::open(&self.database, &self.coordinator, mode).await?;
-            for open in hot::OPEN {
+            let hot = HotRowClient::open(&self.database, &self.coordinator, mode).await?;
+            for open in hot::OPEN_TIMES {
                 let mut samples = Vec::new();
                 for round in 1..=self.options.rounds {
                     let noisy = self.gate.wait().await?;

@@ -4,7 +4,7 @@ use accede_proto::v1::{
     BranchFinished, BranchRequest, Empty, Order, branch_finished, branch_request::Body,
 };
 
-pub(crate) fn ask(tag: u64, body: Body) -> BranchRequest {
+pub(crate) fn branch_message(tag: u64, body: Body) -> BranchRequest {
     BranchRequest {
         tag,
         body: Some(body),

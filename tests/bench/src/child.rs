@@ -21,15 +21,15 @@ use tokio::{
 
 use crate::{clock, report};
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a program may take to end.
-const STOP: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much of a program's output is shown when it fails.
 const TAIL_BYTES: usize = 2000;
 
 /// A running program.
 pub(crate) struct Running {
-    watcher: Child,
+    supervisor: Child,
     name: &'static str,
     output: PathBuf,
 }
@@ -44,7 +44,7 @@ impl Running {
         name: &'static str,
         signal: &str,
         folder: TempDir,
-        words: impl IntoIterator<Item = impl AsRef<OsStr>>,
+        argv: impl IntoIterator<Item = impl AsRef<OsStr>>,
     ) -> anyhow::Result<Self> {
         let output = folder.path().join("output");
         let file = File::create(&output)
@@ -56,10 +56,10 @@ impl Running {
                 shell.env_remove(variable);
             }
         }
-        let watcher = shell
+        let supervisor = shell
             .arg(signal)
             .arg(folder.path())
-            .args(words)
+            .args(argv)
             .stdin(Stdio::piped())
             .stdout(file.try_clone()?)
             .stderr(file)
@@ -70,7 +70,7 @@ impl Running {
         // From here on the watcher removes it.
         let _ = folder.keep();
         Ok(Self {
-            watcher,
+            supervisor,
             name,
             output,
         })
@@ -85,21 +85,21 @@ impl Running {
         options: &[&str],
     ) -> anyhow::Result<(Self, String)> {
         let (folder, port) = (server.init(&std::env::temp_dir())?, free_port());
-        let mut words: Vec<OsString> = wrapper.iter().map(Into::into).collect();
-        words.extend(server.server(folder.path(), port));
-        words.extend(options.iter().map(Into::into));
-        let running = Self::start(name, server.stop_signal(), folder, words)?;
+        let mut argv: Vec<OsString> = wrapper.iter().map(Into::into).collect();
+        argv.extend(server.server(folder.path(), port));
+        argv.extend(options.iter().map(Into::into));
+        let running = Self::start(name, server.stop_signal(), folder, argv)?;
         Ok((running, format!("127.0.0.1:{port}")))
     }
 
     /// How long the program has run, on Linux.
-    pub(crate) fn on_cpu(&self) -> anyhow::Result<Duration> {
-        on_cpu(&[self.program()?])
+    pub(crate) fn cpu_time(&self) -> anyhow::Result<Duration> {
+        cpu_time(&[self.program()?])
     }
 
     /// The CPU time of the program and all its descendants, including those that have exited. The
     /// resolution is 10 ms per process.
-    pub(crate) fn on_cpu_with_children(&self) -> anyhow::Result<Duration> {
+    pub(crate) fn cpu_time_with_children(&self) -> anyhow::Result<Duration> {
         let (mut ticks, mut processes) = (0, vec![self.program()?]);
         while let Some(process) = processes.pop() {
             let read = |file: &str| std::fs::read_to_string(format!("/proc/{process}/{file}"));
@@ -126,7 +126,7 @@ impl Running {
                 "{name} did not start; {}",
                 self.tail()
             );
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -150,15 +150,16 @@ impl Running {
 
     fn megabytes(&self, field: &str) -> anyhow::Result<f64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.program()?))?;
-        let mut words = status.split_whitespace().skip_while(|word| *word != field);
-        let kib: f64 = words.nth(1).context("the process has exited")?.parse()?;
+        let mut fields = status.split_whitespace().skip_while(|word| *word != field);
+        let kib: f64 = fields.nth(1).context("the process has exited")?.parse()?;
         Ok(kib * 1024.0 / 1e6)
     }
 
     /// The id of its process.
     fn program(&self) -> anyhow::Result<String> {
-        let watcher = self.watcher.id().context("the process has exited")?;
-        let child = std::fs::read_to_string(format!("/proc/{watcher}/task/{watcher}/children"))?;
+        let supervisor = self.supervisor.id().context("the process has exited")?;
+        let child =
+            std::fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children"))?;
         Ok(child.trim().to_owned())
     }
 
@@ -175,8 +176,8 @@ impl Running {
     /// # Errors
     /// When it does not end in time.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
-        drop(self.watcher.stdin.take());
-        match tokio::time::timeout(STOP, self.watcher.wait()).await {
+        drop(self.supervisor.stdin.take());
+        match tokio::time::timeout(STOP_TIMEOUT, self.supervisor.wait()).await {
             Ok(Ok(status)) => {
                 if !status.success() && status.code().is_some_and(|code| code < 128) {
                     report::progress(format!("{} exited with {status}", self.name));
@@ -190,12 +191,16 @@ impl Running {
 }
 
 /// How long these processes have run, on Linux.
-pub(crate) fn on_cpu(processes: &[String]) -> anyhow::Result<Duration> {
+pub(crate) fn cpu_time(processes: &[String]) -> anyhow::Result<Duration> {
     let mut nanos = 0;
     for process in processes {
         for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
-            let told = std::fs::read_to_string(thread?.path().join("schedstat"))?;
-            nanos += told.split(' ').next().unwrap_or_default().parse::<u64>()?;
+            let schedstat = std::fs::read_to_string(thread?.path().join("schedstat"))?;
+            nanos += schedstat
+                .split(' ')
+                .next()
+                .unwrap_or_default()
+                .parse::<u64>()?;
         }
     }
     Ok(Duration::from_nanos(nanos))

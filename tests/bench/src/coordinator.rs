@@ -18,9 +18,9 @@ use tonic::transport::{Channel, Endpoint};
 use crate::{child::Running, clock};
 
 /// How long it may take to come up.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two looks whether it is up.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running coordinator on a data directory of its own.
 pub(crate) struct Coordinator {
@@ -31,8 +31,8 @@ pub(crate) struct Coordinator {
 }
 
 #[derive(Default)]
-pub(crate) struct Work {
-    pub(crate) forced_writes: u64,
+pub(crate) struct Counters {
+    pub(crate) fsyncs: u64,
     pub(crate) log_entries: u64,
     pub(crate) member_messages: u64,
 }
@@ -53,7 +53,7 @@ impl Coordinator {
         flags: &[&str],
     ) -> anyhow::Result<Self> {
         Self::spawn(wrapper, program, "TERM", flags)?
-            .serving()
+            .wait_for_leader()
             .await
     }
 
@@ -91,7 +91,7 @@ impl Coordinator {
                 &members,
             ];
             Self::spawn(wrapper, program, signal, &flags)?
-                .serving()
+                .wait_for_leader()
                 .await
         };
         try_join_all(addresses.iter().map(spawn)).await
@@ -113,7 +113,7 @@ impl Coordinator {
         let folder = TempDir::with_prefix("accede-bench-")?;
         let listen = format!("127.0.0.1:{}", free_port());
         let data = folder.path().join("data");
-        let words = [
+        let argv = [
             program.as_os_str(),
             "serve".as_ref(),
             "--data-dir".as_ref(),
@@ -122,8 +122,8 @@ impl Coordinator {
             listen.as_ref(),
         ];
         let wrapper = wrapper.iter().map(AsRef::as_ref);
-        let words = wrapper.chain(words).chain(flags.iter().map(AsRef::as_ref));
-        let running = Running::start("the coordinator", signal, folder, words)?;
+        let argv = wrapper.chain(argv).chain(flags.iter().map(AsRef::as_ref));
+        let running = Running::start("the coordinator", signal, folder, argv)?;
         let address = format!("http://{listen}");
         let channel = Endpoint::from_shared(address.clone())?.connect_lazy();
         Ok(Self {
@@ -133,8 +133,8 @@ impl Coordinator {
         })
     }
 
-    async fn serving(mut self) -> anyhow::Result<Self> {
-        let until = clock::now() + START;
+    async fn wait_for_leader(mut self) -> anyhow::Result<Self> {
+        let until = clock::now() + START_TIMEOUT;
         loop {
             match self.status().await {
                 Ok(status) if status.leader => return Ok(self),
@@ -145,7 +145,7 @@ impl Coordinator {
                     );
                     bail!("the coordinator did not start: {problem}; {}", self.tail());
                 }
-                _ => tokio::time::sleep(LOOK).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -167,8 +167,8 @@ impl Coordinator {
     ///
     /// # Errors
     /// When one does not answer.
-    pub(crate) async fn work_of(members: &[Self]) -> anyhow::Result<Work> {
-        let mut work = Work::default();
+    pub(crate) async fn total_counters(members: &[Self]) -> anyhow::Result<Counters> {
+        let mut counters = Counters::default();
         for Self { channel, .. } in members {
             let mut request = tonic::Request::new(GetStatusRequest {});
             request
@@ -178,17 +178,17 @@ impl Coordinator {
                 .get_status(request)
                 .await?
                 .into_inner();
-            work.forced_writes += status.forced_writes;
-            work.log_entries = work.log_entries.max(status.log_index);
+            counters.fsyncs += status.forced_writes;
+            counters.log_entries = counters.log_entries.max(status.log_index);
             if members.len() > 1 {
                 let seen = ClusterClient::new(channel.clone())
                     .list_members(Empty {})
                     .await?;
                 // Each request has an answer.
-                work.member_messages += 2 * seen.get_ref().requests_sent;
+                counters.member_messages += 2 * seen.get_ref().requests_sent;
             }
         }
-        Ok(work)
+        Ok(counters)
     }
 
     /// The last lines that it wrote.

@@ -4,11 +4,11 @@ mod at;
 mod branches;
 mod child;
 mod clock;
+mod compat;
 mod coordinator;
-mod doors;
 mod messages;
+mod network_namespace;
 mod orders;
-mod own_network;
 mod plain_http;
 mod proxy;
 mod quiet;
@@ -39,11 +39,11 @@ struct Arguments {
     #[arg(long, global = true, value_name = "PROGRAM")]
     accede: Option<PathBuf>,
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Command {
     /// Measure whole orders through three services: plain SQL, XA by hand, Accede and Seata.
     Orders(orders::Options),
     /// Draw latency against rate from the JSON of `orders`, as SVG on stdout.
@@ -61,9 +61,10 @@ enum What {
     /// Measure messages: written to a database, relayed, and delivered through the coordinator.
     Messages(messages::Options),
     /// Compare the Seata and DTM listeners with the original servers.
-    Doors(doors::Options),
+    #[command(alias = "doors")]
+    Compat(compat::Options),
     /// Run the same transaction on Accede, Seata and DTM, each through its own protocol.
-    Peers(doors::peers::Options),
+    Peers(compat::peers::Options),
     /// Compare locks with Redis and ZooKeeper and ids with UUIDs, and measure the gateway layer.
     Services(services::Options),
     /// Compare AT branches with plain and hand-written transactions on a temporary database.
@@ -83,20 +84,20 @@ enum What {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let mut runtime = match arguments.what {
+    let mut runtime = match arguments.command {
         // The load and the echo server have one thread, as the daemon has: they shall not take
         // more of the machine than they need.
-        What::Tc(_)
-        | What::Orders(_)
-        | What::Chart { .. }
-        | What::Cluster(_)
-        | What::Console(_)
-        | What::Doors(_)
-        | What::Peers(_)
-        | What::Services(_)
-        | What::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
+        Command::Tc(_)
+        | Command::Orders(_)
+        | Command::Chart { .. }
+        | Command::Cluster(_)
+        | Command::Console(_)
+        | Command::Compat(_)
+        | Command::Peers(_)
+        | Command::Services(_)
+        | Command::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
         // Services have as many as there are cores.
-        What::At(_) | What::Proxy(_) | What::Messages(_) | What::Shop(_) => {
+        Command::At(_) | Command::Proxy(_) | Command::Messages(_) | Command::Shop(_) => {
             tokio::runtime::Builder::new_multi_thread()
         }
     };
@@ -119,30 +120,30 @@ fn main() -> ExitCode {
 }
 
 async fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    match &arguments.what {
-        What::Tc(options) => tc::run(options, &accede(arguments)?, arguments.json).await,
-        What::Cluster(options) => {
+    match &arguments.command {
+        Command::Tc(options) => tc::run(options, &accede(arguments)?, arguments.json).await,
+        Command::Cluster(options) => {
             tc::cluster::run(options, &accede(arguments)?, arguments.json).await
         }
-        What::Console(options) => {
+        Command::Console(options) => {
             tc::console::run(options, &accede(arguments)?, arguments.json).await
         }
-        What::Messages(options) => {
+        Command::Messages(options) => {
             messages::run(options, &accede(arguments)?, arguments.json).await
         }
-        What::Doors(options) => doors::run(options, &accede(arguments)?, arguments.json).await,
-        What::Peers(options) => {
-            doors::peers::run(options, &accede(arguments)?, arguments.json).await
+        Command::Compat(options) => compat::run(options, &accede(arguments)?, arguments.json).await,
+        Command::Peers(options) => {
+            compat::peers::run(options, &accede(arguments)?, arguments.json).await
         }
-        What::Services(options) => {
+        Command::Services(options) => {
             services::run(options, &accede(arguments)?, arguments.json).await
         }
-        What::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
-        What::Proxy(options) => proxy::run(options, &accede(arguments)?, arguments.json).await,
-        What::Orders(options) => orders::run(options, &accede(arguments)?, arguments.json).await,
-        What::Chart { files } => orders::chart::draw(files),
-        What::Shop(options) => orders::service::run(options).await,
-        What::Echo { address } => tc::echo(*address).await,
+        Command::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
+        Command::Proxy(options) => proxy::run(options, &accede(arguments)?, arguments.json).await,
+        Command::Orders(options) => orders::run(options, &accede(arguments)?, arguments.json).await,
+        Command::Chart { files } => orders::chart::draw(files),
+        Command::Shop(options) => orders::service::run(options).await,
+        Command::Echo { address } => tc::echo(*address).await,
     }
 }
 

@@ -3,9 +3,9 @@
 
 mod body;
 mod deliver;
+mod fixture;
 mod idle;
 mod paced;
-mod place;
 mod publish;
 mod relay;
 mod session;
@@ -18,7 +18,7 @@ use serde::Serialize;
 use tempfile::TempDir;
 
 use crate::{
-    quiet::Gate,
+    quiet::DiskGate,
     report::{self, Row, Sample, median, rounded},
 };
 
@@ -216,8 +216,8 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         .filter(|one| options.wants(*one))
     {
         let folder = TempDir::with_prefix("accede-bench-")?;
-        let patience = Duration::from_secs(options.wait_for_quiet);
-        let mut gate = Gate::new(folder.path(), patience).await?;
+        let max_wait = Duration::from_secs(options.wait_for_quiet);
+        let mut gate = DiskGate::new(folder.path(), max_wait).await?;
         rows.extend(publish::rows(options, accede, workload, &mut gate).await?);
         gate.summary();
     }

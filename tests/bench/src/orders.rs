@@ -24,13 +24,13 @@ use self::{
     figures::{Case, Curve, Point},
     java::Java,
     place::Place,
-    servers::{Own, Servers},
+    servers::{ExternalServers, Servers},
     shop::Shop,
     way::Way,
     workload::{Load, Rows, Workload},
 };
 use crate::{
-    own_network,
+    network_namespace,
     report::{self, progress},
 };
 
@@ -84,11 +84,11 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     warm_up: u64,
     #[command(flatten)]
-    own: Own,
+    external: ExternalServers,
 }
 
 /// How long a service or a server may take to start.
-const START: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// The ways in Rust only have to open their connections and prepare their statements.
 const RUST_WARM_UP: Duration = Duration::from_secs(1);
 
@@ -97,19 +97,20 @@ const RUST_WARM_UP: Duration = Duration::from_secs(1);
 /// # Errors
 /// When a server does not start, or the books of a round do not balance.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
-    let ways = Way::with_baselines(&options.way, options.own.is_used())?;
+    let ways = Way::with_baselines(&options.way, options.external.is_used())?;
     ensure!(
-        !options.own.is_used() || options.place == [Place::Loopback],
+        !options.external.is_used() || options.place == [Place::Loopback],
         "delays cannot be added to your own servers; pass --place loopback"
     );
     // Maven needs the network.
     let java = Java::build_for(&ways)?;
     if ways.contains(&Way::Seata) {
-        own_network::enter()?;
+        network_namespace::enter()?;
     }
     let mut curves = Vec::new();
     for &place in &options.place {
-        let servers = Servers::start(place, &ways, &options.own, accede, java.as_ref()).await?;
+        let servers =
+            Servers::start(place, &ways, &options.external, accede, java.as_ref()).await?;
         let mut shops = Vec::new();
         let measured = async {
             for &way in &ways {
@@ -156,7 +157,7 @@ async fn measure(
                 workload,
                 rows,
             };
-            let points = raise_the_rate(options, case, shops, servers).await?;
+            let points = ramp_up_rate(options, case, shops, servers).await?;
             let ways = shops.iter().map(|shop| shop.way);
             curves.extend(Curve::all(case, &ways.zip(points).collect::<Vec<_>>()));
         }
@@ -165,7 +166,7 @@ async fn measure(
 }
 
 /// The points of each shop, up to the first rate that overloads it.
-async fn raise_the_rate(
+async fn ramp_up_rate(
     options: &Options,
     case: Case,
     shops: &[Shop],

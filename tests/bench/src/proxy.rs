@@ -108,7 +108,7 @@ impl Proxy {
         flags: &[&str],
     ) -> anyhow::Result<Self> {
         let listen = format!("127.0.0.1:{}", free_port());
-        let words = [
+        let argv = [
             "proxy",
             url,
             "--coordinator",
@@ -116,13 +116,13 @@ impl Proxy {
             "--listen",
             &listen,
         ];
-        let words = words.iter().chain(flags).map(Path::new);
+        let argv = argv.iter().chain(flags).map(Path::new);
         let folder = TempDir::with_prefix("accede-bench-")?;
         let running = Running::start(
             "the proxy",
             "TERM",
             folder,
-            [accede].into_iter().chain(words),
+            [accede].into_iter().chain(argv),
         )?;
         let url = format!("postgres://postgres@{listen}/postgres");
         let listens = until(async || Ok(connect_pooled(&url).await?.close().await?));
@@ -146,7 +146,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     for &clients in &options.clients {
         let urls = [&bouncer.url, &proxy.url];
         let measure = async |variant: usize| pgbench(urls[variant], clients, options.seconds).await;
-        rows.push(in_turns(options, "plain", clients, measure).await?);
+        rows.push(alternate(options, "plain", clients, measure).await?);
     }
     for &clients in &options.clients {
         rows.push(Box::pin(branches(options, &coordinator, [&url, &proxy.url], clients)).await?);
@@ -165,7 +165,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
 }
 
 /// `measure(0)` is the baseline.
-async fn in_turns(
+async fn alternate(
     options: &Options,
     workload: &'static str,
     clients: u32,
@@ -250,7 +250,7 @@ async fn branches(
         };
         repeat::per_second(clients, Duration::from_secs(options.seconds), work).await
     };
-    let figures = in_turns(options, "branch", clients, measure).await;
+    let figures = alternate(options, "branch", clients, measure).await;
     transactions.shutdown().await;
     agent.shutdown().await;
     proxied.close().await;

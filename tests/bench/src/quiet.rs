@@ -28,22 +28,22 @@ const WRITE_BYTES: usize = 4096;
 const WRITES_PER_FILE: u64 = 1024;
 
 /// Tells whether the disk is quiet.
-pub(crate) struct Gate {
+pub(crate) struct DiskGate {
     file: NamedTempFile,
     best: f64,
     /// Fsyncs per second in the last burst.
     pub(crate) last: f64,
-    patience: Duration,
+    max_wait: Duration,
     noisy: u32,
     waits: u32,
 }
 
-impl Gate {
+impl DiskGate {
     /// Learns what the disk under `folder` can do. `patience` is how long one round may wait.
     ///
     /// # Errors
     /// When the folder cannot be written.
-    pub(crate) async fn new(folder: &Path, patience: Duration) -> anyhow::Result<Self> {
+    pub(crate) async fn new(folder: &Path, max_wait: Duration) -> anyhow::Result<Self> {
         let file = NamedTempFile::new_in(folder)
             .with_context(|| format!("cannot write to {}", folder.display()))?;
         // Zeros first: a write that grows the file costs a different price.
@@ -54,7 +54,7 @@ impl Gate {
             file,
             best: 0.0,
             last: 0.0,
-            patience,
+            max_wait,
             noisy: 0,
             waits: 0,
         };
@@ -70,7 +70,7 @@ impl Gate {
     /// # Errors
     /// When the disk cannot be written.
     pub(crate) async fn wait(&mut self) -> anyhow::Result<bool> {
-        let until = clock::now() + self.patience;
+        let until = clock::now() + self.max_wait;
         self.waits += 1;
         loop {
             let rate = self.burst().await?;

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_prefers_quiet_rounds() {
+    fn median_ignores_noisy_rounds_unless_all_are_noisy() {
         let all = [(5.0, false), (1.0, false), (3.0, false)];
         assert_eq!(median(samples(&all)), 3.0);
         assert_eq!(median(samples(&all[..2])), 3.0);
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_rounded() {
+    fn small_figures_round_to_three_decimals_and_large_ones_to_integers() {
         assert_eq!(rounded(0.123_456), 0.123);
         assert_eq!(rounded(61_234.567), 61_235.0);
     }

@@ -62,7 +62,7 @@ enum Workload {
 }
 
 /// Its name, and what measures it per second with so many callers.
-type Way = (
+type Variant = (
     &'static str,
     Box<dyn Fn(u32) -> LocalBoxFuture<'static, anyhow::Result<f64>>>,
 );
@@ -108,20 +108,23 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     let client = TransactionClient::connect(&coordinator.address).await?;
     let mut rows = Vec::new();
     for &workload in &options.workload {
-        let (ways, in_flight) = match workload {
-            Workload::Locks => (locks::ways(&client).await?, &options.in_flight[..]),
-            Workload::Ids => (ids::ways(&client).await?, &[1][..]),
-            Workload::Registry => (registry::ways(&coordinator.address), &options.in_flight[..]),
+        let (variants, in_flight) = match workload {
+            Workload::Locks => (locks::variants(&client).await?, &options.in_flight[..]),
+            Workload::Ids => (ids::variants(&client).await?, &[1][..]),
+            Workload::Registry => (
+                registry::variants(&coordinator.address),
+                &options.in_flight[..],
+            ),
             Workload::Gateway => (
-                gateway::ways(&coordinator.address).await?,
+                gateway::variants(&coordinator.address).await?,
                 &options.in_flight[..],
             ),
         };
         for &in_flight in in_flight {
-            let mut measured = vec![Vec::new(); ways.len()];
+            let mut measured = vec![Vec::new(); variants.len()];
             // The first round warms up.
             for round in 0..=options.rounds {
-                for ((way, measure), samples) in ways.iter().zip(&mut measured) {
+                for ((way, measure), samples) in variants.iter().zip(&mut measured) {
                     let per_s = measure(in_flight).await?;
                     progress(format!(
                         "{workload:?}, {in_flight} in flight, {way}: {per_s:.0}/s"
@@ -130,13 +133,18 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
                 }
             }
             let medians: Vec<f64> = measured.into_iter().map(median).collect();
-            rows.extend(ways.iter().zip(&medians).map(|((way, _), per_s)| Figures {
-                workload,
-                in_flight,
-                way,
-                per_s: per_s.round(),
-                ratio: rounded(per_s / medians[0]),
-            }));
+            rows.extend(
+                variants
+                    .iter()
+                    .zip(&medians)
+                    .map(|((way, _), per_s)| Figures {
+                        workload,
+                        in_flight,
+                        way,
+                        per_s: per_s.round(),
+                        ratio: rounded(per_s / medians[0]),
+                    }),
+            );
         }
     }
     coordinator.running.stop().await?;

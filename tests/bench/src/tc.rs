@@ -23,7 +23,7 @@ use tempfile::TempDir;
 use crate::{
     child::Running,
     coordinator::Coordinator,
-    quiet::Gate,
+    quiet::DiskGate,
     report::{self, Row, Sample, median, progress, rounded},
 };
 pub(crate) use echo::run as echo;
@@ -38,7 +38,7 @@ pub(crate) const READ_CHUNK: usize = 256;
 /// Load before anything is counted.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// How long the echo server may take to come up.
-const ECHO_START: Duration = Duration::from_secs(10);
+const ECHO_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most transactions in flight that can be asked for.
 const MAX_IN_FLIGHT: u64 = 8192;
 
@@ -159,7 +159,7 @@ impl Row for Figures {
 struct Round {
     noisy: bool,
     coordinator: Measured,
-    forced_writes_per_s: f64,
+    fsyncs_per_s: f64,
     echo_messages_per_s: f64,
     log_entries_per_s: f64,
 }
@@ -174,7 +174,7 @@ struct Measured {
     p99_us: f64,
     phase_two_p50_us: f64,
     phase_two_p99_us: f64,
-    forced_writes_each: f64,
+    fsyncs_each: f64,
     log_entries_each: f64,
     member_messages_each: f64,
 }
@@ -185,30 +185,30 @@ struct Measured {
 /// When a process does not come up, or a transaction does not commit.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let folder = TempDir::with_prefix("accede-bench-")?;
-    let patience = Duration::from_secs(options.wait_for_quiet);
-    let mut gate = Gate::new(folder.path(), patience).await?;
+    let max_wait = Duration::from_secs(options.wait_for_quiet);
+    let mut gate = DiskGate::new(folder.path(), max_wait).await?;
     let (echo_address, echo_server) = start_echo().await?;
     let mut rows = Vec::new();
     for &in_flight in &options.in_flight {
-        let places = usize::try_from(in_flight).context("too many transactions in flight")?;
+        let concurrency = usize::try_from(in_flight).context("too many transactions in flight")?;
         let coordinator = Coordinator::start(accede).await?;
         let resident_mb = || coordinator.running.resident_mb().ok().map(rounded);
         let (idle_mb, mut rounds) = (resident_mb(), Vec::new());
         for round in 1..=options.rounds {
             let mut noisy = gate.wait().await?;
-            let forced_writes_per_s = gate.last;
+            let fsyncs_per_s = gate.last;
             let time = Duration::from_secs(options.seconds);
             let measured = with_load(
                 &coordinator.address,
-                places,
+                concurrency,
                 time,
                 std::slice::from_ref(&coordinator),
             )
             .await;
             let measured = measured.with_context(|| coordinator.tail())?;
-            let echoed = with_load(&echo_address, places, time / 2, &[]).await?;
+            let echoed = with_load(&echo_address, concurrency, time / 2, &[]).await?;
             noisy |= gate.wait().await?;
-            let appended = appends::measure(places, time / 2).await?;
+            let appended = appends::measure(concurrency, time / 2).await?;
             progress(format!(
                 "tc, {in_flight} in flight, round {round} of {}: {:.0} transactions/s, echo {:.0} \
                  messages/s, log {appended:.0} entries/s",
@@ -217,7 +217,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
             rounds.push(Round {
                 noisy,
                 coordinator: measured,
-                forced_writes_per_s,
+                fsyncs_per_s,
                 echo_messages_per_s: echoed.messages_per_s,
                 log_entries_per_s: appended,
             });
@@ -241,9 +241,11 @@ async fn start_echo() -> anyhow::Result<(String, Running)> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let folder = TempDir::with_prefix("accede-bench-")?;
     let port = address.to_string();
-    let words = [program.as_os_str(), "echo".as_ref(), port.as_ref()];
-    let running = Running::start("the echo server", "TERM", folder, words)?;
-    running.listening(address.port(), ECHO_START).await?;
+    let argv = [program.as_os_str(), "echo".as_ref(), port.as_ref()];
+    let running = Running::start("the echo server", "TERM", folder, argv)?;
+    running
+        .listening(address.port(), ECHO_START_TIMEOUT)
+        .await?;
     Ok((format!("http://{address}"), running))
 }
 
@@ -257,11 +259,11 @@ async fn with_load(
     let load = Load::start(address, in_flight).await?;
     load.run_for(WARM_UP).await?;
     load.reset_latency();
-    let worked = Coordinator::work_of(members).await?;
+    let counters_before = Coordinator::total_counters(members).await?;
     let before = load.counts();
     load.run_for(time).await?;
     let after = load.counts();
-    let work = Coordinator::work_of(members).await?;
+    let counters_after = Coordinator::total_counters(members).await?;
     let (latency, phase_two) = (load.latency(), load.phase_two());
     load.stop().await?;
     let seconds = (after.at - before.at).as_secs_f64();
@@ -278,9 +280,12 @@ async fn with_load(
         p99_us: latency.value_at_quantile(0.99) as f64,
         phase_two_p50_us: phase_two.value_at_quantile(0.50) as f64,
         phase_two_p99_us: phase_two.value_at_quantile(0.99) as f64,
-        forced_writes_each: (work.forced_writes - worked.forced_writes) as f64 / transactions,
-        log_entries_each: (work.log_entries - worked.log_entries) as f64 / transactions,
-        member_messages_each: (work.member_messages - worked.member_messages) as f64 / transactions,
+        fsyncs_each: (counters_after.fsyncs - counters_before.fsyncs) as f64 / transactions,
+        log_entries_each: (counters_after.log_entries - counters_before.log_entries) as f64
+            / transactions,
+        member_messages_each: (counters_after.member_messages - counters_before.member_messages)
+            as f64
+            / transactions,
     })
 }
 
@@ -303,11 +308,11 @@ fn figures(in_flight: u64, rounds: &[Round]) -> Figures {
         p50_us: rounded(of(|round| round.coordinator.p50_us)),
         p99_us: rounded(of(|round| round.coordinator.p99_us)),
         p50_in_forced_writes: rounded(of(|round| {
-            round.coordinator.p50_us * round.forced_writes_per_s / 1e6
+            round.coordinator.p50_us * round.fsyncs_per_s / 1e6
         })),
         phase_two_p50_us: rounded(of(|round| round.coordinator.phase_two_p50_us)),
         phase_two_p99_us: rounded(of(|round| round.coordinator.phase_two_p99_us)),
-        forced_writes_per_transaction: rounded(of(|round| round.coordinator.forced_writes_each)),
+        forced_writes_per_transaction: rounded(of(|round| round.coordinator.fsyncs_each)),
         messages_per_transaction: rounded(messages_each),
         log_entries_per_transaction: rounded(of(|round| round.coordinator.log_entries_each)),
         echo_messages_per_s: rounded(echo_messages_per_s),

@@ -18,7 +18,7 @@ fn bench(arguments: &[&str]) -> String {
 }
 
 /// The round is long enough to have an order that must be rolled back.
-fn measures(ways: &str, count: usize) -> String {
+fn measure(ways: &str, count: usize) -> String {
     let arguments = format!(
         "orders --json --way {ways} --workload new-order --rates 9 --seconds 2 --warm-up 3"
     );
@@ -35,9 +35,9 @@ fn measures(ways: &str, count: usize) -> String {
 }
 
 #[test]
-fn in_rust() {
+fn variants_in_rust_balance_and_are_charted() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, measures("xa-by-hand,at-escrow,xa-cluster", 4)).expect("written");
+    std::fs::write(&file, measure("xa-by-hand,at-escrow,xa-cluster", 4)).expect("written");
     let svg = bench(&["chart", &file.path().display().to_string()]);
     for part in [
         "<svg",
@@ -50,6 +50,6 @@ fn in_rust() {
 }
 
 #[test]
-fn in_java() {
-    measures("seata,seata-on-accede", 3);
+fn variants_in_java_balance() {
+    measure("seata,seata-on-accede", 3);
 }

@@ -13,7 +13,7 @@ use sqlx::{AssertSqlSafe, raw_sql};
 use super::{
     Bench,
     figures::Figures,
-    hot::{Hot, Mode},
+    hot::{HotRowClient, Mode},
     server::ROWS,
 };
 use crate::{
@@ -40,27 +40,27 @@ const fn variant(sql: &'static str, in_branch: bool, other_locks: u32) -> Varian
     }
 }
 
-const BARE: &str = "UPDATE bare SET count = count + 1 WHERE product = $1";
-const NOTED: &str = "UPDATE noted SET count = count + 1 WHERE product = $1";
+const UPDATE_UNCAPTURED: &str = "UPDATE bare SET count = count + 1 WHERE product = $1";
+const UPDATE_CAPTURED: &str = "UPDATE noted SET count = count + 1 WHERE product = $1";
 /// Only the capture records a write to a view.
-const VIEWED: &str = "UPDATE viewed SET count = count + 1 WHERE product = $1";
+const UPDATE_VIEW: &str = "UPDATE viewed SET count = count + 1 WHERE product = $1";
 
 /// The name of a result, its baseline, and what is compared with that.
 const PAIRS: [(&str, Variant, Variant); 3] = [
     (
         "capture_plain",
-        variant(BARE, false, 0),
-        variant(NOTED, false, 0),
+        variant(UPDATE_UNCAPTURED, false, 0),
+        variant(UPDATE_CAPTURED, false, 0),
     ),
     (
         "capture_branch",
-        variant(NOTED, true, 0),
-        variant(VIEWED, true, 0),
+        variant(UPDATE_CAPTURED, true, 0),
+        variant(UPDATE_VIEW, true, 0),
     ),
     (
         "capture_locks",
-        variant(VIEWED, true, 0),
-        variant(VIEWED, true, LOCKS),
+        variant(UPDATE_VIEW, true, 0),
+        variant(UPDATE_VIEW, true, LOCKS),
     ),
 ];
 
@@ -71,52 +71,52 @@ impl Bench<'_> {
     pub(super) async fn capture(&mut self) -> anyhow::Result<Vec<Figures>> {
         let url = self.database.url();
         let connect = || {
-            Box::pin(Hot::open(
+            Box::pin(HotRowClient::open(
                 &self.database,
                 &self.coordinator,
                 Mode::Exclusive,
             ))
         };
-        let open = connect().await?;
+        let client = connect().await?;
         let copy = |name: &str| {
             format!(
                 "CREATE TABLE {name} (LIKE stock INCLUDING ALL); INSERT INTO {name} TABLE stock;"
             )
         };
         execute(
-            &open.pool,
+            &client.pool,
             copy("noted") + "CREATE VIEW viewed AS TABLE noted",
         )
         .await?;
         schema::capture(&url, &[]).await?;
-        let family = "CREATE TABLE parent (id int PRIMARY KEY);
+        let cascade_tables = "CREATE TABLE parent (id int PRIMARY KEY);
             CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent ON DELETE CASCADE);
             CREATE INDEX ON child (parent)";
-        execute(&open.pool, copy("bare") + family).await?;
+        execute(&client.pool, copy("bare") + cascade_tables).await?;
         // The first pool has seen the database without the capture.
-        open.close().await;
-        let open = connect().await?;
+        client.close().await;
+        let client = connect().await?;
         let (mut rows, time) = (Vec::new(), self.options.time());
         for (name, baseline, other) in PAIRS {
             for &tasks in &self.options.concurrency {
                 let measure = async |is_other| {
                     let variant = if is_other { other } else { baseline };
-                    Box::pin(variant.per_second(&open, tasks, time)).await
+                    Box::pin(variant.per_second(&client, tasks, time)).await
                 };
-                rows.push(self.in_turns((name, tasks), measure).await?);
+                rows.push(self.alternate((name, tasks), measure).await?);
             }
         }
         for (name, count) in CASCADES {
-            let measure = async |in_branch| Box::pin(cascade(&open, count, in_branch)).await;
-            rows.push(self.in_turns((name, 1), measure).await?);
+            let measure = async |in_branch| Box::pin(cascade(&client, count, in_branch)).await;
+            rows.push(self.alternate((name, 1), measure).await?);
         }
-        open.close().await;
+        client.close().await;
         schema::remove_capture(&url).await?;
         Ok(rows)
     }
 
     /// `measure(false)` is the baseline.
-    async fn in_turns(
+    async fn alternate(
         &mut self,
         (name, tasks): (&'static str, u32),
         measure: impl AsyncFn(bool) -> anyhow::Result<f64>,
@@ -147,14 +147,19 @@ impl Bench<'_> {
 }
 
 impl Variant {
-    async fn per_second(self, open: &Hot, tasks: u32, time: Duration) -> anyhow::Result<f64> {
+    async fn per_second(
+        self,
+        client: &HotRowClient,
+        tasks: u32,
+        time: Duration,
+    ) -> anyhow::Result<f64> {
         static NEXT: AtomicI64 = AtomicI64::new(0);
-        execute(&open.pool, "VACUUM bare, noted".to_owned()).await?;
-        let mut holder = open.pool.plain().begin().await?;
+        execute(&client.pool, "VACUUM bare, noted".to_owned()).await?;
+        let mut holder = client.pool.plain().begin().await?;
         let lock = "SELECT pg_advisory_xact_lock(n) FROM generate_series(1, $1) n";
         let lock = sqlx::query(lock).bind(i64::from(self.other_locks));
         lock.execute(&mut *holder).await?;
-        let both = (open.pool.clone(), open.transactions.clone());
+        let both = (client.pool.clone(), client.transactions.clone());
         let write = move || {
             let (pool, transactions) = both.clone();
             async move {
@@ -175,19 +180,19 @@ impl Variant {
 }
 
 /// Rows per second of one DELETE that cascades to `count` rows in all.
-async fn cascade(open: &Hot, count: u32, in_branch: bool) -> anyhow::Result<f64> {
+async fn cascade(client: &HotRowClient, count: u32, in_branch: bool) -> anyhow::Result<f64> {
     let fill = format!(
         "INSERT INTO parent VALUES (1); INSERT INTO child SELECT generate_series(2, {count}), 1"
     );
-    execute(&open.pool, fill).await?;
-    execute(&open.pool, "VACUUM ANALYZE parent, child".to_owned()).await?;
+    execute(&client.pool, fill).await?;
+    execute(&client.pool, "VACUUM ANALYZE parent, child".to_owned()).await?;
     let (delete, start) = (sqlx::query("DELETE FROM parent"), clock::now());
     if in_branch {
-        let transaction = open.transactions.begin(Options::new("bench")).await?;
-        transaction.scope(delete.execute(&open.pool)).await?;
+        let transaction = client.transactions.begin(Options::new("bench")).await?;
+        transaction.scope(delete.execute(&client.pool)).await?;
         transaction.commit().await?;
     } else {
-        delete.execute(open.pool.plain()).await?;
+        delete.execute(client.pool.plain()).await?;
     }
     Ok(f64::from(count) / (clock::now() - start).as_secs_f64())
 }

@@ -3,11 +3,11 @@
 use serde::Serialize;
 
 use super::{
-    counted::Counts,
+    counts::Counts,
     hot::{self, Mode},
     server::Kind,
     store::Work,
-    ways::Way,
+    variants::Variant,
 };
 use crate::report::{Row, Sample, median, rounded};
 
@@ -33,12 +33,12 @@ pub(super) struct Figures {
 }
 
 /// What was measured of one way, round by round.
-pub(super) type Samples = Vec<(Way, Sample)>;
+pub(super) type Samples = Vec<(Variant, Sample)>;
 
-fn median_of(samples: &Samples, way: Way) -> Option<f64> {
-    let its = || samples.iter().filter(|(other, _)| *other == way);
-    its().next()?;
-    Some(median(its().map(|(_, sample)| *sample)))
+fn median_of(samples: &Samples, variant: Variant) -> Option<f64> {
+    let matching = || samples.iter().filter(|(other, _)| *other == variant);
+    matching().next()?;
+    Some(median(matching().map(|(_, sample)| *sample)))
 }
 
 impl Figures {
@@ -50,9 +50,9 @@ impl Figures {
         samples: &Samples,
         counts: Option<Counts>,
     ) -> Self {
-        let of = |way| median_of(samples, way);
-        let at = of(Way::At).unwrap_or_default();
-        let plain = of(Way::Plain);
+        let of = |variant| median_of(samples, variant);
+        let at = of(Variant::At).unwrap_or_default();
+        let plain = of(Variant::Plain);
         let to_plain = |figure: f64| plain.map(|plain| rounded(figure / plain));
         Self {
             database: kind.name(),
@@ -60,10 +60,10 @@ impl Figures {
             concurrency,
             plain_per_s: plain.map(rounded),
             at_per_s: rounded(at),
-            naive_per_s: of(Way::Naive).map(rounded),
+            naive_per_s: of(Variant::Naive).map(rounded),
             ratio: to_plain(at),
-            ratio_to_naive: of(Way::Naive).map(|naive| rounded(at / naive)),
-            ratio_without_coordinator: of(Way::WithoutCoordinator).and_then(to_plain),
+            ratio_to_naive: of(Variant::Naive).map(|naive| rounded(at / naive)),
+            ratio_without_coordinator: of(Variant::WithoutCoordinator).and_then(to_plain),
             plain_round_trips: counts.map(|counts| rounded(counts.plain_round_trips)),
             round_trips_per_branch: counts.map(|counts| rounded(counts.round_trips)),
             statements_per_branch: counts.and_then(|counts| counts.statements).map(rounded),
@@ -73,15 +73,15 @@ impl Figures {
 
     /// Branches that are rolled back, against those that commit.
     pub(super) fn rolled_back(kind: Kind, concurrency: u32, samples: &Samples) -> Self {
-        let of = |way| median_of(samples, way);
-        let at = of(Way::At).unwrap_or_default();
+        let of = |variant| median_of(samples, variant);
+        let at = of(Variant::At).unwrap_or_default();
         Self {
             database: kind.name(),
             workload: "rollback",
             concurrency,
             at_per_s: rounded(at),
-            rollback_per_s: of(Way::RolledBack).map(rounded),
-            rollback_cost: of(Way::RolledBack).map(|back| rounded(at / back)),
+            rollback_per_s: of(Variant::RolledBack).map(rounded),
+            rollback_cost: of(Variant::RolledBack).map(|back| rounded(at / back)),
             ..Self::default()
         }
     }
@@ -156,14 +156,14 @@ impl Row for Figures {
             whole(Some(self.at_per_s)),
             whole(self.naive_per_s),
             whole(self.rollback_per_s),
-            fine(self.ratio),
-            fine(self.ratio_to_naive),
-            fine(self.ratio_without_coordinator),
-            fine(self.rollback_cost),
+            two_decimals(self.ratio),
+            two_decimals(self.ratio_to_naive),
+            two_decimals(self.ratio_without_coordinator),
+            two_decimals(self.rollback_cost),
             whole(self.phase_two_us),
-            fine(self.plain_round_trips),
-            fine(self.round_trips_per_branch),
-            fine(self.statements_per_branch),
+            two_decimals(self.plain_round_trips),
+            two_decimals(self.round_trips_per_branch),
+            two_decimals(self.statements_per_branch),
         ]
     }
 }
@@ -172,6 +172,6 @@ fn whole(figure: Option<f64>) -> String {
     figure.map_or_else(|| "–".to_owned(), |figure| format!("{figure:.0}"))
 }
 
-fn fine(figure: Option<f64>) -> String {
+fn two_decimals(figure: Option<f64>) -> String {
     figure.map_or_else(|| "–".to_owned(), |figure| format!("{figure:.2}"))
 }

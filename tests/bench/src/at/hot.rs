@@ -14,13 +14,13 @@ use crate::{coordinator::Coordinator, repeat};
 /// Writers.
 pub(super) const WRITERS: u32 = 32;
 /// How long a transaction stays open after its branch has committed locally.
-pub(super) const OPEN: [Duration; 2] = [Duration::ZERO, Duration::from_millis(10)];
+pub(super) const OPEN_TIMES: [Duration; 2] = [Duration::ZERO, Duration::from_millis(10)];
 
 /// Far away: nobody ever waits for them.
 const BOUNDS: std::ops::RangeInclusive<i64> = -1_000_000_000_000..=1_000_000_000_000;
 const UPDATE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 /// How long agent and coordinator may take to come together.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the row is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,13 +42,13 @@ impl Mode {
 }
 
 /// An agent whose pool locks the row in one of the two ways.
-pub(super) struct Hot {
+pub(super) struct HotRowClient {
     agent: RmAgent,
     pub(super) pool: AtPool,
     pub(super) transactions: TransactionClient,
 }
 
-impl Hot {
+impl HotRowClient {
     /// Connects to database and coordinator.
     ///
     /// # Errors
@@ -78,9 +78,9 @@ impl Hot {
         };
         let ready = async {
             hot.transactions.ready().await?;
-            one(&hot.pool, &hot.transactions, Duration::ZERO).await
+            run_transaction(&hot.pool, &hot.transactions, Duration::ZERO).await
         };
-        timeout(PATIENCE, ready)
+        timeout(TIMEOUT, ready)
             .await
             .context("the agent did not connect to the coordinator")??;
         Ok(hot)
@@ -98,7 +98,7 @@ impl Hot {
         let both = (self.pool.clone(), self.transactions.clone());
         let write = move || {
             let (pool, transactions) = both.clone();
-            async move { one(&pool, &transactions, open).await }
+            async move { run_transaction(&pool, &transactions, open).await }
         };
         repeat::per_second(WRITERS, time, write).await
     }
@@ -111,7 +111,7 @@ impl Hot {
     }
 }
 
-async fn one(
+async fn run_transaction(
     pool: &AtPool,
     transactions: &TransactionClient,
     open: Duration,

@@ -39,8 +39,8 @@ async fn commit(mut queue: mpsc::UnboundedReceiver<(Xid, u32)>, finisher: Finish
     while queue.recv_many(&mut branches, limits.commit_batch).await > 0 {
         let more = async {
             while branches.len() < limits.commit_batch {
-                let room = limits.commit_batch - branches.len();
-                if queue.recv_many(&mut branches, room).await == 0 {
+                let remaining = limits.commit_batch - branches.len();
+                if queue.recv_many(&mut branches, remaining).await == 0 {
                     return;
                 }
             }

@@ -35,14 +35,14 @@ impl Proxy {
         let port = listener.local_addr()?.port();
         let trips = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = JoinSet::new();
-        let counted = Arc::clone(&trips);
+        let shared_trips = Arc::clone(&trips);
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                let its_trips = Arc::default();
-                counted.lock().push(Arc::clone(&its_trips));
+                let connection_trips = Arc::default();
+                shared_trips.lock().push(Arc::clone(&connection_trips));
                 // A connection that breaks is reported by the client at its other end.
-                connections.spawn(connection(client, target.clone(), its_trips));
+                connections.spawn(connection(client, target.clone(), connection_trips));
             }
         });
         Ok(Self {
@@ -53,7 +53,7 @@ impl Proxy {
     }
 
     /// The round trips of each connection so far. New connections are added at the end.
-    pub(super) fn trips_of_each(&self) -> Vec<u64> {
+    pub(super) fn trips_per_connection(&self) -> Vec<u64> {
         let trips = self.trips.lock();
         trips.iter().map(|trips| trips.load(SeqCst)).collect()
     }
@@ -67,26 +67,26 @@ async fn connection(client: TcpStream, target: String, trips: Arc<AtomicU64>) {
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
-    let server_spoke = AtomicBool::new(true);
-    let client_speaks = || {
-        if server_spoke.swap(false, SeqCst) {
+    let server_sent_last = AtomicBool::new(true);
+    let on_client_data = || {
+        if server_sent_last.swap(false, SeqCst) {
             trips.fetch_add(1, SeqCst);
         }
     };
     tokio::select! {
-        () = pump(from_client, to_server, client_speaks) => {}
-        () = pump(from_server, to_client, || server_spoke.store(true, SeqCst)) => {}
+        () = pump(from_client, to_server, on_client_data) => {}
+        () = pump(from_server, to_client, || server_sent_last.store(true, SeqCst)) => {}
     }
 }
 
 async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    speaks: impl Fn(),
+    on_data: impl Fn(),
 ) {
     let mut buffer = vec![0; BUFFER_BYTES];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        speaks();
+        on_data();
         if to.write_all(&buffer[..length]).await.is_err() {
             return;
         }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_trip_is_a_question_after_an_answer() {
+    async fn consecutive_client_writes_count_as_one_round_trip() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = server.local_addr().unwrap().to_string();
         tokio::spawn(async move {
@@ -117,6 +117,6 @@ mod tests {
             client.write_all(b"b").await.unwrap();
             client.read_exact(&mut one).await.unwrap();
         }
-        assert_eq!(proxy.trips_of_each(), [5]);
+        assert_eq!(proxy.trips_per_connection(), [5]);
     }
 }

@@ -16,9 +16,9 @@ use crate::child::Running;
 pub(crate) const ROWS: i64 = 10_000;
 
 /// How long a database may take to come up.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two looks whether it is up.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Databases that AT branches run on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -49,19 +49,19 @@ impl Kind {
 }
 
 /// What a database ends with.
-enum Home {
+enum Backend {
     Server(Box<Running>),
     Folder(TempDir),
 }
 
 /// A running database.
 pub(crate) struct Database {
-    home: Home,
+    backend: Backend,
     pub(super) kind: Kind,
     /// Where it listens, like `127.0.0.1:5432`, or the folder of its file.
     pub(super) address: String,
     /// The parts of the connection URL before and after the address.
-    around: (&'static str, &'static str),
+    url_parts: (&'static str, &'static str),
 }
 
 impl Database {
@@ -85,7 +85,7 @@ impl Database {
 
     /// Its URL when it is reached at another address.
     pub(super) fn url_at(&self, address: &str) -> String {
-        format!("{}{address}{}", self.around.0, self.around.1)
+        format!("{}{address}{}", self.url_parts.0, self.url_parts.1)
     }
 
     /// Ends it.
@@ -93,17 +93,17 @@ impl Database {
     /// # Errors
     /// When it does not end.
     pub(crate) async fn stop(self) -> anyhow::Result<()> {
-        match self.home {
-            Home::Server(running) => running.stop().await,
-            Home::Folder(folder) => Ok(folder.close()?),
+        match self.backend {
+            Backend::Server(running) => running.stop().await,
+            Backend::Folder(folder) => Ok(folder.close()?),
         }
     }
 
     /// The last that its server has said.
     fn tail(&self) -> String {
-        match &self.home {
-            Home::Server(running) => running.tail(),
-            Home::Folder(_) => String::new(),
+        match &self.backend {
+            Backend::Server(running) => running.tail(),
+            Backend::Folder(_) => String::new(),
         }
     }
 }
@@ -115,7 +115,7 @@ fn stock_values() -> String {
 }
 
 /// Starts a new server with these options. Returns it with its address.
-fn launch(server: launch::Kind, kind: Kind, options: &[&str]) -> anyhow::Result<(Home, String)> {
+fn launch(server: launch::Kind, kind: Kind, options: &[&str]) -> anyhow::Result<(Backend, String)> {
     let (running, address) = Running::database(kind.name(), server, &[], options)?;
-    Ok((Home::Server(running.into()), address))
+    Ok((Backend::Server(running.into()), address))
 }

@@ -84,7 +84,7 @@ impl Work {
 
 impl Job {
     /// Changes one row. Each has its turn before any comes again, in a scattered order.
-    pub(super) fn change_another() -> Self {
+    pub(super) fn change_next_row() -> Self {
         static NEXT: AtomicI64 = AtomicI64::new(0);
         Self::Change(NEXT.fetch_add(STRIDE, Relaxed) % ROWS + 1)
     }
@@ -111,7 +111,7 @@ pub(super) trait Store: Send + Sync {
     ) -> BoxFuture<'a, anyhow::Result<()>>;
 
     /// Clears away what finished branches have left.
-    fn tidy(&self) -> BoxFuture<'_, sqlx::Result<()>>;
+    fn clean_up(&self) -> BoxFuture<'_, sqlx::Result<()>>;
 
     /// Whether some branch is not finished.
     fn is_undo_left(&self) -> BoxFuture<'_, sqlx::Result<bool>>;

@@ -9,10 +9,10 @@ const COUNTS: Counts = Counts {
     statements: Some(6.0),
 };
 
-fn samples(values: &[(Way, f64)]) -> Samples {
-    let sample = |&(way, value)| {
+fn samples(values: &[(Variant, f64)]) -> Samples {
+    let sample = |&(variant, value)| {
         let noisy = false;
-        (way, Sample { value, noisy })
+        (variant, Sample { value, noisy })
     };
     values.iter().map(sample).collect()
 }
@@ -37,15 +37,15 @@ fn pairs(expected: serde_json::Value) -> Vec<(String, serde_json::Value)> {
 }
 
 #[test]
-fn ratios_are_of_medians_and_json_has_the_agreed_names() {
+fn result_rows_have_ratios_of_medians_and_stable_json_keys() {
     let samples = samples(&[
-        (Way::Plain, 100.0),
-        (Way::Plain, 200.0),
-        (Way::Plain, 900.0),
-        (Way::At, 120.0),
-        (Way::Naive, 60.0),
-        (Way::WithoutCoordinator, 160.0),
-        (Way::RolledBack, 80.0),
+        (Variant::Plain, 100.0),
+        (Variant::Plain, 200.0),
+        (Variant::Plain, 900.0),
+        (Variant::At, 120.0),
+        (Variant::Naive, 60.0),
+        (Variant::WithoutCoordinator, 160.0),
+        (Variant::RolledBack, 80.0),
     ]);
     let row = Figures::committed(Kind::Postgres, Work::Random, 8, &samples, Some(COUNTS));
     let expected = serde_json::json!({
@@ -64,8 +64,8 @@ fn ratios_are_of_medians_and_json_has_the_agreed_names() {
 }
 
 #[test]
-fn what_was_not_measured_is_empty() {
-    let samples = samples(&[(Way::Plain, 10.0), (Way::At, 5.0)]);
+fn unmeasured_figures_are_null_in_json() {
+    let samples = samples(&[(Variant::Plain, 10.0), (Variant::At, 5.0)]);
     let counts = Counts {
         statements: None,
         ..COUNTS
@@ -86,10 +86,10 @@ fn what_was_not_measured_is_empty() {
 }
 
 /// Counts every kind of work on a real database; trips of a plain transaction and of a branch.
-async fn are_counted(kind: Kind, expected: [(Work, f64, f64); 3]) {
+async fn assert_counts(kind: Kind, expected: [(Work, f64, f64); 3]) {
     let database = Database::start(kind).await.unwrap();
     for (work, plain, branch) in expected {
-        let counts = counted::count(&database, work).await.unwrap();
+        let counts = counts::count(&database, work).await.unwrap();
         assert_eq!(counts.plain_round_trips, plain, "{work:?}: {counts:?}");
         assert_eq!(counts.round_trips, branch, "{work:?}: {counts:?}");
         match kind {
@@ -102,7 +102,7 @@ async fn are_counted(kind: Kind, expected: [(Work, f64, f64); 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn branches_are_counted_on_postgres() {
+async fn round_trips_and_statements_per_branch_are_as_expected_on_postgres() {
     // BEGIN with its settings, the statement with its images, undo record with COMMIT; a plain
     // transaction's connection is tested by its pool as well.
     let expected = [
@@ -110,28 +110,28 @@ async fn branches_are_counted_on_postgres() {
         (Work::Insert1000, 4.0, 3.0),
         (Work::Update1000, 4.0, 3.0),
     ];
-    are_counted(Kind::Postgres, expected).await;
+    assert_counts(Kind::Postgres, expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn branches_are_counted_on_mariadb() {
+async fn round_trips_per_branch_are_as_expected_on_mariadb() {
     // Rows are locked and read before an UPDATE and read again after it, and after an INSERT.
     let expected = [
         (Work::Random, 4.0, 5.0),
         (Work::Insert1000, 4.0, 4.0),
         (Work::Update1000, 4.0, 5.0),
     ];
-    are_counted(Kind::MariaDb, expected).await;
+    assert_counts(Kind::MariaDb, expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_work_runs_and_is_finished_on_sqlite() {
+async fn every_statement_kind_commits_and_leaves_no_undo_rows_on_sqlite() {
     let database = Database::start(Kind::Sqlite).await.unwrap();
     let url = database.url();
     let (store, deleter) = store::local(Kind::Sqlite, &url, 1, &url).unwrap();
     for (number, work) in (1..).zip([Work::Random, Work::Insert1000, Work::Update1000]) {
         store.plain(work.job()).await.unwrap();
-        let xid = ways::xid(number).unwrap();
+        let xid = variants::xid(number).unwrap();
         store.branch_in(xid, work.job()).await.unwrap();
     }
     store.close().await;

@@ -6,7 +6,7 @@ use tokio::{task::JoinSet, time::sleep_until};
 
 use super::{
     Figures, Options, Round, Workload, body,
-    place::Place,
+    fixture::Fixture,
     session::{Session, TOPIC},
 };
 use crate::{clock, report::progress};
@@ -23,15 +23,16 @@ pub(super) async fn rows(
     accede: &Path,
     workload: Workload,
 ) -> anyhow::Result<Vec<Figures>> {
-    let place = Arc::new(Place::start(accede).await?);
-    place.release().await?;
-    let mut subscriber = Session::subscriber(&place.coordinator.address).await?;
+    let fixture = Arc::new(Fixture::start(accede).await?);
+    fixture.release().await?;
+    let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
     let mut rows = Vec::new();
     for &pace in &options.pace {
         let mut rounds = Vec::new();
         for round in 1..=options.rounds {
-            place.run("VACUUM stock; VACUUM accede_outbox").await?;
-            let measured = measure(&place, &mut subscriber, workload, pace, options.time()).await?;
+            fixture.run("VACUUM stock; VACUUM accede_outbox").await?;
+            let measured =
+                measure(&fixture, &mut subscriber, workload, pace, options.time()).await?;
             progress(format!(
                 "{workload:?}, {pace}/s, round {round} of {}: {:.0}/s, median {} µs",
                 options.rounds,
@@ -43,14 +44,14 @@ pub(super) async fn rows(
         rows.push(Figures::of(workload, pace, &rounds));
     }
     subscriber.close();
-    if let Some(place) = Arc::into_inner(place) {
-        place.stop().await?;
+    if let Some(fixture) = Arc::into_inner(fixture) {
+        fixture.stop().await?;
     }
     Ok(rows)
 }
 
 async fn measure(
-    place: &Arc<Place>,
+    fixture: &Arc<Fixture>,
     subscriber: &mut Session,
     workload: Workload,
     pace: u64,
@@ -59,17 +60,17 @@ async fn measure(
     // Not lent for each statement: sqlx's pool would add two round trips.
     let mut connections = Vec::new();
     for _ in 0..TASKS {
-        connections.push(place.plain.acquire().await?);
+        connections.push(fixture.plain.acquire().await?);
     }
     let start = clock::now();
-    let each = Duration::from_secs_f64(f64::from(TASKS) / pace as f64);
-    let turns = (time.as_secs_f64() / each.as_secs_f64()) as u32;
+    let interval = Duration::from_secs_f64(f64::from(TASKS) / pace as f64);
+    let turns = (time.as_secs_f64() / interval.as_secs_f64()) as u32;
     let mut running = JoinSet::new();
     for (task, mut connection) in (0..).zip(connections) {
-        let place = Arc::clone(place);
+        let fixture = Arc::clone(fixture);
         running.spawn(async move {
             for turn in 0..turns {
-                let due = start + each * turn + each * task / TASKS;
+                let due = start + interval * turn + interval * task / TASKS;
                 sleep_until(due.into()).await;
                 match workload {
                     Workload::Inserted => {
@@ -81,7 +82,7 @@ async fn measure(
                             .execute(&mut *connection)
                             .await?;
                     }
-                    _ => place.change(Some(body::written(start)), false).await?,
+                    _ => fixture.change(Some(body::written(start)), false).await?,
                 }
             }
             anyhow::Ok(())

@@ -2,9 +2,9 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use super::{Figures, Options, WARM_UP, Workload, body, place::Place};
+use super::{Figures, Options, WARM_UP, Workload, body, fixture::Fixture};
 use crate::{
-    quiet::Gate,
+    quiet::DiskGate,
     repeat,
     report::{Sample, median, progress},
 };
@@ -20,21 +20,21 @@ pub(super) async fn rows(
     options: &Options,
     accede: &Path,
     workload: Workload,
-    gate: &mut Gate,
+    gate: &mut DiskGate,
 ) -> anyhow::Result<Vec<Figures>> {
-    let place = Arc::new(Place::start(accede).await?);
+    let fixture = Arc::new(Fixture::start(accede).await?);
     let mut rows = Vec::new();
     for &tasks in &options.concurrency {
         let (mut with, mut without) = (Vec::new(), Vec::new());
         for round in 1..=options.rounds {
             let noisy = gate.wait().await?;
-            let [plain, telling] = measure(&place, options, tasks, workload).await?;
+            let [plain, with_message] = measure(&fixture, options, tasks, workload).await?;
             progress(format!(
-                "publish, concurrency {tasks}, round {round} of {}: {telling:.0}/s with a \
+                "publish, concurrency {tasks}, round {round} of {}: {with_message:.0}/s with a \
                  message, {plain:.0}/s without",
                 options.rounds,
             ));
-            for (samples, value) in [(&mut without, plain), (&mut with, telling)] {
+            for (samples, value) in [(&mut without, plain), (&mut with, with_message)] {
                 samples.push(Sample { value, noisy });
             }
         }
@@ -45,45 +45,45 @@ pub(super) async fn rows(
             median(without),
         ));
     }
-    if let Some(place) = Arc::into_inner(place) {
-        place.stop().await?;
+    if let Some(fixture) = Arc::into_inner(fixture) {
+        fixture.stop().await?;
     }
     Ok(rows)
 }
 
 /// Local transactions per second, without a message and with one.
 async fn measure(
-    place: &Arc<Place>,
+    fixture: &Arc<Fixture>,
     options: &Options,
     tasks: u32,
     workload: Workload,
 ) -> anyhow::Result<[f64; 2]> {
-    let tidy = "TRUNCATE accede_outbox; VACUUM stock; CHECKPOINT";
-    place.run(tidy).await?;
-    load(place, WARM_UP, tasks, Some(workload)).await?;
+    let clean_up = "TRUNCATE accede_outbox; VACUUM stock; CHECKPOINT";
+    fixture.run(clean_up).await?;
+    load(fixture, WARM_UP, tasks, Some(workload)).await?;
     let (turns, mut means) = (options.time().div_duration_f64(TURN), [0.0; 2]);
     for _ in 0..turns as u32 {
-        for (mean, tells) in means.iter_mut().zip([None, Some(workload)]) {
-            *mean += load(place, TURN, tasks, tells).await? / turns;
+        for (mean, message_workload) in means.iter_mut().zip([None, Some(workload)]) {
+            *mean += load(fixture, TURN, tasks, message_workload).await? / turns;
         }
     }
     Ok(means)
 }
 
 async fn load(
-    place: &Arc<Place>,
+    fixture: &Arc<Fixture>,
     time: Duration,
     tasks: u32,
-    tells: Option<Workload>,
+    message_workload: Option<Workload>,
 ) -> anyhow::Result<f64> {
-    let place = Arc::clone(place);
+    let fixture = Arc::clone(fixture);
     let change = move || {
-        let place = Arc::clone(&place);
+        let fixture = Arc::clone(&fixture);
         async move {
-            Ok(place
+            Ok(fixture
                 .change(
-                    tells.map(|_| vec![b'x'; body::BYTES]),
-                    tells == Some(Workload::Keyed),
+                    message_workload.map(|_| vec![b'x'; body::BYTES]),
+                    message_workload == Some(Workload::Keyed),
                 )
                 .await?)
         }

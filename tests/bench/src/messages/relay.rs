@@ -6,7 +6,7 @@ use accede_proto::v1;
 use anyhow::bail;
 use sqlx::Row as _;
 
-use super::{Figures, Options, Workload, place::Place, session::Session};
+use super::{Figures, Options, Workload, fixture::Fixture, session::Session};
 use crate::{
     clock,
     report::{Sample, median, progress},
@@ -25,22 +25,22 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
     let (mut agent, mut by_hand) = (Vec::new(), Vec::new());
     for round in 1..=options.rounds {
         // Who sends changes hands, and an agent that had its turn does not hear of that at once.
-        let place = Place::start(accede).await?;
-        let mut subscriber = Session::subscriber(&place.coordinator.address).await?;
-        place.fill(0, MESSAGES).await?;
-        let sent = tokio::try_join!(claim(&place), receive(&mut subscriber))?.1;
+        let fixture = Fixture::start(accede).await?;
+        let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
+        fixture.fill(0, MESSAGES).await?;
+        let sent = tokio::try_join!(relay_by_hand(&fixture), receive(&mut subscriber))?.1;
         by_hand.push(Sample::quiet(sent));
-        place.fill(0, MESSAGES).await?;
-        place.release().await?;
+        fixture.fill(0, MESSAGES).await?;
+        fixture.release().await?;
         let relayed = receive(&mut subscriber).await?;
-        place.drained().await?;
+        fixture.drained().await?;
         agent.push(Sample::quiet(relayed));
         progress(format!(
             "relay, round {round} of {}: {relayed:.0}/s, hand-written {sent:.0}/s",
             options.rounds
         ));
         subscriber.close();
-        place.stop().await?;
+        fixture.stop().await?;
     }
     Ok(vec![Figures::compared(
         Workload::Relay,
@@ -57,22 +57,22 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
 pub(super) async fn blocked(options: &Options, accede: &Path) -> anyhow::Result<Figures> {
     let mut rates = [Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
-        for (rates, unheard) in rates.iter_mut().zip([1_000_000, 0]) {
-            let place = Place::start(accede).await?;
-            let mut subscriber = Session::subscriber(&place.coordinator.address).await?;
-            place.fill(unheard, MESSAGES).await?;
-            place.release().await?;
+        for (rates, unsubscribed) in rates.iter_mut().zip([1_000_000, 0]) {
+            let fixture = Fixture::start(accede).await?;
+            let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
+            fixture.fill(unsubscribed, MESSAGES).await?;
+            fixture.release().await?;
             // From the release on, because the search for the first message is part of the cost.
             let start = clock::now();
             receive(&mut subscriber).await?;
             let rate = MESSAGES as f64 / (clock::now() - start).as_secs_f64();
             progress(format!(
-                "blocked, round {round} of {}: {rate:.0}/s behind {unheard}",
+                "blocked, round {round} of {}: {rate:.0}/s behind {unsubscribed}",
                 options.rounds
             ));
             rates.push(Sample::quiet(rate));
             subscriber.close();
-            place.stop().await?;
+            fixture.stop().await?;
         }
     }
     let [behind, alone] = rates.map(median);
@@ -90,15 +90,15 @@ async fn receive(subscriber: &mut Session) -> anyhow::Result<f64> {
 }
 
 /// Empties the table as most outboxes do: rows are locked, sent and deleted in one transaction.
-async fn claim(place: &Place) -> anyhow::Result<()> {
-    let mut sender = Session::sender(&place.coordinator.address).await?;
-    let claim = format!(
+async fn relay_by_hand(fixture: &Fixture) -> anyhow::Result<()> {
+    let mut sender = Session::sender(&fixture.coordinator.address).await?;
+    let select = format!(
         "SELECT id, uuid_send(message_id), topic, ordering_key, headers, body FROM accede_outbox \
          ORDER BY id LIMIT {BATCH} FOR UPDATE SKIP LOCKED"
     );
     loop {
-        let mut tx = place.plain.begin().await?;
-        let query = sqlx::query(sqlx::AssertSqlSafe(claim.as_str()));
+        let mut tx = fixture.plain.begin().await?;
+        let query = sqlx::query(sqlx::AssertSqlSafe(select.as_str()));
         let rows = query.fetch_all(&mut *tx).await?;
         if rows.is_empty() {
             sender.close();

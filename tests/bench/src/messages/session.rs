@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use accede_proto::v1::{
-    self, branch_event, branch_request::Body as Ask, branches_client::BranchesClient,
+    self, branch_event, branch_request::Body as RequestBody, branches_client::BranchesClient,
     publish_outcome::Outcome,
 };
 use anyhow::{Context as _, bail};
@@ -12,7 +12,7 @@ use prost::Message as _;
 use tonic::{Streaming, transport::Endpoint};
 
 use crate::{
-    branches::{ask, finished},
+    branches::{branch_message, finished},
     tc::{CONNECTION_WINDOW_BYTES, READ_CHUNK, STREAM_WINDOW_BYTES, outbox::Outbox},
 };
 
@@ -21,7 +21,7 @@ const SUBSCRIPTION: &str = "bench.subscription";
 
 /// What has come from the coordinator.
 #[derive(Default)]
-pub(super) struct Arrived {
+pub(super) struct Received {
     /// Messages of the subscription, which are answered with finished.
     pub(super) messages: Vec<v1::MessageDelivery>,
     /// Messages that are published and durable.
@@ -71,7 +71,7 @@ impl Session {
             subscriptions,
             ..Default::default()
         };
-        outbox.push(ask(1, Ask::Open(open)));
+        outbox.push(branch_message(1, RequestBody::Open(open)));
         let endpoint = Endpoint::from_shared(address.to_owned())?
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -90,17 +90,19 @@ impl Session {
 
     /// Publishes messages in one request.
     pub(super) fn publish(&self, messages: Vec<v1::OutgoingMessage>) {
-        self.outbox
-            .push(ask(2, Ask::Publish(v1::Publish { messages })));
+        self.outbox.push(branch_message(
+            2,
+            RequestBody::Publish(v1::Publish { messages }),
+        ));
     }
 
     /// Waits for what comes next.
     ///
     /// # Errors
     /// When a message was refused, or the session has ended.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Arrived> {
+    pub(super) async fn next(&mut self) -> anyhow::Result<Received> {
         let chunk = self.events.next().await.context("the session has ended")?;
-        let mut arrived = Arrived::default();
+        let mut arrived = Received::default();
         for event in chunk {
             match event?.body {
                 Some(branch_event::Body::Published(published)) => {
@@ -115,7 +117,7 @@ impl Session {
                 Some(branch_event::Body::Order(order)) => {
                     let delivery = v1::MessageDelivery::decode(order.payload.clone())?;
                     arrived.messages.push(delivery);
-                    self.outbox.push(ask(0, finished(order)));
+                    self.outbox.push(branch_message(0, finished(order)));
                 }
                 other => bail!("unexpected event on the session: {other:?}"),
             }

@@ -13,12 +13,12 @@ use super::{
 use crate::clock;
 
 /// What each product and each account starts with.
-const PLENTY: i64 = 1_000_000_000;
+const INITIAL_AMOUNT: i64 = 1_000_000_000;
 /// How long phase two may take after a round, before the books count as unbalanced.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-macro_rules! of_the_example {
+macro_rules! example_migration {
     ($service:literal, $file:literal) => {
         include_str!(concat!(
             "../../../../examples/shop/",
@@ -35,17 +35,17 @@ pub(super) fn tables() -> [String; 3] {
     [
         format!(
             "{} INSERT INTO stock (product, name, unit_price, count)
-             SELECT n, 'product ' || n, {PRICE}, {PLENTY} FROM generate_series(1, {ROWS}) n;",
-            of_the_example!("stock", "stock")
+             SELECT n, 'product ' || n, {PRICE}, {INITIAL_AMOUNT} FROM generate_series(1, {ROWS}) n;",
+            example_migration!("stock", "stock")
         ),
         format!(
             "{} CREATE TABLE districts (district bigint PRIMARY KEY, orders bigint NOT NULL);
              INSERT INTO districts SELECT generate_series(1, {DISTRICTS}), 0;",
-            of_the_example!("order", "orders")
+            example_migration!("order", "orders")
         ),
         format!(
-            "{} INSERT INTO accounts (user_id, balance) SELECT generate_series(1, {ROWS}), {PLENTY};",
-            of_the_example!("account", "accounts")
+            "{} INSERT INTO accounts (user_id, balance) SELECT generate_series(1, {ROWS}), {INITIAL_AMOUNT};",
+            example_migration!("account", "accounts")
         ),
     ]
 }
@@ -62,16 +62,19 @@ async fn number(database: &Database, sql: String) -> sqlx::Result<i64> {
 pub(super) async fn settle(shop: &Shop) -> anyhow::Result<Option<Duration>> {
     let mut left =
         "SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()".to_owned();
-    if !matches!(shop.way.decider(), Decider::Nobody | Decider::Database) {
+    if !matches!(
+        shop.way.decider(),
+        Decider::Uncoordinated | Decider::Database
+    ) {
         left = format!("({left}) + (SELECT count(*) FROM undo_log WHERE log_status = 0)");
     }
     let start = clock::now();
     for database in &shop.databases {
         while number(database, left.clone()).await? > 0 {
-            if clock::now() - start > PATIENCE {
+            if clock::now() - start > TIMEOUT {
                 return Ok(None);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(Some(clock::now() - start))
@@ -139,7 +142,7 @@ impl Books {
             before,
             after: Totals::of(shop).await?,
             saved: saved.bind(ids).fetch_all(&shop.databases[1].pool).await?,
-            is_atomic: shop.way.decider() != Decider::Nobody,
+            is_atomic: shop.way.decider() != Decider::Uncoordinated,
         })
     }
 
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_torn_order_is_found() {
+    fn balance_check_detects_partially_applied_orders() {
         assert!(balances(|_| {}));
         assert!(!balances(|books| books.after.stock += 2));
         assert!(!balances(|books| books.after.money -= 250));

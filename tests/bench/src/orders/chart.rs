@@ -146,28 +146,29 @@ fn panel(area: &Area<'_>, case: Case, curves: &[Curve]) -> anyhow::Result<()> {
     for curve in curves {
         let (style, dash, gap) = line(curve.way);
         let measured = curve.points.iter().filter(|point| point.p50_ms > 0.0);
-        let places = measured.map(|point| {
+        let positions = measured.map(|point| {
             (
                 (f64::from(point.rate), point.p50_ms.min(HIGHEST_MS)),
                 point.sustained,
             )
         });
         chart.draw_series(DashedLineSeries::new(
-            places.clone().map(|(place, _)| place),
+            positions.clone().map(|(position, _)| position),
             dash,
             gap,
             style,
         ))?;
-        let (sustained, failed): (Vec<_>, Vec<_>) = places.partition(|&(_, sustained)| sustained);
+        let (sustained, failed): (Vec<_>, Vec<_>) =
+            positions.partition(|&(_, sustained)| sustained);
         chart.draw_series(
             sustained
                 .into_iter()
-                .map(|(place, _)| Circle::new(place, 2, style.filled())),
+                .map(|(position, _)| Circle::new(position, 2, style.filled())),
         )?;
         chart.draw_series(
             failed
                 .into_iter()
-                .map(|(place, _)| Cross::new(place, 4, style)),
+                .map(|(position, _)| Cross::new(position, 4, style)),
         )?;
     }
     Ok(())

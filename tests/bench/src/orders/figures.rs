@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unbalanced_round_does_not_count() {
+    fn round_with_unbalanced_totals_is_excluded_from_the_figures() {
         let wrong = || Round {
             imbalance: Some("money is missing".to_owned()),
             ..round(1.0)
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_refusing_or_lagging_ways_do_not_sustain_a_rate() {
+    fn rate_is_not_sustained_with_high_latency_refusals_or_backlog() {
         let refusing = Round {
             refused_percent: 2.0,
             ..round(1.0)
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_way_is_compared_with_plain_sql_in_its_language() {
+    fn java_variant_is_compared_with_the_plain_java_baseline() {
         let points = |times: &[f64]| {
             (1..)
                 .zip(times)

@@ -71,10 +71,15 @@ pub(super) async fn routes(way: Way, decider: &str, services: &str) -> anyhow::R
         services,
         atomicity,
     });
-    Ok(Router::new().route("/", post(place)).with_state(front))
+    Ok(Router::new()
+        .route("/", post(place_order))
+        .with_state(front))
 }
 
-async fn place(State(front): State<Arc<Front>>, Json(order): Json<Order>) -> Result<(), Failure> {
+async fn place_order(
+    State(front): State<Arc<Front>>,
+    Json(order): Json<Order>,
+) -> Result<(), Failure> {
     match &front.atomicity {
         Atomicity::None => front.call_all(&order, "", HeaderMap::new()).await,
         Atomicity::ByHand(decisions) => {

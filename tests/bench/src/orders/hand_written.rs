@@ -153,7 +153,7 @@ mod tests {
     use crate::orders::{books, front};
 
     #[tokio::test]
-    async fn a_restarted_front_commits_only_what_it_had_decided() -> anyhow::Result<()> {
+    async fn recovery_commits_only_prepared_orders_with_a_stored_decision() -> anyhow::Result<()> {
         let url = database().await;
         let (pool, [.., accounts]) = (PgPool::connect(&url).await?, books::tables());
         pool.execute(AssertSqlSafe(format!(

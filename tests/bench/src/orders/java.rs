@@ -35,7 +35,7 @@ impl Java {
     /// The command for the front and all services, without its arguments.
     pub(super) fn services(&self) -> Vec<String> {
         let classes = format!("{0}:{0}/jars/*", self.0.display());
-        let words = [
+        let argv = [
             "java",
             "-Xmx2g",
             "-Dsun.net.httpserver.nodelay=true",
@@ -48,7 +48,7 @@ impl Java {
             &classes,
             "Orders",
         ];
-        words.map(str::to_owned).into()
+        argv.map(str::to_owned).into()
     }
 
     /// The store's settings are those of Seata's example configuration.
@@ -70,11 +70,11 @@ impl Java {
             "seata.store.db.max-conn=100".to_owned(),
             "seata.store.db.query-limit=1000".to_owned(),
         ];
-        let mut words = vec!["java".to_owned(), "-Xmx2g".to_owned()];
-        words.extend(settings.map(|setting| format!("-D{setting}")));
+        let mut argv = vec!["java".to_owned(), "-Xmx2g".to_owned()];
+        argv.extend(settings.map(|setting| format!("-D{setting}")));
         let libraries = format!("{}/server/jars/*", self.0.display());
-        words.extend(["-cp", &libraries, "io.seata.server.ServerApplication"].map(str::to_owned));
-        words
+        argv.extend(["-cp", &libraries, "io.seata.server.ServerApplication"].map(str::to_owned));
+        argv
     }
 }
 

@@ -63,7 +63,7 @@ impl fmt::Display for Round {
     }
 }
 
-async fn place(client: &Client, url: &str, order: &Order) -> Result<(), Failure> {
+async fn place_order(client: &Client, url: &str, order: &Order) -> Result<(), Failure> {
     front::send(client.post(url).json(order)).await
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn warm_up(
         let mut random = StdRng::seed_from_u64(seed);
         for (at, &workload) in workloads.iter().cycle().enumerate() {
             let order = Order::new(shop.next_order(), at, workload, Rows::Uniform, &mut random);
-            let placed = place(&client, &shop.front, &order).await;
+            let placed = place_order(&client, &shop.front, &order).await;
             // The first ones may fail while the services connect.
             if (clock::now() >= until || order.id >= WARM_UP_ORDERS) && !order.is_invalid {
                 let tails = || {
@@ -120,7 +120,7 @@ pub(super) async fn run(shop: &Shop, servers: &Servers, load: Load) -> anyhow::R
     let cpu = |group: &[&Running]| {
         group
             .iter()
-            .map(|running| running.on_cpu_with_children())
+            .map(|running| running.cpu_time_with_children())
             .sum::<anyhow::Result<Duration>>()
     };
     let (orders, totals) = (load.orders(|| shop.next_order()), Totals::of(shop).await?);
@@ -164,12 +164,12 @@ async fn offer(
     url: Arc<str>,
     orders: Vec<(Duration, Order)>,
 ) -> anyhow::Result<(Responses, Vec<Duration>)> {
-    let (client, room) = (front::client()?, Arc::new(Semaphore::new(IN_FLIGHT)));
+    let (client, limiter) = (front::client()?, Arc::new(Semaphore::new(IN_FLIGHT)));
     let send = move |due: Instant, order: Order| {
-        let (client, url, room) = (client.clone(), Arc::clone(&url), Arc::clone(&room));
+        let (client, url, limiter) = (client.clone(), Arc::clone(&url), Arc::clone(&limiter));
         async move {
-            let status = match room.try_acquire() {
-                Ok(_permit) => place(&client, &url, &order)
+            let status = match limiter.try_acquire() {
+                Ok(_permit) => place_order(&client, &url, &order)
                     .await
                     .map_or_else(|(status, _)| status, |()| StatusCode::OK),
                 Err(_) => REFUSED,

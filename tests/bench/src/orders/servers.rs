@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, PgPool, postgres::PgPoolOptions};
 use tempfile::TempDir;
 
 use super::{
-    START, hand_written,
+    START_TIMEOUT, hand_written,
     java::Java,
     place::{Delays, Place, Stores},
     way::{Decider, Way, name},
@@ -26,7 +26,7 @@ const SETTINGS: [&str; 4] = [
 
 /// The user's own servers.
 #[derive(Debug, Args)]
-pub(super) struct Own {
+pub(super) struct ExternalServers {
     /// Use these PostgreSQL servers for stock, orders, accounts and decisions. The benchmark
     /// creates and drops databases named accede_bench_* on them. XA needs max_prepared_transactions.
     #[arg(long, value_delimiter = ',', value_name = "URL,URL,URL,URL")]
@@ -37,7 +37,7 @@ pub(super) struct Own {
     coordinator: Option<String>,
 }
 
-impl Own {
+impl ExternalServers {
     pub(super) fn is_used(&self) -> bool {
         !self.postgres.is_empty() || self.coordinator.is_some()
     }
@@ -151,17 +151,17 @@ impl Servers {
     pub(super) async fn start(
         place: Place,
         ways: &[Way],
-        own: &Own,
+        external: &ExternalServers,
         accede: &Path,
         java: Option<&Java>,
     ) -> anyhow::Result<Self> {
         ensure!(
-            matches!(own.postgres.len(), 0 | 4),
+            matches!(external.postgres.len(), 0 | 4),
             "--postgres takes four URLs: for stock, orders, accounts and decisions. They may be equal"
         );
         progress(format!("starting the servers for {}", name(&place)));
         let delays = Delays::of(place).await?;
-        let server = |at: usize, stores| match own.postgres.get(at) {
+        let server = |at: usize, stores| match external.postgres.get(at) {
             Some(url) => DatabaseServer::at(url),
             None => DatabaseServer::start(&delays, stores),
         };
@@ -186,7 +186,7 @@ impl Servers {
         if needs(Decider::Node) {
             servers.start_node(accede).await?;
         }
-        if let Some(coordinator) = &own.coordinator {
+        if let Some(coordinator) = &external.coordinator {
             servers.addresses.node.clone_from(coordinator);
         }
         if needs(Decider::Cluster) {
@@ -230,12 +230,12 @@ impl Servers {
             .create(include_str!("../../orders/seata.sql").to_owned())
             .await?;
         let (folder, port) = (TempDir::with_prefix("accede-bench-")?, free_port());
-        let words = java.seata_server(folder.path(), port, &store.routed);
+        let argv = java.seata_server(folder.path(), port, &store.routed);
         self.stored.push(store);
         let running = self
             .seata
-            .insert(Running::start("Seata", "KILL", folder, words)?);
-        running.listening(port, START).await?;
+            .insert(Running::start("Seata", "KILL", folder, argv)?);
+        running.listening(port, START_TIMEOUT).await?;
         self.addresses.seata = self.delays.route(format!("127.0.0.1:{port}"))?;
         Ok(())
     }
@@ -243,7 +243,7 @@ impl Servers {
     /// Where the services of a way reach what decides its transactions.
     pub(super) fn address_for(&self, way: Way) -> &str {
         match way.decider() {
-            Decider::Nobody => "",
+            Decider::Uncoordinated => "",
             Decider::Database => &self.addresses.decisions,
             Decider::Node if way.is_java() => &self.addresses.node_for_seata,
             Decider::Node => &self.addresses.node,
@@ -255,7 +255,7 @@ impl Servers {
     /// The processes that decide a way's transactions.
     pub(super) fn deciders(&self, way: Way) -> Vec<&Running> {
         match way.decider() {
-            Decider::Nobody => Vec::new(),
+            Decider::Uncoordinated => Vec::new(),
             Decider::Database => self.store.running.iter().collect(),
             Decider::Node => self.node.iter().map(|node| &node.running).collect(),
             Decider::Cluster => self.cluster.iter().map(|node| &node.running).collect(),

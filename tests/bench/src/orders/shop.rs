@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use tempfile::TempDir;
 
 use super::{
-    START, books,
+    START_TIMEOUT, books,
     java::{self, Java},
     servers::{Database, Servers},
     way::{Decider, Way},
@@ -33,7 +33,7 @@ impl Shop {
     ) -> anyhow::Result<Self> {
         let mut databases = Vec::new();
         for (server, mut tables) in servers.databases.iter().zip(books::tables()) {
-            if way.is_java() && way.decider() != Decider::Nobody {
+            if way.is_java() && way.decider() != Decider::Uncoordinated {
                 tables += include_str!("../../../../examples/shop/java/undo_log.sql");
             }
             let database = server.create(tables).await?;
@@ -59,16 +59,16 @@ impl Shop {
             .join(",");
         let decider = servers.address_for(way).to_owned();
         let processes = if let Some(java) = java.filter(|_| way.is_java()) {
-            let mut words = java.services();
-            words.extend([decider, front.to_string(), urls]);
+            let mut argv = java.services();
+            argv.extend([decider, front.to_string(), urls]);
             for (port, database) in ports.iter().zip(&databases) {
-                words.extend([port.to_string(), java::jdbc(&database.routed)]);
+                argv.extend([port.to_string(), java::jdbc(&database.routed)]);
             }
-            vec![start("the shop in Java", front, words).await?]
+            vec![start("the shop in Java", front, argv).await?]
         } else {
             let program = std::env::current_exe()?.display().to_string();
             let in_rust = |name: &'static str, port: u16, reaches: &str| {
-                let words = [
+                let argv = [
                     &program,
                     "shop",
                     &way.to_string(),
@@ -77,7 +77,7 @@ impl Shop {
                     &decider,
                     reaches,
                 ];
-                start(name, port, words.map(str::to_owned).into())
+                start(name, port, argv.map(str::to_owned).into())
             };
             let services = (0..SERVICES.len())
                 .map(|at| in_rust(SERVICES[at], ports[at], databases[at].routed.as_str()));
@@ -105,8 +105,8 @@ impl Shop {
     }
 }
 
-async fn start(name: &'static str, port: u16, words: Vec<String>) -> anyhow::Result<Running> {
-    let running = Running::start(name, "KILL", TempDir::with_prefix("accede-bench-")?, words)?;
-    running.listening(port, START).await?;
+async fn start(name: &'static str, port: u16, argv: Vec<String>) -> anyhow::Result<Running> {
+    let running = Running::start(name, "KILL", TempDir::with_prefix("accede-bench-")?, argv)?;
+    running.listening(port, START_TIMEOUT).await?;
     Ok(running)
 }

@@ -34,7 +34,7 @@ pub(super) enum Way {
 /// What decides a way's transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decider {
-    Nobody,
+    Uncoordinated,
     Database,
     Node,
     Cluster,
@@ -45,14 +45,14 @@ impl Way {
     /// The chosen ways, or all that can run, and the plain ways that they are compared with.
     pub(super) fn with_baselines(
         chosen: &[Self],
-        on_own_servers: bool,
+        on_external_servers: bool,
     ) -> anyhow::Result<Vec<Self>> {
         ensure!(
-            !(on_own_servers && chosen.contains(&Self::Seata)),
+            !(on_external_servers && chosen.contains(&Self::Seata)),
             "the way seata runs in its own network namespace, which cannot reach your servers; leave it out"
         );
         let is_wanted = |way: &Self| match chosen {
-            [] => !(on_own_servers && *way == Self::Seata),
+            [] => !(on_external_servers && *way == Self::Seata),
             _ => chosen
                 .iter()
                 .any(|one| one == way || one.baseline() == *way),
@@ -79,7 +79,7 @@ impl Way {
 
     pub(super) fn decider(self) -> Decider {
         match self {
-            Self::Plain | Self::JavaPlain => Decider::Nobody,
+            Self::Plain | Self::JavaPlain => Decider::Uncoordinated,
             Self::XaByHand => Decider::Database,
             Self::At | Self::AtEscrow | Self::Xa | Self::SeataOnAccede => Decider::Node,
             Self::AtCluster | Self::XaCluster => Decider::Cluster,

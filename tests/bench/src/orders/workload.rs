@@ -94,7 +94,7 @@ impl Order {
     /// `place` counts the orders of a round.
     pub(super) fn new(
         id: i64,
-        place: usize,
+        index: usize,
         workload: Workload,
         rows: Rows,
         random: &mut StdRng,
@@ -112,7 +112,7 @@ impl Order {
                 random.random_range(1..=10),
             );
         }
-        let is_invalid = workload == Workload::NewOrder && place % 100 == 10;
+        let is_invalid = workload == Workload::NewOrder && index % 100 == 10;
         if is_invalid {
             counts.pop_last();
             counts.insert(ROWS + 1, 1);
@@ -175,10 +175,10 @@ impl Load {
             .map(|_| self.time.mul_f64(random.random()))
             .collect();
         times.sort_unstable();
-        let order = |(place, due)| {
+        let order = |(index, due)| {
             (
                 due,
-                Order::new(id(), place, self.workload, self.rows, &mut random),
+                Order::new(id(), index, self.workload, self.rows, &mut random),
             )
         };
         times.into_iter().enumerate().map(order).collect()

@@ -8,7 +8,7 @@ use axum::{Router, serve::ListenerExt as _};
 use shop_gateway::proxy::{self, Upstream};
 use tokio::{net::TcpListener, runtime::Runtime};
 
-use super::{ROUND, Way};
+use super::{ROUND, Variant};
 use crate::{plain_http::Client, repeat};
 
 const WORK: Duration = Duration::from_millis(5);
@@ -46,11 +46,11 @@ async fn start(coordinator: String) -> Result<SocketAddr> {
     .await
 }
 
-pub(super) async fn ways(coordinator: &str) -> Result<Vec<Way>> {
+pub(super) async fn variants(coordinator: &str) -> Result<Vec<Variant>> {
     // On all cores, as the example runs, and apart from the thread of the load. It ends with the program.
     let cores = Box::leak(Box::new(Runtime::new()?));
     let gateway = cores.spawn(start(coordinator.to_owned())).await??;
-    let way = |name, path: fn() -> String| -> Way {
+    let variant = |name, path: fn() -> String| -> Variant {
         let measure = move |callers| {
             let http = Arc::new(Client::new(gateway));
             Box::pin(repeat::per_second(callers, ROUND, move || {
@@ -68,9 +68,9 @@ pub(super) async fn ways(coordinator: &str) -> Result<Vec<Way>> {
         (name, Box::new(measure))
     };
     Ok(vec![
-        way("without the layer", || "/plain".to_owned()),
-        way("with it", || "/whole".to_owned()),
-        way("with it and a key", || {
+        variant("without the layer", || "/plain".to_owned()),
+        variant("with it", || "/whole".to_owned()),
+        variant("with it and a key", || {
             format!("/whole?idempotency-key={}", rand::random::<u128>())
         }),
     ])

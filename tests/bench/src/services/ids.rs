@@ -6,13 +6,13 @@ use accede_tm_client::TransactionClient;
 use anyhow::Result;
 use uuid::Uuid;
 
-use super::Way;
+use super::Variant;
 use crate::clock;
 
 /// A lease has room for 30 million ahead of the clock, which all rounds share.
 const BURST: u32 = 2_000_000;
 
-fn way<T>(name: &'static str, next: impl AsyncFn() -> Result<T> + Clone + 'static) -> Way {
+fn variant<T>(name: &'static str, next: impl AsyncFn() -> Result<T> + Clone + 'static) -> Variant {
     let measure = move |_| {
         let next = next.clone();
         Box::pin(async move {
@@ -26,11 +26,11 @@ fn way<T>(name: &'static str, next: impl AsyncFn() -> Result<T> + Clone + 'stati
     (name, Box::new(measure))
 }
 
-pub(super) async fn ways(client: &TransactionClient) -> Result<Vec<Way>> {
+pub(super) async fn variants(client: &TransactionClient) -> Result<Vec<Variant>> {
     let (ids, sequence) = (client.ids().await?, client.sequence("bench", 0));
     Ok(vec![
-        way("Accede's ids", async move || Ok(ids.next()?)),
-        way("UUIDv7", async || Ok(Uuid::now_v7())),
-        way("a sequence", async move || Ok(sequence.next().await?)),
+        variant("Accede's ids", async move || Ok(ids.next()?)),
+        variant("UUIDv7", async || Ok(Uuid::now_v7())),
+        variant("a sequence", async move || Ok(sequence.next().await?)),
     ])
 }

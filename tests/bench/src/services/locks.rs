@@ -8,15 +8,15 @@ use anyhow::Result;
 use locks_example::{on_redis, on_zookeeper};
 use parking_lot::Mutex;
 
-use super::{ROUND, Way};
+use super::{ROUND, Variant};
 use crate::{repeat, report::progress};
 
 /// `server` runs for as long as the way exists.
-fn way<F>(
+fn variant<F>(
     name: &'static str,
     server: Option<Server>,
     once: impl Fn(String) -> F + Clone + Send + 'static,
-) -> Way
+) -> Variant
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
@@ -32,9 +32,9 @@ where
     (name, Box::new(measure))
 }
 
-pub(super) async fn ways(client: &TransactionClient) -> Result<Vec<Way>> {
+pub(super) async fn variants(client: &TransactionClient) -> Result<Vec<Variant>> {
     let client = client.clone();
-    let mut ways = vec![way("Accede", None, move |name| {
+    let mut variants = vec![variant("Accede", None, move |name| {
         let lock = client.lock(name);
         async move { Ok(lock.await?.release().await?) }
     })];
@@ -47,7 +47,7 @@ pub(super) async fn ways(client: &TransactionClient) -> Result<Vec<Way>> {
         let redis = redis::Client::open(format!("redis://{}", server.address()))?
             .get_multiplexed_async_connection()
             .await?;
-        ways.push(way("Redis", Some(server), move |name| {
+        variants.push(variant("Redis", Some(server), move |name| {
             let redis = redis.clone();
             async move {
                 on_redis::take(redis, &name, Duration::from_secs(15))
@@ -59,10 +59,10 @@ pub(super) async fn ways(client: &TransactionClient) -> Result<Vec<Way>> {
     }
     if let Ok(server) = start("zookeeper").await {
         let zookeeper = zookeeper_client::Client::connect(&server.address()).await?;
-        ways.push(way("ZooKeeper", Some(server), move |name| {
+        variants.push(variant("ZooKeeper", Some(server), move |name| {
             let zookeeper = zookeeper.clone();
             async move { on_zookeeper::take(&zookeeper, &name).await?.release.await }
         }));
     }
-    Ok(ways)
+    Ok(variants)
 }

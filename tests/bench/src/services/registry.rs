@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::timeout;
 
-use super::Way;
+use super::Variant;
 use crate::clock;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Processes per second, until each of them knows all.
 async fn start(coordinator: String, processes: u32) -> Result<f64> {
@@ -25,17 +25,17 @@ async fn start(coordinator: String, processes: u32) -> Result<f64> {
             .await?;
         anyhow::Ok(client)
     };
-    let clients = timeout(PATIENCE, try_join_all((0..processes).map(process)))
+    let clients = timeout(TIMEOUT, try_join_all((0..processes).map(process)))
         .await
         .with_context(|| {
-            format!("the processes did not discover each other within {PATIENCE:?}")
+            format!("the processes did not discover each other within {TIMEOUT:?}")
         })??;
     let took = clock::now() - began;
     join_all(clients.iter().map(TransactionClient::shutdown)).await;
     Ok(f64::from(processes) / took.as_secs_f64())
 }
 
-pub(super) fn ways(coordinator: &str) -> Vec<Way> {
+pub(super) fn variants(coordinator: &str) -> Vec<Variant> {
     let coordinator = coordinator.to_owned();
     let measure = move |processes| Box::pin(start(coordinator.clone(), processes)) as _;
     vec![("all learn of all", Box::new(measure))]

@@ -126,12 +126,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_appends_what_is_counted_for_it() {
+    fn sample_transaction_has_the_declared_number_of_log_entries() {
         assert_eq!(entries().len() as f64, ENTRIES_PER_TRANSACTION);
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn appends_are_counted() {
+    async fn append_benchmark_reports_a_positive_rate() {
         let rate = measure(2, Duration::from_millis(200)).await.unwrap();
         assert!(rate > 1.0, "{rate}");
     }

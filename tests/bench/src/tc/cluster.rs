@@ -69,7 +69,7 @@ impl Row for Figure {
 }
 
 /// What one round has measured.
-type Named = Vec<(&'static str, f64)>;
+type NamedFigures = Vec<(&'static str, f64)>;
 
 /// Runs `cluster` and prints its table or JSON.
 ///
@@ -78,13 +78,13 @@ type Named = Vec<(&'static str, f64)>;
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let time = Duration::from_secs(options.seconds);
     let mut rows = Vec::new();
-    for &places in &options.in_flight {
+    for &in_flight in &options.in_flight {
         let measure = async |all: &[Coordinator]| {
             Ok(named(
-                with_load(&all[0].address, places as usize, time, all).await?,
+                with_load(&all[0].address, in_flight as usize, time, all).await?,
             ))
         };
-        rows.extend(compare(&format!("{places} in flight"), options, accede, measure).await?);
+        rows.extend(compare(&format!("{in_flight} in flight"), options, accede, measure).await?);
     }
     rows.extend(
         compare("overload", options, accede, async |all| {
@@ -96,12 +96,15 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         let mut times = Vec::new();
         for round in 1..=options.kills {
             progress(format!("SIG{signal} {round} of {}", options.kills));
-            times.push(without_leader(accede, signal).await?.as_secs_f64());
+            times.push(failover_time(accede, signal).await?.as_secs_f64());
         }
         let Some(longest) = times.iter().copied().reduce(f64::max) else {
             continue;
         };
-        for (which, seconds) in [("median", middle(times)), ("longest", rounded(longest))] {
+        for (which, seconds) in [
+            ("median", rounded_median(times)),
+            ("longest", rounded(longest)),
+        ] {
             rows.push(Figure {
                 what: format!("no commit after SIG{signal}: {which} s"),
                 one_node: None,
@@ -112,7 +115,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     report::print(&rows, json)
 }
 
-pub(super) fn middle(values: impl IntoIterator<Item = f64>) -> f64 {
+pub(super) fn rounded_median(values: impl IntoIterator<Item = f64>) -> f64 {
     rounded(median(values.into_iter().map(Sample::quiet)))
 }
 
@@ -120,7 +123,7 @@ async fn compare(
     load: &str,
     options: &Options,
     accede: &Path,
-    measure: impl AsyncFn(&[Coordinator]) -> anyhow::Result<Named>,
+    measure: impl AsyncFn(&[Coordinator]) -> anyhow::Result<NamedFigures>,
 ) -> anyhow::Result<Vec<Figure>> {
     let on = async |members: Vec<Coordinator>| {
         let measured = measure(&members).await.with_context(|| members[0].tail())?;
@@ -137,18 +140,18 @@ async fn compare(
     }
     let figures = one[0].iter().enumerate().map(|(at, (name, _))| Figure {
         what: format!("{load}: {name}"),
-        one_node: Some(middle(one.iter().map(|round| round[at].1))),
-        three_nodes: middle(three.iter().map(|round| round[at].1)),
+        one_node: Some(rounded_median(one.iter().map(|round| round[at].1))),
+        three_nodes: rounded_median(three.iter().map(|round| round[at].1)),
     });
     Ok(figures.collect())
 }
 
-fn named(measured: Measured) -> Named {
+fn named(measured: Measured) -> NamedFigures {
     vec![
         ("transactions/s", measured.transactions_per_s),
         ("p50 µs", measured.p50_us),
         ("p99 µs", measured.p99_us),
-        ("fsyncs each", measured.forced_writes_each),
+        ("fsyncs each", measured.fsyncs_each),
         ("messages with clients each", measured.messages_each),
         (
             "messages between members each",
@@ -157,12 +160,12 @@ fn named(measured: Measured) -> Named {
     ]
 }
 
-async fn overload(members: &[Coordinator], time: Duration) -> anyhow::Result<Named> {
+async fn overload(members: &[Coordinator], time: Duration) -> anyhow::Result<NamedFigures> {
     let leader = &members[0].address;
     let busy = with_load(leader, SATURATED, time, &[])
         .await?
         .transactions_per_s;
-    let load = Load::without_bound(leader).await?;
+    let load = Load::open_loop(leader).await?;
     // A longer queue makes larger entries, so it can carry more than that.
     let best = busy.max(load.offer(1.5 * busy, time).await?);
     load.offer(3.0 * best, time / 2).await?;
@@ -176,7 +179,7 @@ async fn overload(members: &[Coordinator], time: Duration) -> anyhow::Result<Nam
     ])
 }
 
-async fn without_leader(accede: &Path, signal: &str) -> anyhow::Result<Duration> {
+async fn failover_time(accede: &Path, signal: &str) -> anyhow::Result<Duration> {
     let mut members = Coordinator::start_three(accede, signal).await?;
     let client = TransactionClient::connect(&members[0].address).await?;
     let commit = async || {

@@ -11,7 +11,7 @@ use tokio::{
     time::{MissedTickBehavior, interval_at, sleep},
 };
 
-use super::{cluster::middle, load::Load};
+use super::{cluster::rounded_median, load::Load};
 use crate::{
     clock,
     coordinator::Coordinator,
@@ -91,7 +91,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
 
     let open = open(&daemon.address, options.open).await?;
     let own = |viewer: usize| format!("/tx/{}", open[viewer % open.len()].xid());
-    let (looking, mut viewers) = (watch::Sender::new(false), JoinSet::new());
+    let (viewing, mut viewers) = (watch::Sender::new(false), JoinSet::new());
     for viewer in 0..options.viewers {
         let number = viewer as usize;
         let page = if viewer % 4 == 3 {
@@ -102,18 +102,18 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         viewers.spawn(view(
             format!("{console}{page}"),
             UPDATE * viewer / options.viewers,
-            looking.subscribe(),
+            viewing.subscribe(),
         ));
     }
-    for (look, what) in [(true, "with viewers"), (false, "without viewers")] {
+    for (with_viewers, what) in [(true, "with viewers"), (false, "without viewers")] {
         progress(format!("no load, {what}"));
-        looking.send_replace(look);
+        viewing.send_replace(with_viewers);
         sleep(UPDATE * 3).await;
-        let before = daemon.running.on_cpu()?;
+        let before = daemon.running.cpu_time()?;
         sleep(UPDATE * 5).await;
         note(
             &format!("% of a core without load, {what}"),
-            100.0 * (daemon.running.on_cpu()? - before).div_duration_f64(UPDATE * 5),
+            100.0 * (daemon.running.cpu_time()? - before).div_duration_f64(UPDATE * 5),
         );
     }
 
@@ -123,9 +123,9 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     );
     for round in 1..=options.rounds {
         progress(format!("round {round} of {}", options.rounds));
-        for look in [round % 2 == 0, round % 2 == 1] {
-            looking.send_replace(look);
-            rates[usize::from(look)].push(rate(&load, UPDATE).await?);
+        for with_viewers in [round % 2 == 0, round % 2 == 1] {
+            viewing.send_replace(with_viewers);
+            rates[usize::from(with_viewers)].push(rate(&load, UPDATE).await?);
         }
     }
     let ratios = rates[1]
@@ -136,13 +136,16 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         "transactions/s without viewers",
         rates[0].iter().sum::<f64>() / f64::from(options.rounds),
     );
-    note("% of that with viewers, median over rounds", middle(ratios));
-    looking.send_replace(true);
+    note(
+        "% of that with viewers, median over rounds",
+        rounded_median(ratios),
+    );
+    viewing.send_replace(true);
     for page in PAGES.into_iter().chain([&own(0), SEARCH]) {
         let times = times(&format!("{console}{page}")).await?;
         note(
             &format!("ms for /console{page} under load, median"),
-            middle(times.clone()),
+            rounded_median(times.clone()),
         );
         note("  maximum", times.into_iter().fold(0.0, f64::max));
     }
@@ -182,7 +185,7 @@ async fn rate(load: &Load, time: Duration) -> anyhow::Result<f64> {
 }
 
 /// Ends only with an error.
-async fn view(url: String, first: Duration, looking: watch::Receiver<bool>) -> anyhow::Result<()> {
+async fn view(url: String, first: Duration, viewing: watch::Receiver<bool>) -> anyhow::Result<()> {
     let (browser, mut ticks) = (
         reqwest::Client::new(),
         interval_at((clock::now() + first).into(), UPDATE),
@@ -190,7 +193,7 @@ async fn view(url: String, first: Duration, looking: watch::Receiver<bool>) -> a
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        if *looking.borrow() {
+        if *viewing.borrow() {
             browser
                 .get(&url)
                 .header("accede-update", 1)

@@ -58,10 +58,10 @@ pub(crate) async fn run(address: SocketAddr) -> anyhow::Result<()> {
     let listener = tokio::net::TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}"))?;
-    let mut asked = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     tokio::select! {
         served = serve(listener, std::future::pending()) => served,
-        _ = asked.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
     }
 }
 

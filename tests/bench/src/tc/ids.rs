@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_grow_until_the_lease_has_no_more() {
+    fn xids_increase_up_to_the_lease_ceiling_and_resume_after_renewal() {
         let mut lease = v1::Lease {
             worker: 3,
             floor_ms: 7,

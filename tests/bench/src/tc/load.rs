@@ -33,7 +33,7 @@ use tonic::{Streaming, transport::Endpoint};
 
 use super::{CONNECTION_WINDOW_BYTES, READ_CHUNK, STREAM_WINDOW_BYTES, ids::Ids, outbox::Outbox};
 use crate::{
-    branches::{ask, finished},
+    branches::{branch_message, finished},
     clock,
 };
 
@@ -47,7 +47,7 @@ const TIMEOUT_MS: u32 = 60_000;
 /// Bytes of a row lock: a table's name and a key, as agents make them.
 const LOCK_BYTES: usize = 30;
 /// How long opening, and ending what is in flight, may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Largest latency that is told apart, in microseconds.
 const MAX_LATENCY_US: u64 = 60_000_000;
 
@@ -55,7 +55,7 @@ const MAX_LATENCY_US: u64 = 60_000_000;
 const DONE: u64 = 1 << 62;
 const FINISHED: u64 = 1 << 61;
 const SESSION: u64 = 1 << 60;
-const PLACE: u64 = SESSION - 1;
+const SLOT_MASK: u64 = SESSION - 1;
 
 /// Where a transaction in flight stands.
 #[derive(Default)]
@@ -65,7 +65,7 @@ struct Transaction {
     number: u64,
     started: Option<Instant>,
     /// When the commit's answer or an order came, whichever was first.
-    heard: Option<Instant>,
+    decision_seen: Option<Instant>,
     registered: u32,
     /// Done and finished messages that were acknowledged.
     acknowledged: u32,
@@ -77,7 +77,7 @@ struct Shared {
     branches: Arc<Outbox<v1::BranchRequest>>,
     process: u64,
     ids: Mutex<Ids>,
-    places: Vec<Mutex<Transaction>>,
+    slots: Vec<Mutex<Transaction>>,
     by_xid: Mutex<HashMap<u64, usize>>,
     stopping: AtomicBool,
     active: AtomicUsize,
@@ -115,11 +115,11 @@ impl Load {
     /// When the address does not answer as a coordinator would.
     pub(crate) async fn start(address: &str, in_flight: usize) -> anyhow::Result<Self> {
         let open = Self::open(address, in_flight);
-        let load = timeout(PATIENCE, open)
+        let load = timeout(TIMEOUT, open)
             .await
-            .with_context(|| format!("no session with {address} within {PATIENCE:?}"))??;
-        for place in 0..in_flight {
-            load.shared.begin(place);
+            .with_context(|| format!("no session with {address} within {TIMEOUT:?}"))??;
+        for slot in 0..in_flight {
+            load.shared.begin(slot);
         }
         Ok(load)
     }
@@ -135,7 +135,7 @@ impl Load {
                 ..v1::OpenTransactionSession::default()
             }),
         ));
-        branches.push(ask(
+        branches.push(branch_message(
             SESSION,
             branch_request::Body::Open(v1::OpenBranchSession {
                 agent_name: "bench".to_owned(),
@@ -177,7 +177,7 @@ impl Load {
             branches,
             process,
             ids: Mutex::new(Ids::new(&lease)?),
-            places: (0..in_flight).map(|_| Mutex::default()).collect(),
+            slots: (0..in_flight).map(|_| Mutex::default()).collect(),
             by_xid: Mutex::new(HashMap::with_capacity(in_flight)),
             stopping: AtomicBool::new(false),
             active: AtomicUsize::new(0),
@@ -243,9 +243,9 @@ impl Load {
         shared.stopping.store(true, SeqCst);
         let over =
             |shared: &Shared| shared.active.load(SeqCst) == 0 || shared.failure.lock().is_some();
-        if timeout(PATIENCE, self.until(over)).await.is_err() {
+        if timeout(TIMEOUT, self.until(over)).await.is_err() {
             let left = shared.active.load(SeqCst);
-            bail!("{left} transactions did not end within {PATIENCE:?}");
+            bail!("{left} transactions did not end within {TIMEOUT:?}");
         }
         self.failure()?;
         let close = transaction_request::Body::Close(v1::CloseTransactionSession {});
@@ -283,7 +283,7 @@ impl Drop for Load {
 
 impl Shared {
     /// Starts a transaction at its place, unless the load is to end.
-    fn begin(&self, place: usize) {
+    fn begin(&self, slot: usize) {
         if self.stopping.load(SeqCst) {
             return;
         }
@@ -304,17 +304,17 @@ impl Shared {
             (xid.as_u64(), ids.made())
         };
         self.active.fetch_add(1, SeqCst);
-        *self.places[place].lock() = Transaction {
+        *self.slots[slot].lock() = Transaction {
             xid,
             number,
             started: Some(clock::now()),
             ..Transaction::default()
         };
-        self.by_xid.lock().insert(xid, place);
-        self.register(place, xid, number * 2);
+        self.by_xid.lock().insert(xid, slot);
+        self.register(slot, xid, number * 2);
     }
 
-    fn register(&self, place: usize, xid: u64, sequence: u64) {
+    fn register(&self, slot: usize, xid: u64, sequence: u64) {
         let register = v1::RegisterBranch {
             xid,
             request: Some(v1::RequestId {
@@ -330,18 +330,18 @@ impl Shared {
             ..Default::default()
         };
         let body = branch_request::Body::Register(register);
-        self.branches.push(ask(place as u64 + 1, body));
+        self.branches.push(branch_message(slot as u64 + 1, body));
     }
 
     fn transaction_event(&self, event: v1::TransactionEvent) {
         use transaction_event::Body;
         match event.body {
             Some(Body::Outcome(outcome)) => {
-                let place = (event.tag & PLACE).wrapping_sub(1) as usize;
+                let slot = (event.tag & SLOT_MASK).wrapping_sub(1) as usize;
                 if outcome.decision() != v1::Decision::Commit {
                     return self.fail(format!("a transaction did not commit: {outcome:?}"));
                 }
-                self.decided(place, outcome.xid);
+                self.decided(slot, outcome.xid);
             }
             Some(Body::Lease(lease)) => self.ids.lock().extend(&lease),
             Some(Body::BegunThrough(_)) => {}
@@ -354,21 +354,19 @@ impl Shared {
 
     fn branch_event(&self, event: v1::BranchEvent) {
         use branch_event::Body;
-        let place = (event.tag & PLACE).wrapping_sub(1) as usize;
+        let slot = (event.tag & SLOT_MASK).wrapping_sub(1) as usize;
         match event.body {
-            Some(Body::Registered(registered)) => self.registered(place, registered.branch),
-            Some(Body::Accepted(_)) => self.acknowledged(place),
-            Some(Body::Refusal(_)) if self.has_arrivals() => self.branch_refused(place),
-            Some(Body::Order(order)) => self.carry_out(order),
+            Some(Body::Registered(registered)) => self.registered(slot, registered.branch),
+            Some(Body::Accepted(_)) => self.acknowledged(slot),
+            Some(Body::Refusal(_)) if self.has_arrivals() => self.branch_refused(slot),
+            Some(Body::Order(order)) => self.handle_order(order),
             other => self.fail(format!("unexpected event on the branch session: {other:?}")),
         }
     }
 
-    fn registered(&self, place: usize, branch: u32) {
-        let Some(transaction) = self.places.get(place) else {
-            return self.fail(format!(
-                "a response to a request that was not sent: {place}"
-            ));
+    fn registered(&self, slot: usize, branch: u32) {
+        let Some(transaction) = self.slots.get(slot) else {
+            return self.fail(format!("a response to a request that was not sent: {slot}"));
         };
         let (xid, number, registered) = {
             let mut transaction = transaction.lock();
@@ -376,36 +374,37 @@ impl Shared {
             (transaction.xid, transaction.number, transaction.registered)
         };
         let done = branch_request::Body::Done(v1::BranchDone { xid, branch });
-        self.branches.push(ask(DONE | (place as u64 + 1), done));
+        self.branches
+            .push(branch_message(DONE | (slot as u64 + 1), done));
         if registered == 1 {
-            self.register(place, xid, number * 2 + 1);
+            self.register(slot, xid, number * 2 + 1);
         } else {
             let commit = transaction_request::Body::Commit(v1::CommitRequest { xid });
-            self.transactions.push(request(place as u64 + 1, commit));
+            self.transactions.push(request(slot as u64 + 1, commit));
         }
     }
 
-    fn carry_out(&self, order: v1::Order) {
+    fn handle_order(&self, order: v1::Order) {
         let known = self.by_xid.lock().get(&order.xid).copied();
-        let (Some(place), v1::Action::Commit) = (known, order.action()) else {
+        let (Some(slot), v1::Action::Commit) = (known, order.action()) else {
             return self.fail(format!("an unexpected order: {order:?}"));
         };
-        self.places[place]
+        self.slots[slot]
             .lock()
-            .heard
+            .decision_seen
             .get_or_insert_with(clock::now);
-        let tag = FINISHED | (place as u64 + 1);
-        self.branches.push(ask(tag, finished(order)));
+        let tag = FINISHED | (slot as u64 + 1);
+        self.branches.push(branch_message(tag, finished(order)));
     }
 
-    fn acknowledged(&self, place: usize) {
-        self.step(place, |transaction| transaction.acknowledged += 1);
+    fn acknowledged(&self, slot: usize) {
+        self.step(slot, |transaction| transaction.acknowledged += 1);
     }
 
-    fn decided(&self, place: usize, xid: u64) {
-        let started = self.step(place, |transaction| {
+    fn decided(&self, slot: usize, xid: u64) {
+        let started = self.step(slot, |transaction| {
             transaction.decided = transaction.xid == xid;
-            transaction.heard.get_or_insert_with(clock::now);
+            transaction.decision_seen.get_or_insert_with(clock::now);
             transaction.started
         });
         if let Some(Some(started)) = started {
@@ -414,11 +413,9 @@ impl Shared {
     }
 
     /// Moves a transaction on; the next one starts when this one is over.
-    fn step<T>(&self, place: usize, change: impl FnOnce(&mut Transaction) -> T) -> Option<T> {
-        let Some(transaction) = self.places.get(place) else {
-            self.fail(format!(
-                "a response to a request that was not sent: {place}"
-            ));
+    fn step<T>(&self, slot: usize, change: impl FnOnce(&mut Transaction) -> T) -> Option<T> {
+        let Some(transaction) = self.slots.get(slot) else {
+            self.fail(format!("a response to a request that was not sent: {slot}"));
             return None;
         };
         let (result, over) = {
@@ -426,18 +423,21 @@ impl Shared {
             let result = change(&mut transaction);
             // Two done and two finished.
             let over = transaction.decided && transaction.acknowledged == 4;
-            let heard = transaction.heard.filter(|_| over);
-            (result, heard.map(|heard| (transaction.xid, heard)))
+            let decision_seen = transaction.decision_seen.filter(|_| over);
+            (
+                result,
+                decision_seen.map(|decision_seen| (transaction.xid, decision_seen)),
+            )
         };
-        if let Some((xid, heard)) = over {
-            record(&self.phase_two, heard);
+        if let Some((xid, decision_seen)) = over {
+            record(&self.phase_two, decision_seen);
             self.by_xid.lock().remove(&xid);
             self.completed.fetch_add(1, SeqCst);
             if self.active.fetch_sub(1, SeqCst) == 1 {
                 self.changed.notify_waiters();
             }
             if !self.has_arrivals() {
-                self.begin(place);
+                self.begin(slot);
             }
         }
         Some(result)

@@ -10,7 +10,7 @@ use super::*;
 const WINDOW: Duration = Duration::from_millis(200);
 
 /// The load runs against the echo server in this process.
-async fn echoed(in_flight: usize) -> Measured {
+async fn measure_against_echo(in_flight: usize) -> Measured {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let (stop, stopped) = oneshot::channel::<()>();
@@ -30,31 +30,31 @@ async fn echoed(in_flight: usize) -> Measured {
 /// side count, their end on the other. On a slow machine these are many among few.
 fn assert_messages(measured: Measured, in_flight: f64) {
     let ended_at_least = measured.transactions_per_s * WINDOW.as_secs_f64();
-    let cut = 18.0 * in_flight / ended_at_least;
+    let tolerance = 18.0 * in_flight / ended_at_least;
     let each = measured.messages_each;
     assert!(
-        (17.0 - cut..=18.0 + cut).contains(&each),
-        "{each} messages per transaction, {cut} of them uncertain"
+        (17.0 - tolerance..=18.0 + tolerance).contains(&each),
+        "{each} messages per transaction, {tolerance} of them uncertain"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_transaction_at_a_time_has_a_known_number_of_messages() {
-    let measured = echoed(1).await;
+async fn sequential_load_reports_expected_message_count_and_latencies() {
+    let measured = measure_against_echo(1).await;
     assert_messages(measured, 1.0);
     assert!(measured.p50_us > 0.0 && measured.p50_us <= measured.p99_us);
     assert!((1.0..=measured.phase_two_p99_us).contains(&measured.phase_two_p50_us));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_transactions_in_flight_all_end() {
-    let measured = echoed(300).await;
+async fn concurrent_load_completes_with_the_expected_message_count() {
+    let measured = measure_against_echo(300).await;
     assert!(measured.transactions_per_s > 0.0);
     assert_messages(measured, 300.0);
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there_is_an_error() {
+async fn load_fails_to_start_without_a_server() {
     let port = free_port();
     let error = Load::start(&format!("http://127.0.0.1:{port}"), 1)
         .await
@@ -63,7 +63,7 @@ async fn a_server_that_is_not_there_is_an_error() {
 }
 
 #[test]
-fn the_share_is_of_the_tighter_limit() {
+fn share_of_limit_uses_the_lower_of_the_echo_and_log_bounds() {
     let measured = Measured {
         transactions_per_s: 1_000.0,
         messages_per_s: 18_000.0,
@@ -72,14 +72,14 @@ fn the_share_is_of_the_tighter_limit() {
         p99_us: 200.0,
         phase_two_p50_us: 50.0,
         phase_two_p99_us: 80.0,
-        forced_writes_each: 0.1,
+        fsyncs_each: 0.1,
         member_messages_each: 0.0,
         log_entries_each: 0.2,
     };
     let round = |echo_messages_per_s, log_entries_per_s| Round {
         noisy: false,
         coordinator: measured,
-        forced_writes_per_s: 5_000.0,
+        fsyncs_per_s: 5_000.0,
         echo_messages_per_s,
         log_entries_per_s,
     };
@@ -97,7 +97,7 @@ fn the_share_is_of_the_tighter_limit() {
 }
 
 #[test]
-fn json_has_the_agreed_names() {
+fn result_row_has_stable_json_keys() {
     let measured = Measured {
         transactions_per_s: 1.0,
         messages_per_s: 1.0,
@@ -106,14 +106,14 @@ fn json_has_the_agreed_names() {
         p99_us: 1.0,
         phase_two_p50_us: 1.0,
         phase_two_p99_us: 1.0,
-        forced_writes_each: 1.0,
+        fsyncs_each: 1.0,
         member_messages_each: 0.0,
         log_entries_each: 1.0,
     };
     let round = Round {
         noisy: true,
         coordinator: measured,
-        forced_writes_per_s: 5_000.0,
+        fsyncs_per_s: 5_000.0,
         echo_messages_per_s: 1.0,
         log_entries_per_s: 1.0,
     };

@@ -5,7 +5,7 @@ use accede_test_servers::launch::Kind as Server;
 use anyhow::{Context as _, bail};
 use sqlx::{Connection as _, MySqlConnection};
 
-use super::{Database, Kind, LOOK, START, launch, stock_values};
+use super::{Database, Kind, POLL_INTERVAL, START_TIMEOUT, launch, stock_values};
 use crate::clock;
 
 /// Everything that makes a commit durable stays on; without a binary log, as there is no replica.
@@ -34,12 +34,12 @@ pub(super) async fn start_mysql() -> anyhow::Result<Database> {
 }
 
 async fn serve(server: Server, kind: Kind, options: &[&str]) -> anyhow::Result<Database> {
-    let (home, address) = launch(server, kind, &[options, &SETTINGS].concat())?;
+    let (backend, address) = launch(server, kind, &[options, &SETTINGS].concat())?;
     let database = Database {
-        home,
+        backend,
         kind,
         address,
-        around: ("mysql://root@", "/bench"),
+        url_parts: ("mysql://root@", "/bench"),
     };
     fill(&database).await?;
     Ok(database)
@@ -47,7 +47,7 @@ async fn serve(server: Server, kind: Kind, options: &[&str]) -> anyhow::Result<D
 
 async fn fill(database: &Database) -> anyhow::Result<()> {
     let server = format!("mysql://root@{}/mysql", database.address);
-    let until = clock::now() + START;
+    let until = clock::now() + START_TIMEOUT;
     let mut connection = loop {
         match MySqlConnection::connect(&server).await {
             Ok(connection) => break connection,
@@ -55,7 +55,7 @@ async fn fill(database: &Database) -> anyhow::Result<()> {
                 let tail = database.tail();
                 bail!("the database did not start: {error}; {tail}");
             }
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     let fill = format!(

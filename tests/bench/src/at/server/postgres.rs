@@ -5,7 +5,7 @@ use accede_test_servers::launch::Kind::Postgres;
 use anyhow::{Context as _, bail};
 use sqlx::{Connection as _, PgConnection};
 
-use super::{Database, Kind, LOOK, ROWS, START, launch};
+use super::{Database, Kind, POLL_INTERVAL, ROWS, START_TIMEOUT, launch};
 use crate::clock;
 
 /// Quiet in the background; everything that makes a commit durable stays on.
@@ -24,12 +24,12 @@ const SETTINGS: [&str; 9] = [
 
 pub(super) async fn start() -> anyhow::Result<Database> {
     let options = SETTINGS.map(|setting| ["-c", setting]);
-    let (home, address) = launch(Postgres, Kind::Postgres, options.as_flattened())?;
+    let (backend, address) = launch(Postgres, Kind::Postgres, options.as_flattened())?;
     let database = Database {
-        home,
+        backend,
         kind: Kind::Postgres,
         address,
-        around: ("postgres://postgres@", "/postgres"),
+        url_parts: ("postgres://postgres@", "/postgres"),
     };
     fill(&database).await?;
     Ok(database)
@@ -37,7 +37,7 @@ pub(super) async fn start() -> anyhow::Result<Database> {
 
 async fn fill(database: &Database) -> anyhow::Result<()> {
     let url = database.url();
-    let until = clock::now() + START;
+    let until = clock::now() + START_TIMEOUT;
     let mut connection = loop {
         match PgConnection::connect(&url).await {
             Ok(connection) => break connection,
@@ -45,7 +45,7 @@ async fn fill(database: &Database) -> anyhow::Result<()> {
                 let tail = database.tail();
                 bail!("PostgreSQL did not start: {error}; {tail}");
             }
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
     schema::create(&url).await?;

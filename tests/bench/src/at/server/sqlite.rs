@@ -5,15 +5,15 @@ use anyhow::Context as _;
 use sqlx::{Connection as _, SqliteConnection};
 use tempfile::TempDir;
 
-use super::{Database, Home, Kind, stock_values};
+use super::{Backend, Database, Kind, stock_values};
 
 pub(super) async fn start() -> anyhow::Result<Database> {
     let folder = TempDir::with_prefix("accede-bench-")?;
     let database = Database {
         kind: Kind::Sqlite,
         address: folder.path().display().to_string(),
-        around: ("sqlite://", "/bench.db"),
-        home: Home::Folder(folder),
+        url_parts: ("sqlite://", "/bench.db"),
+        backend: Backend::Folder(folder),
     };
     schema::create(&database.url()).await?;
     let fill = format!(

@@ -141,7 +141,7 @@ impl Store for Postgres {
         })
     }
 
-    fn tidy(&self) -> BoxFuture<'_, sqlx::Result<()>> {
+    fn clean_up(&self) -> BoxFuture<'_, sqlx::Result<()>> {
         Box::pin(async move {
             for statement in [
                 // What is left are the marks of branches that were undone.

@@ -18,7 +18,7 @@ use super::{
 use crate::at::local::Finisher;
 
 /// SQLite has no queue for its write lock: a connection may ask in vain until the round is over.
-const LOCK_PATIENCE: Duration = Duration::from_secs(120);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Sqlite {
     plain: SqlitePool,
@@ -52,7 +52,7 @@ fn plain(url: &str) -> sqlx::Result<SqlitePool> {
     let options = url
         .parse::<SqliteConnectOptions>()?
         .synchronous(SqliteSynchronous::Full)
-        .busy_timeout(LOCK_PATIENCE);
+        .busy_timeout(BUSY_TIMEOUT);
     let pool = SqlitePoolOptions::new().max_connections(1);
     Ok(pool.test_before_acquire(false).connect_lazy_with(options))
 }
@@ -102,9 +102,10 @@ impl Store for Sqlite {
         Box::pin(ready(Err(anyhow!(why))))
     }
 
-    fn tidy(&self) -> BoxFuture<'_, sqlx::Result<()>> {
-        let tidy = "DELETE FROM undo_log; DELETE FROM deliveries; PRAGMA wal_checkpoint(RESTART)";
-        Box::pin(async move { sqlx::raw_sql(tidy).execute(&self.plain).await.map(drop) })
+    fn clean_up(&self) -> BoxFuture<'_, sqlx::Result<()>> {
+        let clean_up =
+            "DELETE FROM undo_log; DELETE FROM deliveries; PRAGMA wal_checkpoint(RESTART)";
+        Box::pin(async move { sqlx::raw_sql(clean_up).execute(&self.plain).await.map(drop) })
     }
 
     fn is_undo_left(&self) -> BoxFuture<'_, sqlx::Result<bool>> {

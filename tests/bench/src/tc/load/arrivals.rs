@@ -8,22 +8,22 @@ use super::{Load, Shared};
 use crate::clock;
 
 /// Places are used in turn. One comes again long after its transaction is over.
-const PLACES: usize = 1 << 20;
+const SLOTS: usize = 1 << 20;
 const STEP: Duration = Duration::from_millis(1);
 
 pub(super) struct Arrivals {
     started: usize,
     /// When the coordinator takes begins again.
-    come_back: Instant,
+    retry_at: Instant,
 }
 
 impl Load {
     /// Opens both sessions, and starts nothing yet.
-    pub(in crate::tc) async fn without_bound(address: &str) -> anyhow::Result<Self> {
-        let load = Self::open(address, PLACES).await?;
+    pub(in crate::tc) async fn open_loop(address: &str) -> anyhow::Result<Self> {
+        let load = Self::open(address, SLOTS).await?;
         *load.shared.arrivals.lock() = Some(Arrivals {
             started: 0,
-            come_back: clock::now(),
+            retry_at: clock::now(),
         });
         Ok(load)
     }
@@ -44,11 +44,11 @@ impl Load {
             }
             let due = (per_second * seconds) as usize;
             if let Some(arrivals) = self.shared.arrivals.lock().as_mut()
-                && now.at >= arrivals.come_back
+                && now.at >= arrivals.retry_at
             {
                 for _ in arrived..due {
                     arrivals.started += 1;
-                    self.shared.begin(arrivals.started % PLACES);
+                    self.shared.begin(arrivals.started % SLOTS);
                 }
             }
             arrived = due;
@@ -64,7 +64,7 @@ impl Shared {
     pub(super) fn begin_refused(&self, refused: &BeginRefused) {
         match (self.arrivals.lock().as_mut(), &refused.refusal) {
             (Some(arrivals), Some(refusal)) if refusal.code() == Code::Overloaded => {
-                arrivals.come_back =
+                arrivals.retry_at =
                     clock::now() + Duration::from_millis(refusal.retry_after_ms.into());
             }
             _ => self.fail(format!("a begin was refused: {refused:?}")),
@@ -72,8 +72,8 @@ impl Shared {
     }
 
     /// Its transaction is never finished, and does not count.
-    pub(super) fn branch_refused(&self, place: usize) {
-        if let Some(xid) = self.step(place, |transaction| transaction.xid) {
+    pub(super) fn branch_refused(&self, slot: usize) {
+        if let Some(xid) = self.step(slot, |transaction| transaction.xid) {
             self.by_xid.lock().remove(&xid);
         }
     }

@@ -1,4 +1,4 @@
-//! `doors`: runs Seata and DTM client workloads against Accede and against the original servers.
+//! `compat`: runs Seata and DTM client workloads against Accede and against the original servers.
 
 mod comparison;
 mod dtm;
@@ -30,9 +30,9 @@ Workloads:
   dtm-tcc    prepare, two registrations, and a submit that waits for both confirms
 
 Example:
-  DTM_SERVER=~/bin/dtm ./dev bench doors --workload dtm-saga --in-flight 1,64";
+  DTM_SERVER=~/bin/dtm ./dev bench compat --workload dtm-saga --in-flight 1,64";
 
-/// What `doors` measures.
+/// What `compat` measures.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -47,7 +47,7 @@ pub(crate) struct Options {
     comparison: Comparison,
 }
 
-/// Runs `doors` and prints its table or JSON.
+/// Runs `compat` and prints its table or JSON.
 ///
 /// # Errors
 /// When a server does not come up, or does not commit a transaction.

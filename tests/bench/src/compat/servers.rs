@@ -12,11 +12,11 @@ use tempfile::TempDir;
 use super::dtm::BRANCHES;
 use crate::{child::Running, plain_http};
 
-const START: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Where Accede listens for its own protocol.
 pub(super) const ACCEDE: &str = "http://127.0.0.1:7700";
 /// Seata's and DTM's own ports.
-const THEIRS: (u16, u16) = (8091, 36789);
+const DEFAULT_PORTS: (u16, u16) = (8091, 36789);
 
 pub(super) struct Server {
     pub(super) name: &'static str,
@@ -38,8 +38,9 @@ impl Server {
             .listening(dtm)
             .await?;
         // This port answers once the daemon leads. Its own port refuses until then.
-        let door = plain_http::Client::new(([127, 0, 0, 1], dtm).into());
-        door.post("/api/ping", "")
+        let dtm_client = plain_http::Client::new(([127, 0, 0, 1], dtm).into());
+        dtm_client
+            .post("/api/ping", "")
             .await
             .with_context(|| server.running.tail())?;
         Ok(server)
@@ -52,15 +53,20 @@ impl Server {
         // Until Java has compiled it.
         let server = Self {
             warm_up: Duration::from_secs(20),
-            ..Self::start("Seata", &java, flags, THEIRS)?
+            ..Self::start("Seata", &java, flags, DEFAULT_PORTS)?
         };
-        server.listening(THEIRS.0).await
+        server.listening(DEFAULT_PORTS.0).await
     }
 
     pub(super) async fn dtm(program: &Path) -> anyhow::Result<Self> {
-        Self::start("DTM", &["LOG_LEVEL=warn", &existing(program)?], "", THEIRS)?
-            .listening(THEIRS.1)
-            .await
+        Self::start(
+            "DTM",
+            &["LOG_LEVEL=warn", &existing(program)?],
+            "",
+            DEFAULT_PORTS,
+        )?
+        .listening(DEFAULT_PORTS.1)
+        .await
     }
 
     fn start(
@@ -71,11 +77,11 @@ impl Server {
     ) -> anyhow::Result<Self> {
         let folder = TempDir::with_prefix("accede-bench-")?;
         let home = folder.path().display().to_string();
-        let words = ["env", "-C", &home]
+        let argv = ["env", "-C", &home]
             .into_iter()
             .chain(command.iter().copied())
             .chain(flags.split_whitespace());
-        let running = Running::start(name, "KILL", folder, words)?;
+        let running = Running::start(name, "KILL", folder, argv)?;
         Ok(Self {
             name,
             running,
@@ -86,7 +92,7 @@ impl Server {
     }
 
     async fn listening(self, port: u16) -> anyhow::Result<Self> {
-        self.running.listening(port, START).await?;
+        self.running.listening(port, START_TIMEOUT).await?;
         Ok(self)
     }
 }

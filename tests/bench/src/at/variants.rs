@@ -23,9 +23,9 @@ use super::{
 use crate::{clock, coordinator::Coordinator};
 
 /// How long sessions may take to open, and branches to be finished.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two looks whether undo rows are left.
-const LOOK: Duration = Duration::from_millis(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Pause before a lone transaction: longer than any part waits for company.
 const LONE_PAUSE: Duration = Duration::from_millis(25);
 /// Statements of each task before a measurement.
@@ -33,7 +33,7 @@ const WARM_UP: u32 = 20;
 
 /// How a statement is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Variant {
     /// In a plain local transaction.
     Plain,
     /// As an AT branch of a global transaction of its own, at the coordinator.
@@ -47,7 +47,7 @@ pub(super) enum Way {
 }
 
 /// All that the ways need, with as many connections as tasks.
-pub(super) struct Ways {
+pub(super) struct Runner {
     store: Arc<dyn Store>,
     local: Arc<dyn Store>,
     local_xids: AtomicU64,
@@ -57,7 +57,7 @@ pub(super) struct Ways {
     deleter: JoinHandle<()>,
 }
 
-impl Ways {
+impl Runner {
     /// Connects to database and coordinator.
     ///
     /// # Errors
@@ -74,7 +74,7 @@ impl Ways {
         let transactions = TransactionClient::builder(&coordinator.address)
             .name("bench")
             .build()?;
-        let ways = Self {
+        let runner = Self {
             store,
             local,
             local_xids: AtomicU64::new(0),
@@ -84,14 +84,14 @@ impl Ways {
             deleter,
         };
         let ready = async {
-            ways.transactions.ready().await?;
+            runner.transactions.ready().await?;
             // The agent attaches in the background; a branch waits for it.
-            ways.one(Way::At, Work::Random).await
+            runner.run_once(Variant::At, Work::Random).await
         };
-        timeout(PATIENCE, ready)
+        timeout(TIMEOUT, ready)
             .await
             .context("the agent did not connect to the coordinator")??;
-        Ok(ways)
+        Ok(runner)
     }
 
     /// Statements per second of one way, the phase two of their branches included.
@@ -100,23 +100,23 @@ impl Ways {
     /// The first that failed.
     pub(super) async fn measure(
         self: &Arc<Self>,
-        way: Way,
+        variant: Variant,
         work: Work,
         tasks: u32,
         time: Duration,
     ) -> anyhow::Result<f64> {
         // Dead rows of the round before are not this one's.
-        self.store.tidy().await?;
-        self.warm_up(way, work, tasks).await?;
+        self.store.clean_up().await?;
+        self.warm_up(variant, work, tasks).await?;
         let start = clock::now();
         let until = start + time;
         let mut running = JoinSet::new();
         for _ in 0..tasks {
-            let ways = Arc::clone(self);
+            let runner = Arc::clone(self);
             running.spawn(async move {
                 let mut count = 0_u64;
                 while clock::now() < until {
-                    ways.one(way, work).await?;
+                    runner.run_once(variant, work).await?;
                     count += 1;
                 }
                 anyhow::Ok(count)
@@ -137,24 +137,29 @@ impl Ways {
     pub(super) async fn lone_phase_two(&self) -> anyhow::Result<Duration> {
         tokio::time::sleep(LONE_PAUSE).await;
         let mut committed = self.committed(Work::Random.job()).await?;
-        let answered = clock::now();
+        let committed_at = clock::now();
         while committed.phase_two != PhaseTwo::Finished {
             committed = match self.transactions.outcome(committed.xid).await? {
-                Outcome::Committed(now) if clock::now() - answered < PATIENCE => now,
+                Outcome::Committed(now) if clock::now() - committed_at < TIMEOUT => now,
                 other => bail!("phase two of {} did not finish: {other:?}", committed.xid),
             };
         }
-        Ok(clock::now() - answered)
+        Ok(clock::now() - committed_at)
     }
 
     /// Opens the connections and prepares the statements.
-    async fn warm_up(self: &Arc<Self>, way: Way, work: Work, tasks: u32) -> anyhow::Result<()> {
+    async fn warm_up(
+        self: &Arc<Self>,
+        variant: Variant,
+        work: Work,
+        tasks: u32,
+    ) -> anyhow::Result<()> {
         let mut running = JoinSet::new();
         for _ in 0..tasks {
-            let ways = Arc::clone(self);
+            let runner = Arc::clone(self);
             running.spawn(async move {
                 for _ in 0..WARM_UP {
-                    ways.one(way, work).await?;
+                    runner.run_once(variant, work).await?;
                 }
                 anyhow::Ok(())
             });
@@ -167,33 +172,33 @@ impl Ways {
 
     /// Waits until phase two has finished every branch.
     async fn all_finished(&self) -> anyhow::Result<()> {
-        let until = clock::now() + PATIENCE;
+        let until = clock::now() + TIMEOUT;
         while self.store.is_undo_left().await? {
             if clock::now() >= until {
-                bail!("phase two did not delete all undo rows within {PATIENCE:?}");
+                bail!("phase two did not delete all undo rows within {TIMEOUT:?}");
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn one(&self, way: Way, work: Work) -> anyhow::Result<()> {
-        let job = match way {
+    async fn run_once(&self, variant: Variant, work: Work) -> anyhow::Result<()> {
+        let job = match variant {
             // A row whose undo is still under way would have to be waited for.
-            Way::RolledBack => Job::change_another(),
+            Variant::RolledBack => Job::change_next_row(),
             _ => work.job(),
         };
-        match way {
-            Way::Plain => self.store.plain(job).await?,
-            Way::At => {
+        match variant {
+            Variant::Plain => self.store.plain(job).await?,
+            Variant::At => {
                 self.committed(job).await?;
             }
-            Way::RolledBack => {
+            Variant::RolledBack => {
                 let global = self.begin().await?;
                 global.scope(self.store.branch(job)).await?;
                 global.roll_back("to be measured").await?;
             }
-            Way::Naive => {
+            Variant::Naive => {
                 let Job::Change(product) = job else {
                     bail!("the hand-written variant changes only one row");
                 };
@@ -203,7 +208,7 @@ impl Ways {
                 by_hand.await?;
                 global.commit().await?;
             }
-            Way::WithoutCoordinator => {
+            Variant::WithoutCoordinator => {
                 let number = self.local_xids.fetch_add(1, Relaxed);
                 self.local.branch_in(xid(number)?, job).await?;
             }

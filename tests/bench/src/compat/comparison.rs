@@ -13,7 +13,7 @@ use super::{
     servers::{ACCEDE, Server},
 };
 use crate::{
-    clock, own_network, repeat,
+    clock, network_namespace, repeat,
     report::{Row, Sample, median, progress, rounded},
     tc::load::Load,
 };
@@ -42,7 +42,7 @@ pub(super) struct Comparison {
 impl Comparison {
     /// Re-executes this program in a loopback-only network namespace, unless it is already in one.
     pub(super) async fn prepare(&self) -> anyhow::Result<()> {
-        own_network::enter()?;
+        network_namespace::enter()?;
         dtm::serve_branches().await
     }
 
@@ -165,7 +165,7 @@ async fn measure(
     time: Duration,
 ) -> anyhow::Result<Round> {
     let client = Arc::new(match workload {
-        Workload::AccedeAt => return measure_own(server, in_flight, time).await,
+        Workload::AccedeAt => return measure_native(server, in_flight, time).await,
         Workload::SeataAt | Workload::SeataTcc => {
             Client::Seata(seata::Client::connect(workload, server.seata).await?)
         }
@@ -173,10 +173,10 @@ async fn measure(
     });
     let (latency_us, before) = (
         Arc::new(Mutex::new(Histogram::new(3)?)),
-        server.running.on_cpu()?,
+        server.running.cpu_time()?,
     );
     let shared = (Arc::clone(&client), Arc::clone(&latency_us));
-    let one = move || {
+    let run_transaction = move || {
         let ((client, latency_us), begun) = (shared.clone(), clock::now());
         async move {
             match &*client {
@@ -189,7 +189,7 @@ async fn measure(
         }
     };
     let begun = clock::now();
-    let answered_per_s = repeat::per_second(in_flight, time, one)
+    let answered_per_s = repeat::per_second(in_flight, time, run_transaction)
         .await
         .with_context(|| server.running.tail())?;
     let latency_us = latency_us.lock().clone();
@@ -201,18 +201,18 @@ async fn measure(
         per_s,
         answered_per_s,
         latency_us,
-        cpu: server.running.on_cpu()?.saturating_sub(before),
+        cpu: server.running.cpu_time()?.saturating_sub(before),
     })
 }
 
 /// The load of `tc`, which starts a transaction only when another has been finished.
-async fn measure_own(server: &Server, in_flight: u32, time: Duration) -> anyhow::Result<Round> {
-    let before = server.running.on_cpu()?;
+async fn measure_native(server: &Server, in_flight: u32, time: Duration) -> anyhow::Result<Round> {
+    let before = server.running.cpu_time()?;
     let load = Load::start(ACCEDE, in_flight as usize).await?;
     let first = load.counts();
     load.run_for(time).await?;
     let (last, latency_us) = (load.counts(), load.latency());
-    let cpu = server.running.on_cpu()?.saturating_sub(before);
+    let cpu = server.running.cpu_time()?.saturating_sub(before);
     load.stop().await?;
     let seconds = (last.at - first.at).as_secs_f64();
     Ok(Round {

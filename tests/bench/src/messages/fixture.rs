@@ -19,11 +19,11 @@ use crate::{
 /// Connections of each pool.
 const CONNECTIONS: u32 = 64;
 /// How long the agent may take to come to the coordinator.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub(super) struct Place {
+pub(super) struct Fixture {
     database: Database,
     pub(super) coordinator: Coordinator,
     agent: RmAgent,
@@ -33,7 +33,7 @@ pub(super) struct Place {
     pub(super) plain: PgPool,
 }
 
-impl Place {
+impl Fixture {
     /// Starts all of it. The agent sends no messages until [`release`](Self::release).
     ///
     /// # Errors
@@ -67,12 +67,12 @@ impl Place {
     }
 
     /// Fills the table with this many messages, behind `unheard` ones that nobody subscribes to.
-    pub(super) async fn fill(&self, unheard: u64, messages: u64) -> sqlx::Result<()> {
+    pub(super) async fn fill(&self, unsubscribed: u64, messages: u64) -> sqlx::Result<()> {
         let fill = format!(
             "TRUNCATE accede_outbox;
              INSERT INTO accede_outbox (topic, body)
-                 SELECT CASE WHEN n > {unheard} THEN '{TOPIC}' ELSE 'unheard' END, decode(repeat('00', {}), 'hex')
-                 FROM generate_series(1, {unheard} + {messages}) n;
+                 SELECT CASE WHEN n > {unsubscribed} THEN '{TOPIC}' ELSE 'unheard' END, decode(repeat('00', {}), 'hex')
+                 FROM generate_series(1, {unsubscribed} + {messages}) n;
              VACUUM ANALYZE accede_outbox",
             body::BYTES
         );
@@ -90,25 +90,25 @@ impl Place {
 
     /// Waits until the table is empty.
     pub(super) async fn drained(&self) -> anyhow::Result<()> {
-        let until = clock::now() + PATIENCE;
-        let ask = "SELECT EXISTS (SELECT FROM accede_outbox)";
-        while sqlx::query_scalar(ask).fetch_one(&self.plain).await? {
+        let until = clock::now() + TIMEOUT;
+        let sql = "SELECT EXISTS (SELECT FROM accede_outbox)";
+        while sqlx::query_scalar(sql).fetch_one(&self.plain).await? {
             if clock::now() >= until {
-                bail!("messages were not sent within {PATIENCE:?}");
+                bail!("messages were not sent within {TIMEOUT:?}");
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// One local transaction that changes a row, and perhaps tells of it.
-    pub(super) async fn change(&self, tells: Option<Vec<u8>>, has_key: bool) -> sqlx::Result<()> {
+    pub(super) async fn change(&self, body: Option<Vec<u8>>, has_key: bool) -> sqlx::Result<()> {
         let mut tx = self.pool.begin().await?;
         let change = "UPDATE stock SET count = count - 1 WHERE product = $1";
         let product = rand::random_range(1..=ROWS);
         let change = sqlx::query(change).bind(product);
         change.execute(&mut tx).await?;
-        if let Some(body) = tells {
+        if let Some(body) = body {
             let message = Message::new(TOPIC, body);
             tx.publish(if has_key {
                 message.key(product)

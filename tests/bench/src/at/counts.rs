@@ -9,7 +9,7 @@ use super::{
     proxy::Proxy,
     server::{Database, Kind},
     store::{self, Store, Work},
-    ways::xid,
+    variants::xid,
 };
 use crate::report::{Sample, median};
 
@@ -20,7 +20,7 @@ const COUNTED: u64 = 200;
 /// The same of batches.
 const COUNTED_BATCHES: u64 = 20;
 /// How long a connection may take to be given back to its pool.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Ids start above those of the measurements; each count has some of its own.
 const FIRST_ID: u64 = 1 << 40;
 
@@ -91,18 +91,18 @@ impl Counter {
         &mut self,
         store: &dyn Store,
         counted: u64,
-        one: impl AsyncFn(u64) -> sqlx::Result<()>,
+        run_once: impl AsyncFn(u64) -> sqlx::Result<()>,
     ) -> anyhow::Result<(f64, Option<f64>)> {
         for number in 0..WARM_UP {
-            one(number).await?;
+            run_once(number).await?;
         }
         settle(store).await?;
         let (mut trips, mut statements) = (Vec::new(), Vec::new());
-        let mut before = (self.proxy.trips_of_each(), self.statements().await?);
+        let mut before = (self.proxy.trips_per_connection(), self.statements().await?);
         for number in WARM_UP..WARM_UP + counted {
-            one(number).await?;
-            let after = (self.proxy.trips_of_each(), self.statements().await?);
-            trips.push(Sample::quiet(of_busiest(&before.0, &after.0) as f64));
+            run_once(number).await?;
+            let after = (self.proxy.trips_per_connection(), self.statements().await?);
+            trips.push(Sample::quiet(trips_of_busiest(&before.0, &after.0) as f64));
             let both = after.1.zip(before.1);
             statements.extend(both.map(|(after, before)| Sample::quiet((after - before) as f64)));
             before = after;
@@ -127,7 +127,7 @@ impl Counter {
 
 /// The trips of the transaction's own connection. If a statement is slow, the agent asks on another
 /// one whether it waits for a lock, and the branch does not wait for that answer.
-fn of_busiest(before: &[u64], after: &[u64]) -> u64 {
+fn trips_of_busiest(before: &[u64], after: &[u64]) -> u64 {
     let before = before.iter().chain(std::iter::repeat(&0));
     let made = after
         .iter()
@@ -139,7 +139,7 @@ fn of_busiest(before: &[u64], after: &[u64]) -> u64 {
 /// Waits until the connections are back in their pools, which test them first: that trip counts
 /// too.
 async fn settle(store: &dyn Store) -> anyhow::Result<()> {
-    tokio::time::timeout(SETTLE, store.settled())
+    tokio::time::timeout(SETTLE_TIMEOUT, store.settled())
         .await
         .context("a connection was not returned to its pool")
 }

@@ -35,11 +35,11 @@ const COMMITTED: u8 = 9;
 
 const RESOURCES: [&str; 2] = ["stock", "account"];
 /// How long an answer may take, and all that is left of phase two.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Connection {
     out: mpsc::UnboundedSender<Vec<u8>>,
-    asked: Arc<Mutex<HashMap<u32, oneshot::Sender<Frame>>>>,
+    pending: Arc<Mutex<HashMap<u32, oneshot::Sender<Frame>>>>,
     last_id: AtomicU32,
     /// How many branches it has committed.
     finished: watch::Receiver<u64>,
@@ -62,9 +62,9 @@ impl Connection {
             }
             Ok(())
         });
-        let asked = Arc::<Mutex<HashMap<u32, oneshot::Sender<Frame>>>>::default();
+        let pending = Arc::<Mutex<HashMap<u32, oneshot::Sender<Frame>>>>::default();
         let (waiting, answers, mut reader) =
-            (Arc::clone(&asked), out.clone(), BufReader::new(reader));
+            (Arc::clone(&pending), out.clone(), BufReader::new(reader));
         tasks.spawn(async move {
             loop {
                 let frame = Frame::read(&mut reader).await?;
@@ -79,20 +79,20 @@ impl Connection {
         });
         let connection = Self {
             out,
-            asked,
+            pending,
             last_id: AtomicU32::new(0),
             finished,
             _tasks: tasks,
         };
-        connection.ask(role, fields).await?;
+        connection.request(role, fields).await?;
         Ok(connection)
     }
 
-    async fn ask(&self, code: u8, fields: &[&[u8]]) -> anyhow::Result<Frame> {
+    async fn request(&self, code: u8, fields: &[&[u8]]) -> anyhow::Result<Frame> {
         let (id, (caller, answer)) = (self.last_id.fetch_add(1, Relaxed), oneshot::channel());
-        self.asked.lock().insert(id, caller);
+        self.pending.lock().insert(id, caller);
         self.out.send(frame(ASK, id, code, fields))?;
-        let answer = timeout(PATIENCE, answer)
+        let answer = timeout(TIMEOUT, answer)
             .await
             .context("a request got no response")??;
         ensure!(
@@ -136,7 +136,7 @@ impl Client {
         let xid = text(
             &self
                 .manager
-                .ask(BEGIN, &[&60_000_u32.to_be_bytes(), &text("order")])
+                .request(BEGIN, &[&60_000_u32.to_be_bytes(), &text("order")])
                 .await?
                 .xid(),
         );
@@ -147,7 +147,7 @@ impl Client {
                 String::new()
             };
             self.branches
-                .ask(
+                .request(
                     REGISTER_BRANCH,
                     &[
                         &xid,
@@ -159,7 +159,11 @@ impl Client {
                 )
                 .await?;
         }
-        let status = self.manager.ask(COMMIT, &[&xid, &text("")]).await?.fields[2];
+        let status = self
+            .manager
+            .request(COMMIT, &[&xid, &text("")])
+            .await?
+            .fields[2];
         ensure!(status == COMMITTED, "a commit returned status {status}");
         Ok(())
     }
@@ -168,7 +172,7 @@ impl Client {
     pub(super) async fn finished(&self, transactions: u64) -> anyhow::Result<()> {
         let mut finished = self.branches.finished.clone();
         let all = finished.wait_for(|branches| *branches >= transactions * RESOURCES.len() as u64);
-        timeout(PATIENCE, all)
+        timeout(TIMEOUT, all)
             .await
             .context("phase two did not finish")??;
         Ok(())
