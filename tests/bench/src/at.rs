@@ -30,10 +30,10 @@ use server::{Database, Kind};
 use store::Work;
 use variants::{Runner, Variant};
 
-/// The most tasks that can be asked for; the databases have connections for three pools of them.
+/// The maximum `--concurrency`. The databases allow connections for three pools of this size.
 const MAX_CONCURRENCY: i64 = 64;
 
-/// What `at` measures.
+/// The options of `at`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -58,7 +58,7 @@ pub(crate) struct Options {
     wait_for_quiet: u64,
 }
 
-/// A part of what `at` measures, as `workload` in its rows calls it.
+/// A workload, named as in the `workload` column of the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Workload {
     Random,
@@ -132,7 +132,7 @@ impl Options {
     }
 }
 
-/// What all measurements need.
+/// The state that all measurements share.
 struct Bench<'a> {
     options: &'a Options,
     database: Database,
@@ -143,14 +143,14 @@ struct Bench<'a> {
 /// Runs `at` and prints its table or JSON.
 ///
 /// # Errors
-/// When a database or the coordinator does not come up, or a branch fails.
+/// Fails if a database or the coordinator does not start, or if a branch fails.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let folder = TempDir::with_prefix("accede-bench-")?;
     let max_wait = Duration::from_secs(options.wait_for_quiet);
     let mut gate = DiskGate::new(folder.path(), max_wait).await?;
     let mut rows = Vec::new();
     for &kind in &options.database {
-        // A coordinator of its own: it binds the resource's name to the database.
+        // Each database needs its own coordinator, which binds the resource name to that database.
         let coordinator = Coordinator::start(accede).await?;
         let mut bench = Bench {
             options,
@@ -184,7 +184,7 @@ impl Bench<'_> {
         Ok(rows)
     }
 
-    /// Random rows, committed and rolled back, at every concurrency.
+    /// Measures commits and rollbacks of updates to random rows, at every concurrency.
     async fn random_rows(&mut self) -> anyhow::Result<Vec<Figures>> {
         let random = self.options.wants(Workload::Random);
         let rollback = self.options.wants(Workload::Rollback);
@@ -224,7 +224,7 @@ impl Bench<'_> {
         Ok(committed)
     }
 
-    /// Phase two of transactions that have the agent and the coordinator to themselves.
+    /// Measures the latency of phase two when the agent and the coordinator are otherwise idle.
     async fn lone(&mut self) -> anyhow::Result<Figures> {
         let (kind, rounds) = (self.database.kind, self.options.rounds);
         let runner = Arc::new(Runner::open(&self.database, &self.coordinator, 1).await?);
@@ -247,7 +247,7 @@ impl Bench<'_> {
         Ok(Figures::lone(kind, median(rates), median(times)))
     }
 
-    /// Statements over many rows, in one task.
+    /// Measures statements that write many rows, in one task.
     async fn batches(&mut self) -> anyhow::Result<Vec<Figures>> {
         let variants = [Variant::Plain, Variant::At, Variant::WithoutCoordinator];
         let mut rows = Vec::new();
@@ -265,7 +265,7 @@ impl Bench<'_> {
         Ok(rows)
     }
 
-    /// Trips and statements, where the database is a server.
+    /// Counts round trips and statements. Returns `None` for SQLite, which has no server.
     async fn count(&self, work: Work) -> anyhow::Result<Option<Counts>> {
         let kind = self.database.kind;
         if !kind.has_server() {
@@ -276,7 +276,7 @@ impl Bench<'_> {
         Ok(Some(counts))
     }
 
-    /// All rounds of these ways, which take turns.
+    /// Runs all rounds, alternating between these variants.
     async fn rounds(
         &mut self,
         work: Work,
@@ -302,7 +302,7 @@ impl Bench<'_> {
                 ));
                 values.push((variant, value));
             }
-            // Like is compared with like: a round counts as a whole or not at all.
+            // To keep the variants comparable, all samples of a round count as noisy if any does.
             let round = values.into_iter();
             samples.extend(round.map(|(variant, value)| (variant, Sample { value, noisy })));
         }
@@ -310,7 +310,8 @@ impl Bench<'_> {
         Ok(samples)
     }
 
-    /// One hot row, locked in both ways, with and without a while between local commit and decision.
+    /// Measures one hot row under exclusive and escrow locks, with and without a delay between the
+    /// local commit and the decision.
     async fn hot_rows(&mut self) -> anyhow::Result<Vec<Figures>> {
         let mut rows = Vec::new();
         for (workload, mode) in [

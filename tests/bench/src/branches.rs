@@ -11,7 +11,7 @@ pub(crate) fn branch_message(tag: u64, body: Body) -> BranchRequest {
     }
 }
 
-/// The order is carried out.
+/// Builds the report that a phase-two order has been executed.
 pub(crate) fn finished(order: Order) -> Body {
     Body::Finished(BranchFinished {
         xid: order.xid,

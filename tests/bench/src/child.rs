@@ -22,7 +22,7 @@ use tokio::{
 use crate::{clock, report};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a program may take to end.
+/// How long a program may take to exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much of a program's output is shown when it fails.
 const TAIL_BYTES: usize = 2000;
@@ -35,11 +35,11 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Starts a program that owns a folder; its output goes to a file there. `signal` is what
-    /// asks it to end.
+    /// Starts a program under a supervisor, which takes ownership of `folder`. The program's output
+    /// goes to a file there. `signal` is the signal that stops the program.
     ///
     /// # Errors
-    /// When there is no shell, or the folder cannot be written.
+    /// Fails if there is no shell, or if the directory is not writable.
     pub(crate) fn start(
         name: &'static str,
         signal: &str,
@@ -50,7 +50,8 @@ impl Running {
         let file = File::create(&output)
             .with_context(|| format!("cannot write {name}'s output to {}", output.display()))?;
         let mut shell = Command::new(script("supervise"));
-        // What is measured has its defaults, whatever the user set for a daemon of their own.
+        // Measure with the default settings, even if the user has set variables for their own
+        // daemon.
         for (variable, _) in std::env::vars_os() {
             if variable.as_encoded_bytes().starts_with(b"ACCEDE_") {
                 shell.env_remove(variable);
@@ -63,11 +64,12 @@ impl Running {
             .stdin(Stdio::piped())
             .stdout(file.try_clone()?)
             .stderr(file)
-            // Ctrl-C in a terminal reaches this process only; it closes the pipe.
+            // With a separate process group, Ctrl-C reaches only the benchmark. Its exit closes the
+            // supervisor's stdin, which stops the program.
             .process_group(0)
             .spawn()
             .context("cannot start a shell")?;
-        // From here on the watcher removes it.
+        // From here on, the supervisor is responsible for removing the directory.
         let _ = folder.keep();
         Ok(Self {
             supervisor,
@@ -92,7 +94,7 @@ impl Running {
         Ok((running, format!("127.0.0.1:{port}")))
     }
 
-    /// How long the program has run, on Linux.
+    /// Returns the program's CPU time. Linux only.
     pub(crate) fn cpu_time(&self) -> anyhow::Result<Duration> {
         cpu_time(&[self.program()?])
     }
@@ -103,7 +105,7 @@ impl Running {
         let (mut ticks, mut processes) = (0, vec![self.program()?]);
         while let Some(process) = processes.pop() {
             let read = |file: &str| std::fs::read_to_string(format!("/proc/{process}/{file}"));
-            // It may have exited meanwhile.
+            // The process may have exited in the meantime.
             let stat = read("stat").unwrap_or_default();
             let after_name = stat.rsplit(')').next().unwrap_or_default();
             // utime, stime, cutime and cstime.
@@ -131,19 +133,20 @@ impl Running {
         Ok(())
     }
 
-    /// The supervisor reaps the program only when it is told to stop.
+    /// Checks whether the program is a zombie, because the supervisor reaps it only when asked to
+    /// stop.
     fn has_exited(&self) -> bool {
         let stat = |process| std::fs::read_to_string(format!("/proc/{process}/stat"));
         let stat = self.program().ok().and_then(|process| stat(process).ok());
         stat.is_some_and(|stat| stat.contains(") Z "))
     }
 
-    /// The megabytes of the program that are in memory, its code included, on Linux.
+    /// Returns the program's resident memory in MB, including its code. Linux only.
     pub(crate) fn resident_mb(&self) -> anyhow::Result<f64> {
         self.megabytes("VmRSS:")
     }
 
-    /// The most that it has had in memory so far.
+    /// Returns the program's peak resident memory in MB.
     pub(crate) fn peak_mb(&self) -> anyhow::Result<f64> {
         self.megabytes("VmHWM:")
     }
@@ -155,7 +158,7 @@ impl Running {
         Ok(kib * 1024.0 / 1e6)
     }
 
-    /// The id of its process.
+    /// Returns the program's process id.
     fn program(&self) -> anyhow::Result<String> {
         let supervisor = self.supervisor.id().context("the process has exited")?;
         let child =
@@ -171,10 +174,10 @@ impl Running {
         format!("{} wrote:\n{}", self.name, tail.trim())
     }
 
-    /// Asks the program to end and waits for it.
+    /// Signals the program to stop, and waits until it exits.
     ///
     /// # Errors
-    /// When it does not end in time.
+    /// Fails if the program does not exit in time.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         drop(self.supervisor.stdin.take());
         match tokio::time::timeout(STOP_TIMEOUT, self.supervisor.wait()).await {
@@ -190,7 +193,7 @@ impl Running {
     }
 }
 
-/// How long these processes have run, on Linux.
+/// Returns the total CPU time of these processes. Linux only.
 pub(crate) fn cpu_time(processes: &[String]) -> anyhow::Result<Duration> {
     let mut nanos = 0;
     for process in processes {

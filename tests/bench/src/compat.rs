@@ -32,7 +32,7 @@ Workloads:
 Example:
   DTM_SERVER=~/bin/dtm ./dev bench compat --workload dtm-saga --in-flight 1,64";
 
-/// What `compat` measures.
+/// The options of `compat`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -50,7 +50,7 @@ pub(crate) struct Options {
 /// Runs `compat` and prints its table or JSON.
 ///
 /// # Errors
-/// When a server does not come up, or does not commit a transaction.
+/// Fails if a server does not start or does not commit a transaction.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let comparison = &options.comparison;
     comparison.prepare().await?;

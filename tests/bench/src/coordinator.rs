@@ -17,15 +17,15 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{child::Running, clock};
 
-/// How long it may take to come up.
+/// How long the coordinator may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between two looks whether it is up.
+/// The interval between checks of whether the coordinator has started.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A running coordinator on a data directory of its own.
+/// A running coordinator with its own data directory.
 pub(crate) struct Coordinator {
     pub(crate) running: Running,
-    /// Where it listens, like `http://127.0.0.1:7700`.
+    /// The coordinator's URL, like `http://127.0.0.1:7700`.
     pub(crate) address: String,
     channel: Channel,
 }
@@ -38,15 +38,16 @@ pub(crate) struct Counters {
 }
 
 impl Coordinator {
-    /// Starts `program serve` and waits until it leads.
+    /// Starts `program serve` and waits until it is the leader.
     ///
     /// # Errors
-    /// When it does not come up; the message shows what it wrote.
+    /// Fails if the coordinator does not start. The message includes its output.
     pub(crate) async fn start(program: &Path) -> anyhow::Result<Self> {
         Self::start_with(&[], program, &[]).await
     }
 
-    /// The same with these flags. `wrapper` is a command that runs it, such as `env NAME=VALUE`.
+    /// Like [`Self::start`], with extra flags. `wrapper` is a command prefix, such as `env
+    /// NAME=VALUE`.
     pub(crate) async fn start_with(
         wrapper: &[String],
         program: &Path,
@@ -57,7 +58,8 @@ impl Coordinator {
             .await
     }
 
-    /// Starts a cluster; the leader comes first. `signal` is what [`Self::stop`] sends.
+    /// Starts a cluster of three and returns its members, the leader first. `signal` is the signal
+    /// that [`Self::stop`] sends.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -65,7 +67,8 @@ impl Coordinator {
         Self::start_three_with(&[], program, signal, Ok).await
     }
 
-    /// The same with a wrapper. `route` returns the address through which the others reach a member.
+    /// Like [`Self::start_three`], with a command prefix. `route` returns the address through which
+    /// the other members reach a member.
     pub(crate) async fn start_three_with(
         wrapper: &[String],
         program: &Path,
@@ -77,7 +80,7 @@ impl Coordinator {
             let listen = format!("127.0.0.1:{}", free_port());
             addresses.push((route(listen.clone())?, listen));
         }
-        // The first by name founds the cluster, and leads it.
+        // The member whose name sorts first bootstraps the cluster and becomes its leader.
         addresses.sort();
         let names: Vec<&str> = addresses.iter().map(|(name, _)| name.as_str()).collect();
         let members = names.join(",");
@@ -150,10 +153,10 @@ impl Coordinator {
         }
     }
 
-    /// What the leader says of itself.
+    /// Returns the leader's status.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the coordinator does not respond.
     pub(crate) async fn status(&mut self) -> anyhow::Result<CoordinatorStatus> {
         let status = OperatorClient::new(self.channel.clone())
             .get_status(GetStatusRequest {})
@@ -163,10 +166,10 @@ impl Coordinator {
             .into_inner())
     }
 
-    /// What these members have done together since their start.
+    /// Returns the combined counters of these members since they started.
     ///
     /// # Errors
-    /// When one does not answer.
+    /// Fails if a member does not respond.
     pub(crate) async fn total_counters(members: &[Self]) -> anyhow::Result<Counters> {
         let mut counters = Counters::default();
         for Self { channel, .. } in members {
@@ -184,22 +187,22 @@ impl Coordinator {
                 let seen = ClusterClient::new(channel.clone())
                     .list_members(Empty {})
                     .await?;
-                // Each request has an answer.
+                // Count each request and its response.
                 counters.member_messages += 2 * seen.get_ref().requests_sent;
             }
         }
         Ok(counters)
     }
 
-    /// The last lines that it wrote.
+    /// Returns the end of the coordinator's output.
     pub(crate) fn tail(&self) -> String {
         self.running.tail()
     }
 
-    /// Ends it.
+    /// Stops the coordinator.
     ///
     /// # Errors
-    /// When it does not end.
+    /// Fails if the process does not exit.
     pub(crate) async fn stop(self) -> anyhow::Result<()> {
         self.running.stop().await
     }

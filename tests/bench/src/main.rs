@@ -23,7 +23,7 @@ use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 use mimalloc::MiMalloc;
 
-/// As the daemon has it.
+/// The same allocator as the daemon's.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -85,8 +85,8 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut runtime = match arguments.command {
-        // The load and the echo server have one thread, as the daemon has: they shall not take
-        // more of the machine than they need.
+        // The load generators and the echo server use one thread, like the daemon, so that they
+        // take no more of the machine than they need.
         Command::Tc(_)
         | Command::Orders(_)
         | Command::Chart { .. }
@@ -96,7 +96,7 @@ fn main() -> ExitCode {
         | Command::Peers(_)
         | Command::Services(_)
         | Command::Echo { .. } => tokio::runtime::Builder::new_current_thread(),
-        // Services have as many as there are cores.
+        // Benchmarks that act as a service use one thread per core, as a service would.
         Command::At(_) | Command::Proxy(_) | Command::Messages(_) | Command::Shop(_) => {
             tokio::runtime::Builder::new_multi_thread()
         }
@@ -147,7 +147,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
 }
 
-/// The program that is measured.
+/// Returns the path of the `accede` binary under test.
 fn accede(arguments: &Arguments) -> anyhow::Result<PathBuf> {
     if let Some(program) = &arguments.accede {
         return Ok(program.clone());

@@ -22,9 +22,9 @@ use crate::{
     report::{self, Row, Sample, median, rounded},
 };
 
-/// Load before anything is counted.
+/// How long the load runs before measuring starts.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// Largest latency that is told apart, in microseconds.
+/// The histogram's upper bound, in microseconds.
 const MAX_LATENCY_US: u64 = 60_000_000;
 
 const EXPLANATION: &str = "\
@@ -47,7 +47,7 @@ Workloads, and what the load column (at_once in JSON) counts in each:
             starts at the publish request
   idle      cpu_percent is the share of one core used by an idle agent and its database sessions";
 
-/// What `messages` measures.
+/// The options of `messages`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -87,7 +87,7 @@ impl Options {
     }
 }
 
-/// A part of what `messages` measures.
+/// A workload of `messages`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Workload {
@@ -159,7 +159,7 @@ impl Figures {
         }
     }
 
-    /// Beside another way to do the same.
+    /// Builds a row that compares a rate with its baseline.
     fn compared(workload: Workload, at_once: u64, per_s: f64, beside_per_s: f64) -> Self {
         Self {
             beside_per_s: Some(rounded(beside_per_s)),
@@ -168,7 +168,7 @@ impl Figures {
         }
     }
 
-    /// The medians of these rounds.
+    /// Builds a row from the medians of these rounds.
     fn of(workload: Workload, at_once: u64, rounds: &[Round]) -> Self {
         let of =
             |value: fn(&Round) -> f64| rounded(median(rounds.iter().map(value).map(Sample::quiet)));
@@ -180,7 +180,7 @@ impl Figures {
     }
 }
 
-/// Messages that have arrived in a round.
+/// The rate and the latencies of the messages delivered in one round.
 struct Round {
     per_s: f64,
     latency: Histogram<u64>,
@@ -208,7 +208,7 @@ impl Round {
 /// Runs `messages` and prints its table or JSON.
 ///
 /// # Errors
-/// When the database or the coordinator does not come up, or refuses a message.
+/// Fails if the database or the coordinator does not start, or if a message is refused.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     for workload in [Workload::Publish, Workload::Keyed]

@@ -53,7 +53,7 @@ Examples:
   ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json > orders.json
   ./dev bench chart orders.json > orders.svg";
 
-/// What `orders` measures.
+/// The options of `orders`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -89,20 +89,20 @@ pub(crate) struct Options {
 
 /// How long a service or a server may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
-/// The ways in Rust only have to open their connections and prepare their statements.
+/// The warm-up of the Rust variants, which only have to open connections and prepare statements.
 const RUST_WARM_UP: Duration = Duration::from_secs(1);
 
 /// Runs `orders` and prints its table or JSON.
 ///
 /// # Errors
-/// When a server does not start, or the books of a round do not balance.
+/// Fails if a server does not start, or if stock, orders and money do not balance after a round.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let ways = Way::with_baselines(&options.way, options.external.is_used())?;
     ensure!(
         !options.external.is_used() || options.place == [Place::Loopback],
         "delays cannot be added to your own servers; pass --place loopback"
     );
-    // Maven needs the network.
+    // Build before entering the network namespace, because Maven needs the network.
     let java = Java::build_for(&ways)?;
     if ways.contains(&Way::Seata) {
         network_namespace::enter()?;
@@ -165,7 +165,7 @@ async fn measure(
     Ok(curves)
 }
 
-/// The points of each shop, up to the first rate that overloads it.
+/// Measures each shop at increasing rates, up to the first rate that overloads it.
 async fn ramp_up_rate(
     options: &Options,
     case: Case,

@@ -12,7 +12,7 @@ use tokio::{
 
 type Connection = BufReader<TcpStream>;
 
-/// Keeps a connection for each request in flight.
+/// An HTTP client that keeps one connection for each request in flight.
 pub(crate) struct Client {
     server: SocketAddr,
     idle: Mutex<Vec<Connection>>,
@@ -26,7 +26,7 @@ impl Client {
         }
     }
 
-    /// The body of the answer.
+    /// Sends a POST request and returns the response body.
     pub(crate) async fn post(&self, path: &str, json: &str) -> Result<String> {
         let idle = self.idle.lock().pop();
         let mut connection = match idle {
@@ -44,7 +44,7 @@ impl Client {
     }
 }
 
-/// Answers every request with an empty object.
+/// Responds to every request with an empty JSON object.
 pub(crate) async fn serve(listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
         tokio::spawn(async move {

@@ -36,7 +36,7 @@ Example:
 const IDLE_CONNECTIONS: u32 = 1_000;
 const UPDATE: &str = "UPDATE stock SET count = count - 1 WHERE product = $1";
 
-/// What `proxy` measures.
+/// The options of `proxy`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -134,7 +134,7 @@ impl Proxy {
 /// Runs `proxy` and prints its table or JSON.
 ///
 /// # Errors
-/// When a server does not come up, or a statement fails.
+/// Fails if a server does not start or a statement fails.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let database = Database::start(Kind::Postgres).await?;
     let (url, coordinator) = (database.url(), Coordinator::start(accede).await?);
@@ -164,7 +164,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     report::print(&rows, json)
 }
 
-/// `measure(0)` is the baseline.
+/// Alternates between the baseline, `measure(0)`, and the proxy, `measure(1)`.
 async fn alternate(
     options: &Options,
     workload: &'static str,
@@ -217,7 +217,8 @@ async fn branches(
     [direct, proxied]: [&String; 2],
     clients: u32,
 ) -> anyhow::Result<Figures> {
-    // A database has one name, so either agent may finish a branch. That costs the same in both.
+    // Both agents use the database's single resource name, so either may finish a branch. The cost
+    // is the same in both variants.
     let pool = AtPool::builder(direct).max_connections(clients);
     let agent = RmAgent::builder("bench").coordinator(&coordinator.address);
     let agent = agent.pool("postgres", pool).start().await?;
@@ -296,7 +297,7 @@ async fn copy(proxy: &Proxy) -> anyhow::Result<Figures> {
     ))
 }
 
-/// PgBouncer refuses the setting that sqlx sends by default.
+/// Connects without `extra_float_digits`, which sqlx sends by default and PgBouncer refuses.
 async fn connect_pooled(url: &str) -> anyhow::Result<PgConnection> {
     let options: sqlx::postgres::PgConnectOptions = url.parse()?;
     Ok(PgConnection::connect_with(&options.extra_float_digits(None)).await?)

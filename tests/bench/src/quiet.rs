@@ -18,16 +18,16 @@ use crate::{clock, report};
 
 /// How long one burst takes.
 const BURST: Duration = Duration::from_millis(150);
-/// Bursts at the start, to learn what the disk can do.
+/// The number of initial bursts, which establish the disk's best fsync rate.
 const FIRST_BURSTS: u32 = 5;
-/// A disk is quiet when a burst reaches this part of the best one.
+/// The disk counts as quiet when a burst reaches this fraction of the best rate.
 const QUIET_SHARE: f64 = 0.5;
-/// Bytes of one write.
+/// The size of one write.
 const WRITE_BYTES: usize = 4096;
-/// Writes before the file starts over.
+/// The number of writes after which the offset wraps to the start of the file.
 const WRITES_PER_FILE: u64 = 1024;
 
-/// Tells whether the disk is quiet.
+/// Delays measurements until the disk is quiet.
 pub(crate) struct DiskGate {
     file: NamedTempFile,
     best: f64,
@@ -39,14 +39,15 @@ pub(crate) struct DiskGate {
 }
 
 impl DiskGate {
-    /// Learns what the disk under `folder` can do. `patience` is how long one round may wait.
+    /// Measures the best fsync rate of the disk that holds `folder`. `max_wait` is how long a round
+    /// may wait for a quiet disk.
     ///
     /// # Errors
-    /// When the folder cannot be written.
+    /// Fails if the directory is not writable.
     pub(crate) async fn new(folder: &Path, max_wait: Duration) -> anyhow::Result<Self> {
         let file = NamedTempFile::new_in(folder)
             .with_context(|| format!("cannot write to {}", folder.display()))?;
-        // Zeros first: a write that grows the file costs a different price.
+        // Preallocate the file, because a write that extends a file has a different cost.
         let zeros = vec![0; WRITE_BYTES * WRITES_PER_FILE as usize];
         file.as_file().write_all_at(&zeros, 0)?;
         file.as_file().sync_all()?;
@@ -65,10 +66,10 @@ impl DiskGate {
         Ok(gate)
     }
 
-    /// Waits for a quiet disk. Answers whether it stayed noisy.
+    /// Waits for a quiet disk. Returns `true` if the disk was still noisy when the wait timed out.
     ///
     /// # Errors
-    /// When the disk cannot be written.
+    /// Fails if the disk is not writable.
     pub(crate) async fn wait(&mut self) -> anyhow::Result<bool> {
         let until = clock::now() + self.max_wait;
         self.waits += 1;
@@ -88,7 +89,7 @@ impl DiskGate {
         }
     }
 
-    /// Says in the end how far the figures can be trusted.
+    /// Prints how many measurements started on a noisy disk, if any did.
     pub(crate) fn summary(&self) {
         if self.noisy > 0 {
             report::progress(format!(
@@ -109,7 +110,7 @@ impl DiskGate {
     }
 }
 
-/// Fsyncs per second until `until`.
+/// Writes and fsyncs in a loop up to the deadline, and returns the fsyncs per second.
 fn burst(file: &File, until: Instant) -> std::io::Result<f64> {
     let bytes = [7; WRITE_BYTES];
     let start = clock::now();

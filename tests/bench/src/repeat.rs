@@ -6,7 +6,8 @@ use tokio::task::JoinSet;
 
 use crate::clock;
 
-/// How often per second `work` gets done when so many tasks repeat it for some time.
+/// Runs `work` in a loop in each of `tasks` tasks for `time`, and returns the completions per
+/// second.
 ///
 /// # Errors
 /// The first error of `work`.

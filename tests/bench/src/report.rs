@@ -6,17 +6,17 @@ use anyhow::Context as _;
 use comfy_table::Table;
 use serde::Serialize;
 
-/// Says on stderr what is going on.
+/// Prints a progress message on stderr.
 pub(crate) fn progress(text: impl AsRef<str>) {
-    // Nobody reads it any more: not a reason to stop measuring.
+    // A closed stderr is no reason to stop measuring.
     let _ = writeln!(std::io::stderr(), "{}", text.as_ref());
 }
 
-/// What a benchmark prints: one row per load.
+/// One row of a benchmark's results.
 pub(crate) trait Row: Serialize {
-    /// The table's head.
+    /// The column headings.
     fn head() -> Vec<&'static str>;
-    /// The row's cells in the order of the head.
+    /// The row's cells, in the order of the headings.
     fn cells(&self) -> Vec<String>;
 }
 
@@ -28,7 +28,7 @@ struct Report<'a, R> {
 /// Prints all rows to stdout: as a table, or as one line of JSON that comes last.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails if stdout is closed.
 pub(crate) fn print<R: Row>(rows: &[R], json: bool) -> anyhow::Result<()> {
     let text = if json {
         serde_json::to_string(&Report { rows }).context("cannot encode the results as JSON")?
@@ -44,7 +44,8 @@ pub(crate) fn print<R: Row>(rows: &[R], json: bool) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{text}").context("stdout is closed")
 }
 
-/// Three significant digits after the point are more than a benchmark knows.
+/// Rounds to three decimals, or to an integer from 100 up. The measurements are no more precise
+/// than that.
 pub(crate) fn rounded(value: f64) -> f64 {
     let scale = if value.abs() >= 100.0 { 1.0 } else { 1000.0 };
     (value * scale).round() / scale
@@ -53,14 +54,14 @@ pub(crate) fn rounded(value: f64) -> f64 {
 /// One round's figure and whether the disk was noisy before it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    /// What was measured.
+    /// The measured value.
     pub(crate) value: f64,
-    /// The disk was not quiet within the time that it was given.
+    /// Whether the wait for a quiet disk timed out.
     pub(crate) noisy: bool,
 }
 
 impl Sample {
-    /// Of a round before which nobody has looked at the disk.
+    /// Creates a sample for a round that did not probe the disk. It counts as quiet.
     pub(crate) fn quiet(value: f64) -> Self {
         Self {
             value,
@@ -69,7 +70,8 @@ impl Sample {
     }
 }
 
-/// The median of the quiet rounds, of all rounds if none was quiet; 0 without rounds.
+/// Returns the median of the quiet rounds, or of all rounds if none was quiet. Returns 0 if there
+/// are no rounds.
 pub(crate) fn median(samples: impl IntoIterator<Item = Sample>) -> f64 {
     let (noisy, quiet): (Vec<_>, Vec<_>) = samples.into_iter().partition(|sample| sample.noisy);
     let mut values: Vec<f64> = if quiet.is_empty() { noisy } else { quiet }

@@ -30,7 +30,7 @@ Workloads:
 Example:
   ./dev bench services --workload locks --in-flight 1,256";
 
-/// What `services` measures.
+/// The options of `services`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -49,7 +49,7 @@ pub(crate) struct Options {
     rounds: u32,
 }
 
-/// How long one way is measured in one round.
+/// How long each variant is measured in a round.
 const ROUND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Serialize, ValueEnum)]
@@ -61,7 +61,7 @@ enum Workload {
     Gateway,
 }
 
-/// Its name, and what measures it per second with so many callers.
+/// A variant's name, and a function that measures its rate for a given number of callers.
 type Variant = (
     &'static str,
     Box<dyn Fn(u32) -> LocalBoxFuture<'static, anyhow::Result<f64>>>,
@@ -102,7 +102,7 @@ impl Row for Figures {
 /// Runs `services` and prints its table or JSON.
 ///
 /// # Errors
-/// When the coordinator does not come up, or a call fails.
+/// Fails if the coordinator does not start or a call fails.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let coordinator = Coordinator::start(accede).await?;
     let client = TransactionClient::connect(&coordinator.address).await?;

@@ -33,16 +33,16 @@ use load::Load;
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// HTTP/2 flow-control window of a connection.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Messages that are taken from a stream at once.
+/// The maximum number of messages that are read from a stream in one batch.
 pub(crate) const READ_CHUNK: usize = 256;
-/// Load before anything is counted.
+/// How long the load runs before measuring starts.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// How long the echo server may take to come up.
+/// How long the echo server may take to start.
 const ECHO_START_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most transactions in flight that can be asked for.
+/// The maximum value of `--in-flight`.
 const MAX_IN_FLIGHT: u64 = 8192;
 
-/// What `tc` measures and against what.
+/// The options of `tc`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -164,7 +164,7 @@ struct Round {
     log_entries_per_s: f64,
 }
 
-/// One run of the load.
+/// The results of one run of the load generator.
 #[derive(Clone, Copy)]
 struct Measured {
     transactions_per_s: f64,
@@ -182,7 +182,7 @@ struct Measured {
 /// Runs `tc` and prints its table or JSON.
 ///
 /// # Errors
-/// When a process does not come up, or a transaction does not commit.
+/// Fails if a process does not start or a transaction does not commit.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let folder = TempDir::with_prefix("accede-bench-")?;
     let max_wait = Duration::from_secs(options.wait_for_quiet);
@@ -234,7 +234,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     report::print(&rows, json)
 }
 
-/// Starts this program's echo server in a process of its own.
+/// Starts this program's echo server in a separate process.
 async fn start_echo() -> anyhow::Result<(String, Running)> {
     let program: PathBuf =
         std::env::current_exe().context("cannot determine this program's path")?;
@@ -249,7 +249,8 @@ async fn start_echo() -> anyhow::Result<(String, Running)> {
     Ok((format!("http://{address}"), running))
 }
 
-/// Runs the load against an address; `members` tell what they did meanwhile.
+/// Runs the load against `address`. The counts of fsyncs, log entries and peer messages come from
+/// `members`.
 async fn with_load(
     address: &str,
     in_flight: usize,

@@ -1,4 +1,5 @@
-//! Runs `orders` briefly, to see that the ways take orders and balance their books.
+//! Runs `orders` briefly, to check that each variant takes orders and that stock, orders and money
+//! balance.
 
 use std::process::Command;
 
@@ -8,7 +9,7 @@ fn bench(arguments: &[&str]) -> String {
     let bench = Command::new(env!("CARGO_BIN_EXE_accede-bench"))
         .args(arguments)
         .output();
-    let output = bench.expect("it starts");
+    let output = bench.expect("the benchmark should start");
     assert!(
         output.status.success(),
         "{}",
@@ -17,7 +18,8 @@ fn bench(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// The round is long enough to have an order that must be rolled back.
+/// Runs these variants and checks their `count` result rows. The round is long enough to include an
+/// order that must be rolled back.
 fn measure(ways: &str, count: usize) -> String {
     let arguments = format!(
         "orders --json --way {ways} --workload new-order --rates 9 --seconds 2 --warm-up 3"
@@ -27,7 +29,8 @@ fn measure(ways: &str, count: usize) -> String {
     let rows = report["rows"].as_array().expect("rows");
     assert_eq!(rows.len(), count, "{report}");
     for row in rows {
-        // Three calls and three fsyncs of the imitated cloud.
+        // An order needs at least three calls and three fsyncs, each with the simulated cloud's
+        // delay.
         assert!(row["points"][0]["p50_ms"].as_f64() > Some(6.0), "{row}");
         assert_ne!(row["points"][0]["invalid_orders"], 0, "{row}");
     }

@@ -1,5 +1,5 @@
-//! Measures what the capture and cascades cost on PostgreSQL. Each result compares two variants that
-//! take turns.
+//! Measures what the capture and cascades cost on PostgreSQL. Each result compares two variants
+//! that alternate.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering::Relaxed},
@@ -24,7 +24,7 @@ use crate::{
 /// How many locks another session holds in `capture_locks`.
 const LOCKS: u32 = 500;
 
-/// One UPDATE of one row.
+/// A single-row UPDATE, and the conditions under which it runs.
 #[derive(Clone, Copy)]
 struct Variant {
     sql: &'static str,
@@ -42,10 +42,10 @@ const fn variant(sql: &'static str, in_branch: bool, other_locks: u32) -> Varian
 
 const UPDATE_UNCAPTURED: &str = "UPDATE bare SET count = count + 1 WHERE product = $1";
 const UPDATE_CAPTURED: &str = "UPDATE noted SET count = count + 1 WHERE product = $1";
-/// Only the capture records a write to a view.
+/// Only the capture can record a write to a view, so a branch that runs this always uses it.
 const UPDATE_VIEW: &str = "UPDATE viewed SET count = count + 1 WHERE product = $1";
 
-/// The name of a result, its baseline, and what is compared with that.
+/// Each result's name, its baseline, and the variant that is compared with the baseline.
 const PAIRS: [(&str, Variant, Variant); 3] = [
     (
         "capture_plain",
@@ -64,7 +64,7 @@ const PAIRS: [(&str, Variant, Variant); 3] = [
     ),
 ];
 
-/// The name of a result, and the rows that one DELETE removes.
+/// Each result's name, and the number of rows that its DELETE removes.
 const CASCADES: [(&str, u32); 2] = [("cascade_1000", 1_000), ("cascade_10000", 10_000)];
 
 impl Bench<'_> {
@@ -93,7 +93,8 @@ impl Bench<'_> {
             CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES parent ON DELETE CASCADE);
             CREATE INDEX ON child (parent)";
         execute(&client.pool, copy("bare") + cascade_tables).await?;
-        // The first pool has seen the database without the capture.
+        // Reconnect, because the first pool inspected the database before the capture was
+        // installed.
         client.close().await;
         let client = connect().await?;
         let (mut rows, time) = (Vec::new(), self.options.time());
@@ -115,7 +116,7 @@ impl Bench<'_> {
         Ok(rows)
     }
 
-    /// `measure(false)` is the baseline.
+    /// Alternates between the baseline, `measure(false)`, and the variant, `measure(true)`.
     async fn alternate(
         &mut self,
         (name, tasks): (&'static str, u32),
@@ -179,7 +180,7 @@ impl Variant {
     }
 }
 
-/// Rows per second of one DELETE that cascades to `count` rows in all.
+/// Returns the rows per second of a cascading DELETE that removes `count` rows in total.
 async fn cascade(client: &HotRowClient, count: u32, in_branch: bool) -> anyhow::Result<f64> {
     let fill = format!(
         "INSERT INTO parent VALUES (1); INSERT INTO child SELECT generate_series(2, {count}), 1"

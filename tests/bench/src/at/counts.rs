@@ -13,34 +13,35 @@ use super::{
 };
 use crate::report::{Sample, median};
 
-/// Statements before counting: connections open, statements are prepared, tables are known.
+/// Transactions that run before counting, to open connections, prepare statements and cache table
+/// metadata.
 const WARM_UP: u64 = 20;
-/// Statements that are counted.
+/// The number of single-row transactions that are counted.
 const COUNTED: u64 = 200;
-/// The same of batches.
+/// The number of batch transactions that are counted.
 const COUNTED_BATCHES: u64 = 20;
-/// How long a connection may take to be given back to its pool.
+/// How long a connection may take to return to its pool.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Ids start above those of the measurements; each count has some of its own.
+/// XIDs start above those of the timed measurements. Each kind of statement has its own range.
 const FIRST_ID: u64 = 1 << 40;
 
-/// What one transaction takes in phase one.
+/// The round trips and statements of one transaction in phase one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Counts {
-    /// How often a plain transaction waits for the database.
+    /// The round trips to the database of a plain transaction.
     pub(super) plain_round_trips: f64,
-    /// How often a branch waits for it.
+    /// The round trips to the database of an AT branch.
     pub(super) round_trips: f64,
-    /// Statements of a branch that the database ran, `BEGIN` and `COMMIT` included; nothing where
-    /// it does not count them.
+    /// The statements that the database ran for a branch, including `BEGIN` and `COMMIT`. `None` if
+    /// the database does not count them.
     pub(super) statements: Option<f64>,
 }
 
-/// Runs this work over one connection, through a proxy that counts trips, with PostgreSQL's own
-/// count of statements.
+/// Runs `work` on one connection. A proxy counts the round trips, and PostgreSQL counts the
+/// statements.
 ///
 /// # Errors
-/// When a transaction fails, or PostgreSQL has no `pg_stat_statements`.
+/// Fails if a transaction fails, or if PostgreSQL has no `pg_stat_statements`.
 pub(super) async fn count(database: &Database, work: Work) -> anyhow::Result<Counts> {
     let proxy = Proxy::start(database.address.clone()).await?;
     let mut url = database.url_at(&format!("127.0.0.1:{}", proxy.port));
@@ -69,7 +70,8 @@ pub(super) async fn count(database: &Database, work: Work) -> anyhow::Result<Cou
     let (round_trips, statements) = counter.count(store.as_ref(), counted, branch).await?;
     store.close().await;
     drop(store);
-    // The registrar went with the store: the task deletes what is left and ends.
+    // Dropping the store dropped the registrar, so the task deletes the remaining undo rows and
+    // exits.
     deleter.await?;
     Ok(Counts {
         plain_round_trips,
@@ -80,13 +82,13 @@ pub(super) async fn count(database: &Database, work: Work) -> anyhow::Result<Cou
 
 struct Counter {
     proxy: Proxy,
-    /// To ask for the database's own count.
+    /// The connection that queries `pg_stat_statements`, on PostgreSQL.
     statements: Option<PgConnection>,
 }
 
 impl Counter {
-    /// Round trips and statements of a transaction: the median, as now and then a table's
-    /// description is read again and a connection visits its pool.
+    /// Returns the median round trips and statements per transaction. The median hides the
+    /// occasional extra ones, when table metadata is reloaded or a connection returns to its pool.
     async fn count(
         &mut self,
         store: &dyn Store,
@@ -125,8 +127,9 @@ impl Counter {
     }
 }
 
-/// The trips of the transaction's own connection. If a statement is slow, the agent asks on another
-/// one whether it waits for a lock, and the branch does not wait for that answer.
+/// Returns the round trips of the busiest connection, which is the transaction's own. If a
+/// statement is slow, the agent uses another connection to check whether it waits for a lock, but
+/// the branch does not wait for that check.
 fn trips_of_busiest(before: &[u64], after: &[u64]) -> u64 {
     let before = before.iter().chain(std::iter::repeat(&0));
     let made = after
@@ -136,8 +139,8 @@ fn trips_of_busiest(before: &[u64], after: &[u64]) -> u64 {
     made.max().unwrap_or_default()
 }
 
-/// Waits until the connections are back in their pools, which test them first: that trip counts
-/// too.
+/// Waits until the connections are back in their pools. A pool tests each returned connection, and
+/// that round trip is counted too.
 async fn settle(store: &dyn Store) -> anyhow::Result<()> {
     tokio::time::timeout(SETTLE_TIMEOUT, store.settled())
         .await

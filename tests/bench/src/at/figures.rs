@@ -11,7 +11,8 @@ use super::{
 };
 use crate::report::{Row, Sample, median, rounded};
 
-/// One workload at one concurrency on one database; what it does not measure is empty.
+/// The results of one workload at one concurrency on one database. Figures that the workload does
+/// not measure are `None`.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Figures {
     database: &'static str,
@@ -32,7 +33,7 @@ pub(super) struct Figures {
     statements_per_branch: Option<f64>,
 }
 
-/// What was measured of one way, round by round.
+/// The samples of all rounds, each with the variant that it measured.
 pub(super) type Samples = Vec<(Variant, Sample)>;
 
 fn median_of(samples: &Samples, variant: Variant) -> Option<f64> {
@@ -42,7 +43,8 @@ fn median_of(samples: &Samples, variant: Variant) -> Option<f64> {
 }
 
 impl Figures {
-    /// A statement that commits, against the same in a plain transaction.
+    /// Builds the row that compares a committed branch with the same statement in a plain
+    /// transaction.
     pub(super) fn committed(
         kind: Kind,
         work: Work,
@@ -71,7 +73,7 @@ impl Figures {
         }
     }
 
-    /// Branches that are rolled back, against those that commit.
+    /// Builds the row that compares rolled-back branches with committed ones.
     pub(super) fn rolled_back(kind: Kind, concurrency: u32, samples: &Samples) -> Self {
         let of = |variant| median_of(samples, variant);
         let at = of(Variant::At).unwrap_or_default();
@@ -86,7 +88,7 @@ impl Figures {
         }
     }
 
-    /// One transaction after the other, with pauses.
+    /// Builds the row for sequential transactions with pauses between them.
     pub(super) fn lone(kind: Kind, at: f64, phase_two_us: f64) -> Self {
         Self {
             database: kind.name(),
@@ -98,7 +100,7 @@ impl Figures {
         }
     }
 
-    /// A variant against its baseline.
+    /// Builds the row that compares a variant with its baseline.
     pub(super) fn compared(workload: &'static str, tasks: u32, baseline: f64, rate: f64) -> Self {
         Self {
             database: Kind::Postgres.name(),
@@ -111,7 +113,7 @@ impl Figures {
         }
     }
 
-    /// One row that all writers want.
+    /// Builds the result for writers that all update the same row.
     pub(super) fn hot(mode: Mode, open_ms: u64, at: f64) -> Self {
         Self {
             database: Kind::Postgres.name(),

@@ -11,28 +11,28 @@ use tokio::time::{sleep, timeout};
 use super::{server::Database, store::RESOURCE};
 use crate::{coordinator::Coordinator, repeat};
 
-/// Writers.
+/// The number of concurrent writers.
 pub(super) const WRITERS: u32 = 32;
 /// How long a transaction stays open after its branch has committed locally.
 pub(super) const OPEN_TIMES: [Duration; 2] = [Duration::ZERO, Duration::from_millis(10)];
 
-/// Far away: nobody ever waits for them.
+/// Escrow bounds so wide that no writer ever has to wait because of them.
 const BOUNDS: std::ops::RangeInclusive<i64> = -1_000_000_000_000..=1_000_000_000_000;
 const UPDATE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
-/// How long agent and coordinator may take to come together.
+/// How long the agent may take to connect to the coordinator.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the row is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// By one transaction after the other.
+    /// One transaction at a time holds the lock.
     Exclusive,
-    /// By all at once.
+    /// All transactions hold an escrow lock concurrently.
     Escrow,
 }
 
 impl Mode {
-    /// As the workload is called.
+    /// The workload's name in the results.
     pub(super) fn workload(self) -> &'static str {
         match self {
             Self::Exclusive => "hot_exclusive",
@@ -41,7 +41,7 @@ impl Mode {
     }
 }
 
-/// An agent whose pool locks the row in one of the two ways.
+/// A client and an agent whose pool locks the hot row in a given [`Mode`].
 pub(super) struct HotRowClient {
     agent: RmAgent,
     pub(super) pool: AtPool,
@@ -49,10 +49,10 @@ pub(super) struct HotRowClient {
 }
 
 impl HotRowClient {
-    /// Connects to database and coordinator.
+    /// Connects to the database and the coordinator.
     ///
     /// # Errors
-    /// When one of them does not answer.
+    /// Fails if either does not respond.
     pub(super) async fn open(
         database: &Database,
         coordinator: &Coordinator,
@@ -86,12 +86,12 @@ impl HotRowClient {
         Ok(hot)
     }
 
-    /// Transactions per second of all writers.
+    /// Returns the total transactions per second of all writers.
     ///
     /// # Errors
-    /// The first that failed.
+    /// Returns the error of the first transaction that failed.
     pub(super) async fn measure(&self, open: Duration, time: Duration) -> anyhow::Result<f64> {
-        // Dead versions of the one row are not this measurement's.
+        // Remove the dead row versions of earlier measurements, which would slow this one down.
         sqlx::raw_sql("VACUUM stock")
             .execute(self.pool.plain())
             .await?;

@@ -9,10 +9,10 @@ use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 
 use crate::report::progress;
 
-/// Longer than any round.
+/// The deadline that each branch is given, which is longer than any round.
 const GIVE_UP: Duration = Duration::from_secs(600);
 
-/// Grants everything and finishes branches as soon as they are done.
+/// Grants every registration, and finishes each branch as soon as it reports phase one as done.
 pub(super) struct LocalRegistrar {
     done: mpsc::UnboundedSender<(Xid, u32)>,
 }
@@ -22,7 +22,7 @@ pub(super) type Finisher =
     Box<dyn Fn(Vec<(Xid, u32)>) -> BoxFuture<'static, sqlx::Result<()>> + Send + Sync>;
 
 impl LocalRegistrar {
-    /// The registrar, and the task that deletes undo rows until the registrar is gone.
+    /// Returns the registrar, and a task that deletes undo rows until the registrar is dropped.
     pub(super) fn start(finisher: Finisher) -> (Arc<Self>, JoinHandle<()>) {
         let (done, queue) = mpsc::unbounded_channel();
         (
@@ -32,7 +32,7 @@ impl LocalRegistrar {
     }
 }
 
-/// In batches, and after as long a wait for company as a busy agent's.
+/// Deletes undo rows in batches, waiting as long for a batch to fill as a busy agent does.
 async fn commit(mut queue: mpsc::UnboundedReceiver<(Xid, u32)>, finisher: Finisher) {
     let limits = AgentLimits::default();
     let mut branches = Vec::new();
@@ -47,7 +47,7 @@ async fn commit(mut queue: mpsc::UnboundedReceiver<(Xid, u32)>, finisher: Finish
         };
         let _ = timeout(limits.commit_gather, more).await;
         if let Err(error) = finisher(std::mem::take(&mut branches)).await {
-            // The rows stay, which the wait for an empty table reports.
+            // The rows remain, so the later wait for an empty undo table fails.
             progress(format!("cannot delete undo rows: {error}"));
         }
     }
@@ -68,7 +68,7 @@ impl Registrar for LocalRegistrar {
     }
 
     fn done(&self, xid: Xid, branch: u32) {
-        // Only fails when the task has ended, with the benchmark.
+        // Sending fails only if the task has exited, at the end of the benchmark.
         let _ = self.done.send((xid, branch));
     }
 

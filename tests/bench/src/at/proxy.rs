@@ -13,14 +13,14 @@ use tokio::{
     task::JoinSet,
 };
 
-/// Bytes that are passed on at once.
+/// The size of the buffer for forwarding.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// A running proxy; it ends when it is dropped.
+/// A running proxy, which stops when it is dropped.
 pub(super) struct Proxy {
-    /// Of each connection, in the order in which they came.
+    /// A round-trip counter for each connection, in the order in which they were accepted.
     trips: Arc<Mutex<Vec<Arc<AtomicU64>>>>,
-    /// The port of 127.0.0.1 on which it listens.
+    /// The port on 127.0.0.1 on which the proxy listens.
     pub(super) port: u16,
     _tasks: JoinSet<()>,
 }
@@ -29,7 +29,7 @@ impl Proxy {
     /// Starts a proxy in front of `target`, like `127.0.0.1:5432`.
     ///
     /// # Errors
-    /// When there is no free port.
+    /// Fails if there is no free port.
     pub(super) async fn start(target: String) -> std::io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
@@ -63,7 +63,7 @@ async fn connection(client: TcpStream, target: String, trips: Arc<AtomicU64>) {
     let Ok(server) = TcpStream::connect(target).await else {
         return;
     };
-    // Without it messages wait: slower, still counted right.
+    // If this fails, messages are delayed, but the count is still correct.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
@@ -112,7 +112,7 @@ mod tests {
         let mut client = TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap();
         let mut one = [0];
         for _ in 0..5 {
-            // Two writes, one trip.
+            // Two writes without a response between them are one round trip.
             client.write_all(b"a").await.unwrap();
             client.write_all(b"b").await.unwrap();
             client.read_exact(&mut one).await.unwrap();

@@ -12,12 +12,12 @@ use tempfile::TempDir;
 
 use crate::child::Running;
 
-/// Rows of the table.
+/// The number of rows in the `stock` table.
 pub(crate) const ROWS: i64 = 10_000;
 
-/// How long a database may take to come up.
+/// How long a database may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two looks whether it is up.
+/// The interval between checks of whether the database has started.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Databases that AT branches run on.
@@ -32,7 +32,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// As results call it.
+    /// The database's name in the results.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Postgres => "postgres",
@@ -42,13 +42,13 @@ impl Kind {
         }
     }
 
-    /// Whether statements make a trip to another process.
+    /// Whether the database runs in a separate process, so that statements need round trips.
     pub(super) fn has_server(self) -> bool {
         self != Self::Sqlite
     }
 }
 
-/// What a database ends with.
+/// The server process or the directory to clean up when the database stops.
 enum Backend {
     Server(Box<Running>),
     Folder(TempDir),
@@ -58,7 +58,7 @@ enum Backend {
 pub(crate) struct Database {
     backend: Backend,
     pub(super) kind: Kind,
-    /// Where it listens, like `127.0.0.1:5432`, or the folder of its file.
+    /// The server's address, like `127.0.0.1:5432`, or the directory of the SQLite file.
     pub(super) address: String,
     /// The parts of the connection URL before and after the address.
     url_parts: (&'static str, &'static str),
@@ -68,7 +68,7 @@ impl Database {
     /// Starts a database in a temporary folder and fills its tables.
     ///
     /// # Errors
-    /// When it is not installed or does not come up; the message says what to do.
+    /// Fails if the database is not installed or does not start. The message says what to do.
     pub(crate) async fn start(kind: Kind) -> anyhow::Result<Self> {
         match kind {
             Kind::Postgres => postgres::start().await,
@@ -83,15 +83,15 @@ impl Database {
         self.url_at(&self.address)
     }
 
-    /// Its URL when it is reached at another address.
+    /// Returns the database's URL with another address, such as a proxy's.
     pub(super) fn url_at(&self, address: &str) -> String {
         format!("{}{address}{}", self.url_parts.0, self.url_parts.1)
     }
 
-    /// Ends it.
+    /// Stops the database and removes its files.
     ///
     /// # Errors
-    /// When it does not end.
+    /// Fails if the server does not exit.
     pub(crate) async fn stop(self) -> anyhow::Result<()> {
         match self.backend {
             Backend::Server(running) => running.stop().await,
@@ -99,7 +99,7 @@ impl Database {
         }
     }
 
-    /// The last that its server has said.
+    /// Returns the end of the server's output.
     fn tail(&self) -> String {
         match &self.backend {
             Backend::Server(running) => running.tail(),
@@ -108,7 +108,7 @@ impl Database {
     }
 }
 
-/// The rows of the table, as they stand behind VALUES.
+/// Returns the rows of `stock` as the list of a VALUES clause.
 fn stock_values() -> String {
     let row = |n| format!("({n}, 'product {n}', 1000000, 0, 'shelf {}')", n % 100);
     Vec::from_iter((1..=ROWS).map(row)).join(", ")

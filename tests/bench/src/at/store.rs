@@ -27,18 +27,19 @@ use crate::coordinator::Coordinator;
 
 /// The name of the database at the coordinator.
 pub(super) const RESOURCE: &str = "bench-db";
-/// A step through all rows that meets none twice.
+/// A stride that is coprime with the number of rows, so that it visits every row before repeating
+/// one.
 const STRIDE: i64 = 7_919;
 const _: () = assert!(ROWS == 10_000 && STRIDE % 2 != 0 && STRIDE % 5 != 0);
-/// How long the way by hand waits for a row lock.
+/// How long the hand-written variant waits for a row lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
-/// Rows of a batch.
+/// The number of rows that a batch statement writes.
 pub(super) const BATCH: i64 = 1_000;
 
 /// A kind of statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Work {
-    /// Changes one row, any of them.
+    /// Updates one random row.
     Random,
     /// Adds [`BATCH`] rows.
     Insert1000,
@@ -46,17 +47,17 @@ pub(super) enum Work {
     Update1000,
 }
 
-/// One statement.
+/// A statement with its parameters.
 #[derive(Clone, Debug)]
 pub(super) enum Job {
     Change(i64),
-    /// The ids of the new rows.
+    /// Inserts rows with these ids.
     AddBatch(Range<i64>),
     ChangeBatch(Range<i64>),
 }
 
 impl Work {
-    /// As the workload is called.
+    /// The workload's name in the results.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Random => "random",
@@ -65,7 +66,7 @@ impl Work {
         }
     }
 
-    /// A statement of this kind.
+    /// Generates a statement of this kind.
     pub(super) fn job(self) -> Job {
         static NEXT: AtomicI64 = AtomicI64::new(1);
         match self {
@@ -83,26 +84,27 @@ impl Work {
 }
 
 impl Job {
-    /// Changes one row. Each has its turn before any comes again, in a scattered order.
+    /// Returns an update of one row. Successive calls visit all rows in a scattered order before
+    /// they repeat any.
     pub(super) fn change_next_row() -> Self {
         static NEXT: AtomicI64 = AtomicI64::new(0);
         Self::Change(NEXT.fetch_add(STRIDE, Relaxed) % ROWS + 1)
     }
 }
 
-/// Pools of connections to one database: sqlx's own and an AT pool.
+/// Two connection pools for one database: a plain sqlx pool and an AT pool.
 pub(super) trait Store: Send + Sync {
-    /// Runs it in a plain local transaction.
+    /// Runs the job in a plain local transaction.
     fn plain(&self, job: Job) -> BoxFuture<'_, sqlx::Result<()>>;
 
-    /// Runs it as a branch of the global transaction that the task works for.
+    /// Runs the job as a branch of the current task's global transaction.
     fn branch(&self, job: Job) -> BoxFuture<'_, sqlx::Result<()>>;
 
-    /// Runs it as a branch of this transaction.
+    /// Runs the job as a branch of the transaction `xid`.
     fn branch_in(&self, xid: Xid, job: Job) -> BoxFuture<'_, sqlx::Result<()>>;
 
-    /// Changes one row, step by step: locks and reads it, changes it, reads it again, registers
-    /// the branch, writes an undo record, commits.
+    /// Runs a hand-written AT branch: locks and reads a row, updates it, reads it again, registers
+    /// the branch, writes an undo record and commits.
     fn by_hand<'a>(
         &'a self,
         registrar: &'a dyn Registrar,
@@ -110,23 +112,23 @@ pub(super) trait Store: Send + Sync {
         product: i64,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
 
-    /// Clears away what finished branches have left.
+    /// Removes the rows that earlier measurements left behind.
     fn clean_up(&self) -> BoxFuture<'_, sqlx::Result<()>>;
 
-    /// Whether some branch is not finished.
+    /// Whether any branch still has an undo record, and so is unfinished.
     fn is_undo_left(&self) -> BoxFuture<'_, sqlx::Result<bool>>;
 
-    /// Waits until the AT pool's only connection is given back: the pool tests it first.
+    /// Waits until the AT pool's only connection has been tested and returned to the pool.
     fn settled(&self) -> BoxFuture<'_, ()>;
 
     /// Closes the connections.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
-/// A store whose branches register with the coordinator.
+/// Creates a store whose branches register with the coordinator.
 ///
 /// # Errors
-/// When the agent does not start.
+/// Fails if the agent does not start.
 pub(super) async fn with_agent(
     kind: Kind,
     url: &str,
@@ -141,11 +143,11 @@ pub(super) async fn with_agent(
     }
 }
 
-/// A store whose branches are registered in this process, and the task that finishes them over
-/// connections of its own; it ends with the store.
+/// Creates a store whose branches register in this process, and a task that finishes them on
+/// separate connections. The task exits when the store is dropped.
 ///
 /// # Errors
-/// When a URL cannot be used.
+/// Fails if a URL is invalid.
 pub(super) fn local(
     kind: Kind,
     url: &str,
@@ -165,7 +167,7 @@ pub(super) fn local(
     Ok((store, task))
 }
 
-/// What a branch that changes one row by hand registers.
+/// Builds the registration of a hand-written branch that updates one row.
 fn registration(xid: Xid, product: i64) -> Registration {
     Registration {
         xid,
@@ -179,7 +181,7 @@ fn registration(xid: Xid, product: i64) -> Registration {
     }
 }
 
-/// A row as a hand-made undo record holds it.
+/// Builds a row image for a hand-written undo record.
 fn image(fields: [(&str, &str, serde_json::Value); 5]) -> serde_json::Value {
     let fields = fields.map(|(name, kind, value)| {
         serde_json::json!({"name": name, "keyType": "NULL", "type": kind, "value": value})

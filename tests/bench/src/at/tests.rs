@@ -17,7 +17,7 @@ fn samples(values: &[(Variant, f64)]) -> Samples {
     values.iter().map(sample).collect()
 }
 
-/// The names and values of a row in JSON, without those that are empty.
+/// Returns the JSON keys and values of a result row, without the nulls.
 fn filled(row: &Figures) -> Vec<(String, serde_json::Value)> {
     assert_eq!(row.cells().len(), Figures::head().len());
     match serde_json::to_value(row).unwrap() {
@@ -85,7 +85,8 @@ fn unmeasured_figures_are_null_in_json() {
     assert_eq!(filled(&row), pairs(expected));
 }
 
-/// Counts every kind of work on a real database; trips of a plain transaction and of a branch.
+/// Checks the counts on a real database. `expected` lists, for each kind of statement, the round
+/// trips of a plain transaction and of a branch.
 async fn assert_counts(kind: Kind, expected: [(Work, f64, f64); 3]) {
     let database = Database::start(kind).await.unwrap();
     for (work, plain, branch) in expected {
@@ -93,7 +94,7 @@ async fn assert_counts(kind: Kind, expected: [(Work, f64, f64); 3]) {
         assert_eq!(counts.plain_round_trips, plain, "{work:?}: {counts:?}");
         assert_eq!(counts.round_trips, branch, "{work:?}: {counts:?}");
         match kind {
-            // BEGIN, two settings, the statement, the undo record, COMMIT.
+            // The statements are BEGIN with its settings, the write, the undo record and COMMIT.
             Kind::Postgres => assert_eq!(counts.statements, Some(5.0), "{counts:?}"),
             Kind::MariaDb | Kind::MySql | Kind::Sqlite => assert_eq!(counts.statements, None),
         }
@@ -103,8 +104,9 @@ async fn assert_counts(kind: Kind, expected: [(Work, f64, f64); 3]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn round_trips_and_statements_per_branch_are_as_expected_on_postgres() {
-    // BEGIN with its settings, the statement with its images, undo record with COMMIT; a plain
-    // transaction's connection is tested by its pool as well.
+    // A branch has three round trips: BEGIN with its settings, the statement with its images, and
+    // the undo record with COMMIT. A plain transaction has a fourth, because its pool tests the
+    // returned connection.
     let expected = [
         (Work::Random, 4.0, 3.0),
         (Work::Insert1000, 4.0, 3.0),
@@ -115,7 +117,8 @@ async fn round_trips_and_statements_per_branch_are_as_expected_on_postgres() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn round_trips_per_branch_are_as_expected_on_mariadb() {
-    // Rows are locked and read before an UPDATE and read again after it, and after an INSERT.
+    // The agent locks and reads the rows before an UPDATE, and reads them after an UPDATE or an
+    // INSERT.
     let expected = [
         (Work::Random, 4.0, 5.0),
         (Work::Insert1000, 4.0, 4.0),

@@ -24,11 +24,12 @@ use crate::{clock, coordinator::Coordinator};
 
 /// How long sessions may take to open, and branches to be finished.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between two looks whether undo rows are left.
+/// The interval between checks for remaining undo rows.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Pause before a lone transaction: longer than any part waits for company.
+/// The pause before a transaction of the `lone` workload. It is longer than any component's
+/// batching delay.
 const LONE_PAUSE: Duration = Duration::from_millis(25);
-/// Statements of each task before a measurement.
+/// The number of statements that each task runs before a measurement.
 const WARM_UP: u32 = 20;
 
 /// How a statement is run.
@@ -36,9 +37,9 @@ const WARM_UP: u32 = 20;
 pub(super) enum Variant {
     /// In a plain local transaction.
     Plain,
-    /// As an AT branch of a global transaction of its own, at the coordinator.
+    /// As the only AT branch of a global transaction on the coordinator.
     At,
-    /// By hand, each step its own trip, at the same coordinator.
+    /// As a hand-written AT branch with one round trip per step, on the same coordinator.
     Naive,
     /// As an AT branch whose registration is answered in this process.
     WithoutCoordinator,
@@ -46,7 +47,7 @@ pub(super) enum Variant {
     RolledBack,
 }
 
-/// All that the ways need, with as many connections as tasks.
+/// The clients and pools for running every variant, with one connection per task.
 pub(super) struct Runner {
     store: Arc<dyn Store>,
     local: Arc<dyn Store>,
@@ -58,10 +59,10 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    /// Connects to database and coordinator.
+    /// Connects to the database and the coordinator.
     ///
     /// # Errors
-    /// When one of them does not answer.
+    /// Fails if either does not respond.
     pub(super) async fn open(
         database: &Database,
         coordinator: &Coordinator,
@@ -85,7 +86,7 @@ impl Runner {
         };
         let ready = async {
             runner.transactions.ready().await?;
-            // The agent attaches in the background; a branch waits for it.
+            // The agent attaches in the background. Running a branch waits until it has.
             runner.run_once(Variant::At, Work::Random).await
         };
         timeout(TIMEOUT, ready)
@@ -94,10 +95,10 @@ impl Runner {
         Ok(runner)
     }
 
-    /// Statements per second of one way, the phase two of their branches included.
+    /// Returns the statements per second of a variant, including the time for phase two.
     ///
     /// # Errors
-    /// The first that failed.
+    /// Returns the error of the first statement that failed.
     pub(super) async fn measure(
         self: &Arc<Self>,
         variant: Variant,
@@ -105,7 +106,7 @@ impl Runner {
         tasks: u32,
         time: Duration,
     ) -> anyhow::Result<f64> {
-        // Dead rows of the round before are not this one's.
+        // Remove the dead rows of the previous round, which would slow this one down.
         self.store.clean_up().await?;
         self.warm_up(variant, work, tasks).await?;
         let start = clock::now();
@@ -130,10 +131,11 @@ impl Runner {
         Ok(count as f64 / (clock::now() - start).as_secs_f64())
     }
 
-    /// Commits a transaction after a pause. The time from that answer until its branch is finished.
+    /// Commits a transaction after a pause. Returns the time from the commit response until its
+    /// branch is finished.
     ///
     /// # Errors
-    /// It failed, or was not finished in time.
+    /// Fails if the transaction fails or does not finish in time.
     pub(super) async fn lone_phase_two(&self) -> anyhow::Result<Duration> {
         tokio::time::sleep(LONE_PAUSE).await;
         let mut committed = self.committed(Work::Random.job()).await?;
@@ -184,7 +186,7 @@ impl Runner {
 
     async fn run_once(&self, variant: Variant, work: Work) -> anyhow::Result<()> {
         let job = match variant {
-            // A row whose undo is still under way would have to be waited for.
+            // Avoid recently used rows, because a branch would wait for their rollback.
             Variant::RolledBack => Job::change_next_row(),
             _ => work.job(),
         };
@@ -236,7 +238,7 @@ impl Runner {
     }
 }
 
-/// Ids that no coordinator knows.
+/// Builds an XID for branches that run without a coordinator.
 pub(super) fn xid(number: u64) -> anyhow::Result<Xid> {
     let parts = XidParts {
         time_ms: 1 + number / 512,

@@ -62,7 +62,7 @@ impl Comparison {
         Server::dtm(program).await.map(Some)
     }
 
-    /// Measures, and stops the servers.
+    /// Measures each server under its workload, and then stops the servers.
     pub(super) async fn run(&self, loads: Vec<(Server, Workload)>) -> anyhow::Result<Vec<Figures>> {
         for (server, workload) in &loads {
             progress(format!("{workload:?}: warming up {}", server.name));
@@ -205,7 +205,8 @@ async fn measure(
     })
 }
 
-/// The load of `tc`, which starts a transaction only when another has been finished.
+/// Measures Accede's native protocol with the load of `tc`, which starts a transaction only when
+/// another has finished.
 async fn measure_native(server: &Server, in_flight: u32, time: Duration) -> anyhow::Result<Round> {
     let before = server.running.cpu_time()?;
     let load = Load::start(ACCEDE, in_flight as usize).await?;
@@ -223,7 +224,7 @@ async fn measure_native(server: &Server, in_flight: u32, time: Duration) -> anyh
     })
 }
 
-/// A row for each server; Accede is the first.
+/// Returns a result row for each server. Accede must be the first.
 async fn rows(
     options: &Comparison,
     loads: &[(Server, Workload)],

@@ -8,7 +8,7 @@ use crate::plain_http;
 
 pub(super) const BRANCHES: &str = "127.0.0.1:18081";
 
-/// Answers every call with a success, until this process ends.
+/// Starts a service that responds to every branch call with success, until this process exits.
 pub(super) async fn serve_branches() -> anyhow::Result<()> {
     tokio::spawn(plain_http::serve(TcpListener::bind(BRANCHES).await?));
     Ok(())
@@ -27,7 +27,8 @@ impl Client {
         }
     }
 
-    /// The requests are put together as text, which leaves more of the cores to the server.
+    /// Runs one transaction. Requests are formatted as plain strings, which leaves more CPU time to
+    /// the server.
     pub(super) async fn transaction(&self) -> anyhow::Result<()> {
         let gid = rand::random::<u128>();
         let (url, data) = (

@@ -20,7 +20,7 @@ network namespace that has only loopback.
 Example:
   DTM_SERVER=~/bin/dtm ./dev bench peers --in-flight 1,64";
 
-/// What `peers` measures.
+/// The options of `peers`.
 #[derive(Debug, Args)]
 #[command(after_help = EXPLANATION)]
 pub(crate) struct Options {
@@ -31,7 +31,7 @@ pub(crate) struct Options {
 /// Runs `peers` and prints its table or JSON.
 ///
 /// # Errors
-/// When a server does not come up, or does not commit a transaction.
+/// Fails if a server does not start or does not commit a transaction.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let comparison = &options.comparison;
     comparison.prepare().await?;

@@ -22,26 +22,26 @@ use tokio::{
 
 use super::Workload;
 
-/// Types of messages.
+/// Seata's message type codes.
 const BEGIN: u8 = 1;
 const BRANCH_COMMIT: u8 = 3;
 const COMMIT: u8 = 7;
 const REGISTER_BRANCH: u8 = 11;
 const REGISTER_TM: u8 = 101;
 const REGISTER_RM: u8 = 103;
-/// Statuses.
+/// Seata's status codes.
 const BRANCH_COMMITTED: u8 = 5;
 const COMMITTED: u8 = 9;
 
 const RESOURCES: [&str; 2] = ["stock", "account"];
-/// How long an answer may take, and all that is left of phase two.
+/// How long to wait for a response, or for the remaining phase-two work.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Connection {
     out: mpsc::UnboundedSender<Vec<u8>>,
     pending: Arc<Mutex<HashMap<u32, oneshot::Sender<Frame>>>>,
     last_id: AtomicU32,
-    /// How many branches it has committed.
+    /// The number of branches committed through this connection.
     finished: watch::Receiver<u64>,
     _tasks: JoinSet<anyhow::Result<()>>,
 }
@@ -105,7 +105,7 @@ impl Connection {
 }
 
 pub(super) struct Client {
-    /// Seata's number for the type of the branches.
+    /// Seata's code for the branch type: 0 for AT, 1 for TCC.
     kind: u8,
     resources: [String; 2],
     manager: Connection,
@@ -168,7 +168,7 @@ impl Client {
         Ok(())
     }
 
-    /// Waits for phase two of so many transactions.
+    /// Waits until this many transactions have finished phase two.
     pub(super) async fn finished(&self, transactions: u64) -> anyhow::Result<()> {
         let mut finished = self.branches.finished.clone();
         let all = finished.wait_for(|branches| *branches >= transactions * RESOURCES.len() as u64);

@@ -15,13 +15,13 @@ use crate::{child::Running, plain_http};
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Where Accede listens for its own protocol.
 pub(super) const ACCEDE: &str = "http://127.0.0.1:7700";
-/// Seata's and DTM's own ports.
+/// The default ports of the Seata and DTM servers.
 const DEFAULT_PORTS: (u16, u16) = (8091, 36789);
 
 pub(super) struct Server {
     pub(super) name: &'static str,
     pub(super) running: Running,
-    /// The ports of the two protocols.
+    /// The ports for the Seata and DTM protocols.
     pub(super) seata: u16,
     pub(super) dtm: u16,
     pub(super) warm_up: Duration,
@@ -37,7 +37,8 @@ impl Server {
         let server = Self::start("Accede", &[&existing(program)?], &flags, (seata, dtm))?
             .listening(dtm)
             .await?;
-        // This port answers once the daemon leads. Its own port refuses until then.
+        // The DTM listener responds once the daemon is the leader, so this request waits for that.
+        // The native port would refuse requests until then.
         let dtm_client = plain_http::Client::new(([127, 0, 0, 1], dtm).into());
         dtm_client
             .post("/api/ping", "")
@@ -50,7 +51,7 @@ impl Server {
         let flags = "-Xmx2g -Dlog.home=. -Dlogging.level.root=warn -Dseata.store.file.flush-disk-mode=sync \
                      -Dseata.store.file.flushDiskMode=sync io.seata.server.ServerApplication";
         let java = ["java", "-cp", &format!("{}/*", existing(libraries)?)];
-        // Until Java has compiled it.
+        // A long warm-up lets the JIT compile the server's hot code.
         let server = Self {
             warm_up: Duration::from_secs(20),
             ..Self::start("Seata", &java, flags, DEFAULT_PORTS)?

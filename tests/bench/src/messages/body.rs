@@ -6,10 +6,10 @@ use anyhow::Context as _;
 
 use crate::clock;
 
-/// Bytes of a body.
+/// The size of a body in bytes.
 pub(super) const BYTES: usize = 200;
 
-/// A body that says that it is written now, counted from `start`.
+/// Builds a body that carries the current time, relative to `start`.
 pub(super) fn written(start: Instant) -> Vec<u8> {
     let mut body = vec![b'x'; BYTES];
     let micros = (clock::now() - start).as_micros() as u64;
@@ -20,7 +20,7 @@ pub(super) fn written(start: Instant) -> Vec<u8> {
 /// How long ago a body was written.
 ///
 /// # Errors
-/// When it is not one of these.
+/// Fails if the body is too short to hold a timestamp.
 pub(super) fn age(start: Instant, body: &[u8]) -> anyhow::Result<Duration> {
     let micros = body
         .first_chunk()

@@ -13,13 +13,13 @@ use super::{
 };
 use crate::{clock, coordinator::Coordinator, report::progress};
 
-/// The most messages in one request, as a relay reads them from its table.
+/// The maximum number of messages per request, equal to the relay's batch size.
 const BATCH: usize = 500;
 
-/// A row for each number of messages in flight.
+/// Returns a result row for each number of messages in flight.
 ///
 /// # Errors
-/// When the coordinator does not come up, or refuses a message.
+/// Fails if the coordinator does not start or refuses a message.
 pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec<Figures>> {
     let mut rows = Vec::new();
     for &in_flight in &options.in_flight {
@@ -49,12 +49,12 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
 struct Load {
     session: Session,
     start: Instant,
-    /// Messages that have arrived and are to be replaced.
+    /// How many more messages may be published. Each delivery frees one slot.
     free: usize,
 }
 
 impl Load {
-    /// Lets messages pass for a while.
+    /// Publishes and receives messages for `time`.
     async fn run_for(&mut self, time: Duration) -> anyhow::Result<Round> {
         let mut round = Round::new()?;
         let begun = clock::now();

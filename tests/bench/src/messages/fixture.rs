@@ -16,11 +16,11 @@ use crate::{
     coordinator::Coordinator,
 };
 
-/// Connections of each pool.
+/// The size of each connection pool.
 const CONNECTIONS: u32 = 64;
-/// How long the agent may take to come to the coordinator.
+/// How long the agent may take to drain the outbox.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between two looks.
+/// The interval between checks of whether the outbox is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Fixture {
@@ -29,15 +29,16 @@ pub(super) struct Fixture {
     agent: RmAgent,
     /// The agent's pool, as a service uses it.
     pub(super) pool: AtPool,
-    /// For plain SQL.
+    /// A pool for plain SQL.
     pub(super) plain: PgPool,
 }
 
 impl Fixture {
-    /// Starts all of it. The agent sends no messages until [`release`](Self::release).
+    /// Starts the database, the coordinator and the agent. The agent relays no messages until
+    /// [`release`](Self::release) is called.
     ///
     /// # Errors
-    /// When something does not come up.
+    /// Fails if one of them does not start.
     pub(super) async fn start(accede: &Path) -> anyhow::Result<Self> {
         let database = Database::start(Kind::Postgres).await?;
         let coordinator = Coordinator::start(accede).await?;
@@ -60,13 +61,14 @@ impl Fixture {
         })
     }
 
-    /// From now on the agent sends what is in the table.
+    /// Releases the relay's lease, so that the agent can take it and relay the outbox.
     pub(super) async fn release(&self) -> sqlx::Result<()> {
         let release = "UPDATE accede_relay SET until = '-infinity'";
         sqlx::query(release).execute(&self.plain).await.map(drop)
     }
 
-    /// Fills the table with this many messages, behind `unheard` ones that nobody subscribes to.
+    /// Fills the outbox with `unsubscribed` messages of a topic that has no subscriber, followed by
+    /// `messages` deliverable ones.
     pub(super) async fn fill(&self, unsubscribed: u64, messages: u64) -> sqlx::Result<()> {
         let fill = format!(
             "TRUNCATE accede_outbox;
@@ -88,7 +90,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Waits until the table is empty.
+    /// Waits until the outbox is empty.
     pub(super) async fn drained(&self) -> anyhow::Result<()> {
         let until = clock::now() + TIMEOUT;
         let sql = "SELECT EXISTS (SELECT FROM accede_outbox)";
@@ -101,7 +103,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// One local transaction that changes a row, and perhaps tells of it.
+    /// Runs a local transaction that updates a row and, if there is a `body`, publishes a message.
     pub(super) async fn change(&self, body: Option<Vec<u8>>, has_key: bool) -> sqlx::Result<()> {
         let mut tx = self.pool.begin().await?;
         let change = "UPDATE stock SET count = count - 1 WHERE product = $1";

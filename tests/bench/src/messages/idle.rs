@@ -7,14 +7,14 @@ use tokio::time::sleep;
 use super::{Figures, Options, Workload, fixture::Fixture};
 use crate::{child::cpu_time, report::rounded};
 
-/// One row.
+/// Measures the CPU usage of an idle agent and its database sessions.
 ///
 /// # Errors
-/// When something does not come up, or the system is not Linux.
+/// Fails if a server does not start, or if the system is not Linux.
 pub(super) async fn row(options: &Options, accede: &Path) -> anyhow::Result<Figures> {
     let fixture = Fixture::start(accede).await?;
     fixture.release().await?;
-    // Until its pauses have grown.
+    // Wait until the relay has backed off to its idle polling interval.
     sleep(options.time()).await;
     let sql = "SELECT pid::text FROM pg_stat_activity WHERE backend_type = 'client backend'";
     let mut processes: Vec<String> = sqlx::query_scalar(sql).fetch_all(&fixture.plain).await?;

@@ -11,13 +11,13 @@ use super::{
 };
 use crate::{clock, report::progress};
 
-/// Tasks that write, each with a connection.
+/// The number of publishing tasks, each with its own connection.
 const TASKS: u32 = 16;
 
-/// A row for each pace.
+/// Returns a result row for each publishing rate.
 ///
 /// # Errors
-/// When something does not come up, or a transaction fails.
+/// Fails if a server does not start or a transaction fails.
 pub(super) async fn rows(
     options: &Options,
     accede: &Path,
@@ -57,7 +57,8 @@ async fn measure(
     pace: u64,
     time: Duration,
 ) -> anyhow::Result<Round> {
-    // Not lent for each statement: sqlx's pool would add two round trips.
+    // Acquire the connections once, because sqlx's pool would add two round trips to each
+    // statement.
     let mut connections = Vec::new();
     for _ in 0..TASKS {
         connections.push(fixture.plain.acquire().await?);

@@ -9,13 +9,14 @@ use crate::{
     report::{Sample, median, progress},
 };
 
-/// The two loads take turns so often, because a shared machine changes its pace within seconds.
+/// The interval at which the two loads alternate. It is short, because the speed of a shared
+/// machine changes within seconds.
 const TURN: Duration = Duration::from_millis(250);
 
-/// A row for each number of tasks.
+/// Returns a result row for each number of tasks.
 ///
 /// # Errors
-/// When something does not come up, or a transaction fails.
+/// Fails if a server does not start or a transaction fails.
 pub(super) async fn rows(
     options: &Options,
     accede: &Path,
@@ -51,7 +52,7 @@ pub(super) async fn rows(
     Ok(rows)
 }
 
-/// Local transactions per second, without a message and with one.
+/// Returns the local transactions per second, without a message and with one.
 async fn measure(
     fixture: &Arc<Fixture>,
     options: &Options,

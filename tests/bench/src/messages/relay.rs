@@ -12,19 +12,20 @@ use crate::{
     report::{Sample, median, progress},
 };
 
-/// Messages in the table.
+/// The number of messages in the full outbox.
 const MESSAGES: u64 = 100_000;
-/// Messages that are read, sent and deleted at once, as the agent does it.
+/// The batch size of the hand-written relay, equal to the agent's.
 const BATCH: usize = 500;
 
-/// One row.
+/// Compares the agent's relay with a hand-written one, in one result row.
 ///
 /// # Errors
-/// When something does not come up, or a message is refused.
+/// Fails if a server does not start or a message is refused.
 pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec<Figures>> {
     let (mut agent, mut by_hand) = (Vec::new(), Vec::new());
     for round in 1..=options.rounds {
-        // Who sends changes hands, and an agent that had its turn does not hear of that at once.
+        // Use a new fixture in each round. An agent that has held the relay's lease would not
+        // notice immediately that the hand-written relay has taken over.
         let fixture = Fixture::start(accede).await?;
         let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
         fixture.fill(0, MESSAGES).await?;
@@ -50,10 +51,10 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
     )])
 }
 
-/// One row for a relay that must pass over a million messages.
+/// Measures a relay that must skip a million undeliverable messages.
 ///
 /// # Errors
-/// When something does not come up.
+/// Fails if a server does not start.
 pub(super) async fn blocked(options: &Options, accede: &Path) -> anyhow::Result<Figures> {
     let mut rates = [Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
@@ -62,7 +63,8 @@ pub(super) async fn blocked(options: &Options, accede: &Path) -> anyhow::Result<
             let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
             fixture.fill(unsubscribed, MESSAGES).await?;
             fixture.release().await?;
-            // From the release on, because the search for the first message is part of the cost.
+            // Start timing at the release, because the search for the first message is part of the
+            // cost.
             let start = clock::now();
             receive(&mut subscriber).await?;
             let rate = MESSAGES as f64 / (clock::now() - start).as_secs_f64();
@@ -79,7 +81,7 @@ pub(super) async fn blocked(options: &Options, accede: &Path) -> anyhow::Result<
     Ok(Figures::compared(Workload::Blocked, 1, behind, alone))
 }
 
-/// Messages per second from the first one on.
+/// Receives all messages, and returns their rate from the first delivery on.
 async fn receive(subscriber: &mut Session) -> anyhow::Result<f64> {
     let mut count = subscriber.next().await?.messages.len() as u64;
     let (first, start) = (count, clock::now());
@@ -89,7 +91,7 @@ async fn receive(subscriber: &mut Session) -> anyhow::Result<f64> {
     Ok((count - first) as f64 / (clock::now() - start).as_secs_f64())
 }
 
-/// Empties the table as most outboxes do: rows are locked, sent and deleted in one transaction.
+/// Drains the outbox as most relays do: locks, sends and deletes each batch in one transaction.
 async fn relay_by_hand(fixture: &Fixture) -> anyhow::Result<()> {
     let mut sender = Session::sender(&fixture.coordinator.address).await?;
     let select = format!(

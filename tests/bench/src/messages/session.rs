@@ -19,12 +19,12 @@ use crate::{
 pub(super) const TOPIC: &str = "bench.topic";
 const SUBSCRIPTION: &str = "bench.subscription";
 
-/// What has come from the coordinator.
+/// The content of one batch of events from the coordinator.
 #[derive(Default)]
 pub(super) struct Received {
-    /// Messages of the subscription, which are answered with finished.
+    /// The delivered messages, which the session has already reported as finished.
     pub(super) messages: Vec<v1::MessageDelivery>,
-    /// Messages that are published and durable.
+    /// The number of published messages that the coordinator confirmed as durable.
     pub(super) published: usize,
 }
 
@@ -34,10 +34,10 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Opens one that receives the topic's messages.
+    /// Opens a session that subscribes to the topic.
     ///
     /// # Errors
-    /// When the coordinator refuses it.
+    /// Fails if the coordinator refuses the session.
     pub(super) async fn subscriber(address: &str) -> anyhow::Result<Self> {
         let resource = v1::Resource {
             name: SUBSCRIPTION.to_owned(),
@@ -50,10 +50,10 @@ impl Session {
         Self::open(address, vec![resource], vec![subscription]).await
     }
 
-    /// Opens one that only publishes.
+    /// Opens a session that only publishes.
     ///
     /// # Errors
-    /// When the coordinator refuses it.
+    /// Fails if the coordinator refuses the session.
     pub(super) async fn sender(address: &str) -> anyhow::Result<Self> {
         Self::open(address, Vec::new(), Vec::new()).await
     }
@@ -96,10 +96,10 @@ impl Session {
         ));
     }
 
-    /// Waits for what comes next.
+    /// Waits for the next batch of events.
     ///
     /// # Errors
-    /// When a message was refused, or the session has ended.
+    /// Fails if a message was refused or the session has ended.
     pub(super) async fn next(&mut self) -> anyhow::Result<Received> {
         let chunk = self.events.next().await.context("the session has ended")?;
         let mut arrived = Received::default();
@@ -125,7 +125,7 @@ impl Session {
         Ok(arrived)
     }
 
-    /// Ends it.
+    /// Closes the session.
     pub(super) fn close(self) {
         self.outbox.close();
     }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::clock;
 
-/// What each product and each account starts with.
+/// The initial stock of each product, and the initial balance of each account.
 const INITIAL_AMOUNT: i64 = 1_000_000_000;
 /// How long phase two may take after a round, before the books count as unbalanced.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -99,22 +99,22 @@ impl Totals {
     }
 }
 
-/// What the front said about the orders of a round, by their ids.
+/// The ids of a round's orders, grouped by the front's response.
 #[derive(Default)]
 pub(super) struct Responses {
     pub(super) committed: Vec<i64>,
-    /// Rolled back because of their product.
+    /// Orders that were rolled back because their product does not exist.
     pub(super) invalid: Vec<i64>,
-    /// Rolled back for another reason.
+    /// Orders that were rolled back for any other reason.
     pub(super) refused: Vec<i64>,
     pub(super) unknown: Vec<i64>,
 }
 
-/// The books before and after a round.
+/// The totals before and after a round, and the orders that the round stored.
 pub(super) struct Books {
     before: Totals,
     after: Totals,
-    /// The id, the cents and the pieces of the round's orders that exist.
+    /// The id, the amount paid in cents and the total quantity of each order that was stored.
     saved: Vec<(i64, i64, i64)>,
     is_atomic: bool,
 }
@@ -146,11 +146,12 @@ impl Books {
         })
     }
 
-    /// What is wrong with them, if anything.
+    /// Describes the first inconsistency between the totals, the stored orders and the responses,
+    /// if there is one.
     pub(super) fn imbalance(&self, responses: &Responses, workload: Workload) -> Option<String> {
         let mut saved = self.saved.clone();
         if !self.is_atomic {
-            // Plain SQL cannot take back the first branch of an order that fails.
+            // Plain SQL cannot roll back the first branch of an order that fails.
             saved.retain(|(id, ..)| !responses.invalid.contains(id));
         }
         let ids: HashSet<i64> = saved.iter().map(|&(id, ..)| id).collect();
@@ -178,7 +179,8 @@ impl Books {
 mod tests {
     use super::*;
 
-    /// Order 1 was committed, and order 2 was invalid.
+    /// Returns whether the totals still balance after `change`, in a round in which order 1 was
+    /// committed and order 2 was invalid.
     fn balances(change: impl FnOnce(&mut Books)) -> bool {
         let mut books = Books {
             before: Totals {

@@ -66,7 +66,7 @@ pub(crate) fn draw(files: &[PathBuf]) -> anyhow::Result<()> {
         .context("stdout is closed")
 }
 
-/// The color, and the lengths of a dash and of the gap after it. Related ways share a color.
+/// Returns a variant's line style, dash length and gap length. Related variants share a color.
 fn line(way: Way) -> (ShapeStyle, u32, u32) {
     let (gray, blue, green) = (
         RGBColor(110, 110, 110),

@@ -36,13 +36,13 @@ impl fmt::Display for Case {
     }
 }
 
-/// One way at one rate: the medians of the rounds whose books balance.
+/// The figures of one variant at one rate: the medians of the rounds whose totals balance.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Point {
     pub(super) rate: u32,
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
-    /// The median of plain SQL at this rate, divided by this one.
+    /// The median latency of plain SQL at this rate, divided by this variant's.
     share_of_plain: Option<f64>,
     refused_percent: f64,
     /// Orders that were rolled back as intended, in all rounds.
@@ -90,7 +90,8 @@ impl Point {
         }
     }
 
-    /// Whether a higher rate is not worth trying. A few slow orders alone do not say so.
+    /// Whether the variant is so overloaded that a higher rate is not worth trying. A few slow
+    /// orders are not enough for that.
     pub(super) fn is_overloaded(&self) -> bool {
         self.p50_ms >= P99_MS
             || self.refused_percent > REFUSED_PERCENT
@@ -98,7 +99,7 @@ impl Point {
     }
 }
 
-/// One way in one case, at rising rates.
+/// The figures of one variant in one case, at increasing rates.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Curve {
     #[serde(flatten)]
@@ -114,7 +115,7 @@ impl Curve {
         let curve = |(way, points): &(Way, Vec<Point>)| {
             let plain = ways.iter().filter(|(other, _)| *other == way.baseline());
             let mut points = points.clone();
-            // Both start at the same rate.
+            // A variant and its baseline start at the same rate, so their points line up.
             for (point, plain) in points.iter_mut().zip(plain.flat_map(|(_, points)| points)) {
                 let both_measured = point.p50_ms > 0.0 && plain.p50_ms > 0.0;
                 point.share_of_plain = both_measured.then(|| rounded(plain.p50_ms / point.p50_ms));

@@ -8,13 +8,14 @@ use reqwest::{Client, RequestBuilder, StatusCode, header::HeaderMap};
 
 use super::{hand_written::Decisions, way::Way, workload::Order};
 
-/// The order was rolled back.
+/// The status of an order that was rolled back.
 pub(super) const REFUSED: StatusCode = StatusCode::CONFLICT;
-/// The same, because it names a row that does not exist.
+/// The status of an order that was rolled back because it refers to a row that does not exist.
 pub(super) const INVALID: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// With any other status than these two, the outcome is unknown.
+/// An error response. If the status is neither [`REFUSED`] nor [`INVALID`], the order's outcome is
+/// unknown.
 pub(super) type Failure = (StatusCode, String);
 
 pub(super) fn refused(error: impl Display) -> Failure {

@@ -16,11 +16,11 @@ use super::{
     workload::Statement,
 };
 
-/// An order without a row here is rolled back.
+/// The table of commit decisions. An order without a row here is rolled back.
 pub(super) const TABLE: &str = "CREATE TABLE committed (id bigint PRIMARY KEY)";
 const NO_SUCH_TRANSACTION: &str = "42704";
 
-/// The front's part.
+/// The front's side of the protocol, which stores decisions and drives phase two.
 pub(super) struct Decisions {
     pool: PgPool,
     client: Client,
@@ -75,13 +75,15 @@ impl Decisions {
     }
 }
 
-/// A service's part.
+/// A service's side of the protocol, which prepares and finishes branches.
 #[derive(Clone)]
 struct Branches {
     work: PgPool,
-    /// Separate, because all others may be waiting for the rows of a prepared branch.
+    /// A separate pool, because all connections of `work` may be waiting for rows that a prepared
+    /// branch has locked.
     phase_two: PgPool,
-    /// Names of prepared transactions are unique per server, so they start with the database's.
+    /// The prefix for the names of prepared transactions. They must be unique per server, so they
+    /// start with the database's name.
     prefix: String,
 }
 
@@ -126,7 +128,7 @@ async fn end(
     let verb = if commits { "COMMIT" } else { "ROLLBACK" };
     let sql = AssertSqlSafe(format!("{verb} PREPARED '{}{id}'", branches.prefix));
     match branches.phase_two.execute(sql).await {
-        // It was never prepared, or has ended before a restart.
+        // The branch was never prepared, or was already finished before a restart.
         Err(sqlx::Error::Database(error))
             if error.code().as_deref() == Some(NO_SUCH_TRANSACTION) =>
         {

@@ -16,7 +16,7 @@ use crate::report::progress;
 pub(super) struct Java(PathBuf);
 
 impl Java {
-    /// Builds them next to this program, if a way needs them.
+    /// Builds the Java services next to this program, if a selected variant needs them.
     pub(super) fn build_for(ways: &[Way]) -> anyhow::Result<Option<Self>> {
         if !ways.iter().any(|way| way.is_java()) {
             return Ok(None);
@@ -51,7 +51,8 @@ impl Java {
         argv.map(str::to_owned).into()
     }
 
-    /// The store's settings are those of Seata's example configuration.
+    /// Returns the command for Seata's server. The store's settings are those of Seata's example
+    /// configuration.
     pub(super) fn seata_server(&self, home: &Path, port: u16, store: &Url) -> Vec<String> {
         let settings = [
             format!("log.home={}", home.display()),

@@ -34,7 +34,8 @@ pub(super) enum Stores {
 
 pub(super) struct Delays {
     place: Place,
-    /// With the directory of the library that delays fsyncs.
+    /// The simulated network, and the directory of the library that delays fsyncs. `None` on plain
+    /// loopback.
     imitation: Option<(SlowNetwork, TempDir)>,
 }
 
@@ -55,7 +56,7 @@ impl Delays {
         }
     }
 
-    /// The command that runs a server on its disk.
+    /// Returns the command prefix that gives a server its simulated disk latency.
     pub(super) fn wrapper(&self, stores: Stores) -> Vec<String> {
         let Some((_, folder)) = &self.imitation else {
             return Vec::new();

@@ -24,23 +24,23 @@ use crate::{child::Running, clock};
 /// Orders beyond this many in flight are not sent, and count as refused.
 const IN_FLIGHT: usize = 250;
 const WARM_UP_CLIENTS: u64 = 6;
-/// After this many, Java has compiled the code that orders use.
+/// The number of orders after which the JIT has compiled the code that they use.
 const WARM_UP_ORDERS: i64 = 20_000;
 
 /// What one round measured.
 pub(super) struct Round {
-    /// Of the committed orders.
+    /// The median latency of the committed orders.
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
     /// The percentage of valid orders that were not committed, or not known to be.
     pub(super) refused_percent: f64,
     /// Orders that were rolled back as intended.
     pub(super) invalid: usize,
-    /// From the last response to the end of phase two.
+    /// The time from the last response to the end of phase two.
     pub(super) backlog_s: f64,
-    /// Per order, in the databases, the services and the coordinator.
+    /// The CPU time per order in the databases, the services and the coordinator.
     pub(super) cpu_ms: [f64; 3],
-    /// Why the books do not balance.
+    /// The inconsistency that was found after the round, if any.
     pub(super) imbalance: Option<String>,
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn warm_up(
         for (at, &workload) in workloads.iter().cycle().enumerate() {
             let order = Order::new(shop.next_order(), at, workload, Rows::Uniform, &mut random);
             let placed = place_order(&client, &shop.front, &order).await;
-            // The first ones may fail while the services connect.
+            // The first orders may fail while the services connect, so only the last result counts.
             if (clock::now() >= until || order.id >= WARM_UP_ORDERS) && !order.is_invalid {
                 let tails = || {
                     shop.processes
@@ -110,7 +110,7 @@ pub(super) async fn warm_up(
 }
 
 pub(super) async fn run(shop: &Shop, servers: &Servers, load: Load) -> anyhow::Result<Round> {
-    // Caches have expired while the other ways had their turn.
+    // Warm up again, because caches expired while the other variants were measured.
     warm_up(shop, &[load.workload], Duration::ZERO).await?;
     let groups = [
         servers.database_processes(),
@@ -159,7 +159,8 @@ pub(super) async fn run(shop: &Shop, servers: &Servers, load: Load) -> anyhow::R
     })
 }
 
-/// Sends each order when it is due. Also returns the times of the committed ones.
+/// Sends each order when it is due. Returns the responses, and the latencies of the committed
+/// orders.
 async fn offer(
     url: Arc<str>,
     orders: Vec<(Duration, Order)>,

@@ -1,4 +1,4 @@
-//! Starts the database servers and the coordinators that the ways share.
+//! Starts the database servers and the coordinators that the variants share.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ const SETTINGS: [&str; 4] = [
     "max_wal_size=4GB",
 ];
 
-/// The user's own servers.
+/// Servers that the user provides, instead of temporary ones.
 #[derive(Debug, Args)]
 pub(super) struct ExternalServers {
     /// Use these PostgreSQL servers for stock, orders, accounts and decisions. The benchmark
@@ -48,7 +48,7 @@ pub(super) struct DatabaseServer {
     running: Option<Running>,
     admin: PgPool,
     direct: Url,
-    /// With the place's delay.
+    /// The URL through the simulated network delay.
     routed: Url,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct DatabaseServer {
 pub(super) struct Database {
     name: String,
     admin: PgPool,
-    /// For the benchmark's own queries.
+    /// A pool for the benchmark's own queries.
     pub(super) pool: PgPool,
     pub(super) direct: Url,
     pub(super) routed: Url,
@@ -136,7 +136,7 @@ struct Addresses {
 
 pub(super) struct Servers {
     pub(super) delays: Delays,
-    /// One for each service.
+    /// One server for each service.
     pub(super) databases: Vec<DatabaseServer>,
     /// Where Seata and XA by hand store their decisions.
     store: DatabaseServer,
@@ -240,7 +240,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Where the services of a way reach what decides its transactions.
+    /// Returns the address of a variant's coordinator or decision database, as its services reach
+    /// it.
     pub(super) fn address_for(&self, way: Way) -> &str {
         match way.decider() {
             Decider::Uncoordinated => "",
@@ -252,7 +253,7 @@ impl Servers {
         }
     }
 
-    /// The processes that decide a way's transactions.
+    /// Returns the processes that decide a variant's transactions.
     pub(super) fn deciders(&self, way: Way) -> Vec<&Running> {
         match way.decider() {
             Decider::Uncoordinated => Vec::new(),

@@ -19,10 +19,10 @@ use super::{
 const CONNECTIONS: u32 = 32;
 /// How long a branch waits for a row, as in the example shop.
 pub(super) const LOCK_WAIT: Duration = Duration::from_secs(3);
-/// Far enough away that no order waits for them.
+/// Escrow bounds so wide that no order has to wait because of them.
 const BOUNDS: std::ops::RangeInclusive<i64> = 0..=1_000_000_000_000;
 
-/// With PostgreSQL's placeholders instead of JDBC's.
+/// The statements, with PostgreSQL's placeholders instead of JDBC's.
 static SQL: LazyLock<Vec<String>> = LazyLock::new(|| {
     let numbered = |line: &str| {
         let numbers = 1..=line.matches('?').count();
@@ -39,13 +39,13 @@ pub(crate) struct Options {
     /// front, stock, order or account.
     name: String,
     port: u16,
-    /// The address of what decides the transactions.
+    /// The address of the coordinator or the decision database.
     decider: String,
     /// The front's list of services, or a service's database.
     reaches: String,
 }
 
-/// Serves until it is killed.
+/// Serves requests until the process is killed.
 pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     let Options {
         way,
@@ -68,7 +68,8 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     axum::serve(listener, routes).await.context("cannot serve")
 }
 
-/// Neither the agent nor Java's pool tests a connection that was just used.
+/// Returns the pool options. Connections are not tested on acquire, because neither the agent nor
+/// Java's pool tests a recently used one.
 pub(super) fn pool() -> PgPoolOptions {
     PgPoolOptions::new()
         .max_connections(CONNECTIONS)
@@ -131,7 +132,7 @@ async fn with_agent(options: &Options) -> anyhow::Result<(Router, RmAgent)> {
         (Way::AtEscrow, "order") => pool.escrow_column("districts", "orders", BOUNDS),
         _ => pool,
     };
-    // Several ways share a coordinator.
+    // Several variants share a coordinator, so the resource name must be unique.
     let resource = format!("bench-{}-{:08x}", options.name, rand::random::<u32>());
     let agent = RmAgent::builder(&resource)
         .coordinator(&options.decider)

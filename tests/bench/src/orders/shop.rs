@@ -1,4 +1,4 @@
-//! The processes and the three databases of one way.
+//! The processes and the three databases of one variant.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -20,7 +20,7 @@ pub(super) struct Shop {
     /// The URL that takes orders.
     pub(super) front: String,
     pub(super) processes: Vec<Running>,
-    /// In the order of [`SERVICES`].
+    /// The services' databases, in the order of [`SERVICES`].
     pub(super) databases: Vec<Database>,
     last_order: AtomicI64,
 }

@@ -18,11 +18,11 @@ use tokio::{
 
 use crate::{clock, report::progress};
 
-/// Round trips whose median calibrates the delay.
+/// The number of round trips whose median calibrates the delay.
 const PROBES: usize = 301;
 const CALIBRATIONS: u32 = 4;
 
-/// Bytes on their way, with the time at which they are due.
+/// A delayed packet: its due time, its bytes and its destination.
 type Packet = (Instant, Vec<u8>, Arc<Mutex<OwnedWriteHalf>>);
 
 #[derive(Clone)]
@@ -33,7 +33,8 @@ pub(super) struct SlowNetwork {
 }
 
 impl SlowNetwork {
-    /// The time that the proxies themselves take is part of `round_trip`.
+    /// Starts the network, and calibrates it so that `round_trip` includes the proxies' own
+    /// overhead.
     pub(super) async fn start(round_trip: Duration) -> anyhow::Result<Self> {
         let (packets, queue) = mpsc::channel::<Packet>();
         let runtime = Handle::current();
@@ -84,7 +85,7 @@ impl SlowNetwork {
         Ok(())
     }
 
-    /// `to` is shut down when its last packet has been written.
+    /// Forwards bytes after the delay. `to` is shut down when its last packet has been written.
     async fn forward(self, mut from: OwnedReadHalf, to: OwnedWriteHalf) {
         let (to, mut buffer) = (Arc::new(Mutex::new(to)), vec![0; 16 * 1024]);
         while let Ok(length @ 1..) = from.read(&mut buffer).await {

@@ -1,4 +1,4 @@
-//! The ways to place an order that are compared.
+//! The variants of placing an order that are compared. The command line calls them ways.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ pub(super) enum Way {
     SeataOnAccede,
 }
 
-/// What decides a way's transactions.
+/// The component that decides a variant's transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decider {
     Uncoordinated,
@@ -42,7 +42,8 @@ pub(super) enum Decider {
 }
 
 impl Way {
-    /// The chosen ways, or all that can run, and the plain ways that they are compared with.
+    /// Returns the chosen variants with their plain SQL baselines, or all that can run if none was
+    /// chosen.
     pub(super) fn with_baselines(
         chosen: &[Self],
         on_external_servers: bool,
@@ -68,7 +69,7 @@ impl Way {
         matches!(self, Self::JavaPlain | Self::Seata | Self::SeataOnAccede)
     }
 
-    /// Plain SQL in the same language.
+    /// Returns the plain SQL variant in the same language.
     pub(super) fn baseline(self) -> Self {
         if self.is_java() {
             Self::JavaPlain

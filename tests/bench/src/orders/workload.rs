@@ -14,7 +14,7 @@ pub(super) const DISTRICTS: i64 = 1000;
 pub(super) const PRICE: i64 = 250;
 const HOT_ROWS: i64 = 10;
 
-/// One per line, in the order of [`Sql`].
+/// The SQL statements, one per line, in the order of [`Sql`].
 pub(super) const STATEMENTS: &str = include_str!("../../orders/statements.sql");
 
 #[derive(Clone, Copy)]
@@ -59,22 +59,23 @@ pub(super) enum Rows {
 pub(super) struct Order {
     pub(super) id: i64,
     pub(super) calls: Vec<Call>,
-    /// It names a product that does not exist, after its first branch has committed.
+    /// Whether the order includes a product that does not exist, and so fails after its first
+    /// branch has committed.
     #[serde(skip)]
     pub(super) is_invalid: bool,
 }
 
-/// One local transaction.
+/// A call to one service, which runs the statements in one local transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Call {
     pub(super) service: usize,
     pub(super) statements: Vec<Statement>,
 }
 
-/// It fails the order unless it finds or changes a row.
+/// A statement with its parameters. The order fails if the statement finds or changes no row.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Statement {
-    /// A line of [`STATEMENTS`].
+    /// The index of a line in [`STATEMENTS`].
     pub(super) sql: usize,
     pub(super) values: Vec<i64>,
 }
@@ -91,7 +92,7 @@ fn call(service: Service, statements: impl IntoIterator<Item = (Sql, Vec<i64>)>)
 }
 
 impl Order {
-    /// `place` counts the orders of a round.
+    /// Generates an order. `index` is its position in the round.
     pub(super) fn new(
         id: i64,
         index: usize,
@@ -155,7 +156,7 @@ impl Order {
     }
 }
 
-/// The orders of one round. Every way gets the same.
+/// The parameters of one round. Every variant gets the same orders.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
     pub(super) workload: Workload,
@@ -166,7 +167,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// The orders, each with the time at which it is due. `id` numbers them.
+    /// Generates the orders, each with the time at which it is due. `id` returns the next order id.
     pub(super) fn orders(self, mut id: impl FnMut() -> i64) -> Vec<(Duration, Order)> {
         let mut random = StdRng::seed_from_u64(u64::from(self.rate) << 32 | u64::from(self.seed));
         // A fixed number of uniformly distributed times is a Poisson process with exactly this rate.

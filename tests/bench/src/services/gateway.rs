@@ -26,7 +26,7 @@ async fn serve(routes: Router) -> Result<SocketAddr> {
     Ok(address)
 }
 
-/// The address of the gateway.
+/// Starts the gateway and its upstream service, and returns the gateway's address.
 async fn start(coordinator: String) -> Result<SocketAddr> {
     let client = TransactionClient::connect(coordinator).await?;
     let work = async |_: String| {
@@ -47,7 +47,8 @@ async fn start(coordinator: String) -> Result<SocketAddr> {
 }
 
 pub(super) async fn variants(coordinator: &str) -> Result<Vec<Variant>> {
-    // On all cores, as the example runs, and apart from the thread of the load. It ends with the program.
+    // The gateway gets its own runtime on all cores, as in the example, separate from the load
+    // generator's thread. The runtime lives until the program exits.
     let cores = Box::leak(Box::new(Runtime::new()?));
     let gateway = cores.spawn(start(coordinator.to_owned())).await??;
     let variant = |name, path: fn() -> String| -> Variant {

@@ -9,7 +9,8 @@ use uuid::Uuid;
 use super::Variant;
 use crate::clock;
 
-/// A lease has room for 30 million ahead of the clock, which all rounds share.
+/// The number of ids per round. A lease allows 30 million ids ahead of the clock, and all rounds
+/// share that allowance.
 const BURST: u32 = 2_000_000;
 
 fn variant<T>(name: &'static str, next: impl AsyncFn() -> Result<T> + Clone + 'static) -> Variant {

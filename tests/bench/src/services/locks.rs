@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use super::{ROUND, Variant};
 use crate::{repeat, report::progress};
 
-/// `server` runs for as long as the way exists.
+/// Builds a variant whose callers each run `once` on their own lock name. `server` runs for as long
+/// as the variant exists.
 fn variant<F>(
     name: &'static str,
     server: Option<Server>,

@@ -12,7 +12,8 @@ use crate::clock;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Processes per second, until each of them knows all.
+/// Starts the processes and waits until each has discovered all the others. Returns processes per
+/// second.
 async fn start(coordinator: String, processes: u32) -> Result<f64> {
     let (service, began) = (format!("{:x}", rand::random::<u64>()), clock::now());
     let process = async |number| {

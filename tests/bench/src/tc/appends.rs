@@ -16,18 +16,18 @@ use tokio::task::JoinSet;
 
 use crate::clock;
 
-/// Entries that one transaction appends, each awaited before the next: its caller waits for two
-/// registers and the commit, its agent for the branches' finish.
+/// The log entries that one transaction appends, each awaited before the next. The client waits for
+/// two registrations and the commit, and the agent waits for the branches to finish.
 pub(super) const ENTRIES_PER_TRANSACTION: f64 = 4.0;
 
-/// How often segments are given back for reuse, as snapshots would do it.
+/// The interval at which segments are released for reuse, as they would be after snapshots.
 const FORGET_EVERY: Duration = Duration::from_millis(250);
 
-/// Entries per second that `in_flight` transactions append, in a folder of their own on the disk
-/// of the system's temporary files.
+/// Returns the entries per second that `in_flight` concurrent transactions append to a log in the
+/// system's temporary directory.
 ///
 /// # Errors
-/// When the disk cannot be written.
+/// Fails if the disk is not writable.
 pub(super) async fn measure(in_flight: usize, time: Duration) -> anyhow::Result<f64> {
     let folder = TempDir::with_prefix("accede-bench-")?;
     let config = LogConfig::new(folder.path());
@@ -52,7 +52,7 @@ pub(super) async fn measure(in_flight: usize, time: Duration) -> anyhow::Result<
     let recycle = tokio::spawn(async move {
         loop {
             tokio::time::sleep(FORGET_EVERY).await;
-            // What fails here fails the appends too, which report it.
+            // An error here also fails the appends, which report it.
             let _ = recycling.forget().await;
         }
     });
@@ -61,7 +61,7 @@ pub(super) async fn measure(in_flight: usize, time: Duration) -> anyhow::Result<
     }
     let took = (clock::now() - start).as_secs_f64();
     recycle.abort();
-    // The task holds the appender until it has ended.
+    // Wait for the aborted task, which holds a reference to the appender.
     let _ = recycle.await;
     let rate = appender.stats().entries as f64 / took;
     let close = tokio::task::spawn_blocking(move || appender.close());
@@ -69,7 +69,7 @@ pub(super) async fn measure(in_flight: usize, time: Duration) -> anyhow::Result<
     Ok(rate)
 }
 
-/// The four entries of one transaction, as the coordinator would write them for it alone.
+/// Builds the four entries that the coordinator would write for one transaction without batching.
 fn entries() -> Vec<Bytes> {
     let process = ProcessId(0x1234_5678_9abc_def0);
     let xid = Xid::new(0x0123_4567_89ab_cdef).expect("positive and not zero");

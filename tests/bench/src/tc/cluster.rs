@@ -15,7 +15,7 @@ use crate::{
     report::{self, Row, Sample, median, progress, rounded},
 };
 
-/// So many transactions in flight keep a coordinator busy.
+/// The number of transactions in flight that saturates a coordinator.
 const SATURATED: usize = 1024;
 
 #[derive(Debug, Args)]
@@ -68,13 +68,13 @@ impl Row for Figure {
     }
 }
 
-/// What one round has measured.
+/// The figures of one round, each with its label.
 type NamedFigures = Vec<(&'static str, f64)>;
 
 /// Runs `cluster` and prints its table or JSON.
 ///
 /// # Errors
-/// When a process does not come up, or a transaction does not commit.
+/// Fails if a process does not start or a transaction does not commit.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let time = Duration::from_secs(options.seconds);
     let mut rows = Vec::new();
@@ -166,7 +166,7 @@ async fn overload(members: &[Coordinator], time: Duration) -> anyhow::Result<Nam
         .await?
         .transactions_per_s;
     let load = Load::open_loop(leader).await?;
-    // A longer queue makes larger entries, so it can carry more than that.
+    // A longer queue produces larger log entries, so the best rate may exceed the saturated one.
     let best = busy.max(load.offer(1.5 * busy, time).await?);
     load.offer(3.0 * best, time / 2).await?;
     load.reset_latency();
@@ -186,7 +186,7 @@ async fn failover_time(accede: &Path, signal: &str) -> anyhow::Result<Duration> 
         let options = accede_tm_client::Options::new("bench");
         anyhow::Ok(client.begin(options).await?.commit().await?)
     };
-    // The signal may come at any moment between two heartbeats.
+    // Wait a random time, so that the signal may arrive at any point between two heartbeats.
     let until = clock::now() + Duration::from_millis(rand::random_range(300..600));
     while clock::now() < until {
         commit().await?;

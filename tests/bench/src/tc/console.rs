@@ -18,7 +18,7 @@ use crate::{
     report::{self, Row, progress, rounded},
 };
 
-/// As often as the console's script asks.
+/// The polling interval of the console's script.
 const UPDATE: Duration = Duration::from_secs(2);
 const IN_FLIGHT: usize = 256;
 const PAGES: [&str; 9] = [
@@ -32,7 +32,7 @@ const PAGES: [&str; 9] = [
     "/participants",
     "/cluster",
 ];
-/// It looks at every transaction, so its page is not live.
+/// A search that scans every transaction. For that reason, its page does not refresh automatically.
 const SEARCH: &str = "/tx?name=nowhere";
 
 #[derive(Debug, Args)]
@@ -72,7 +72,7 @@ impl Row for Figure {
 /// Runs `console` and prints its table or JSON.
 ///
 /// # Errors
-/// When the daemon does not come up, a page fails, or a transaction does not commit.
+/// Fails if the daemon does not start, a page fails, or a transaction does not commit.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let mut daemon = Coordinator::start(accede).await?;
     let (console, mut rows) = (format!("{}/console", daemon.address), Vec::new());
@@ -155,7 +155,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         "open at the end",
         daemon.status().await?.transactions["active"] as f64,
     );
-    // Each would ask for its rollback.
+    // Leak the transactions, because dropping them would request a rollback for each.
     std::mem::forget(open);
     daemon.stop().await?;
     report::print(&rows, json)
@@ -169,7 +169,7 @@ async fn open(address: &str, count: u32) -> anyhow::Result<Vec<GlobalTransaction
             .begin(accede_tm_client::Options::new("open").timeout(Duration::from_hours(2)))
             .await?;
         if all.len() % 512 == 0 {
-            // Waits for the daemon, which would refuse too many at once.
+            // Let the daemon catch up, because it would refuse too many concurrent begins.
             client.outcome(last.xid()).await?;
         }
         all.push(last);
@@ -184,7 +184,7 @@ async fn rate(load: &Load, time: Duration) -> anyhow::Result<f64> {
     Ok((after.completed - before.completed) as f64 / (after.at - before.at).as_secs_f64())
 }
 
-/// Ends only with an error.
+/// Polls a page like a browser while `viewing` is true. Returns only on an error.
 async fn view(url: String, first: Duration, viewing: watch::Receiver<bool>) -> anyhow::Result<()> {
     let (browser, mut ticks) = (
         reqwest::Client::new(),
@@ -206,7 +206,8 @@ async fn view(url: String, first: Duration, viewing: watch::Receiver<bool>) -> a
     }
 }
 
-/// Milliseconds for a page that a person opens, on a new connection.
+/// Returns the load times of a page in milliseconds, each on a new connection, as when a user opens
+/// it.
 async fn times(url: &str) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
     for _ in 0..20 {

@@ -25,7 +25,7 @@ type Orders = Arc<Mutex<Option<Arc<Outbox<v1::BranchEvent>>>>>;
 /// Serves until `stop` resolves.
 ///
 /// # Errors
-/// When the listener fails.
+/// Fails if the listener fails.
 pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     stop: impl Future<Output = ()>,
@@ -35,7 +35,8 @@ pub(crate) async fn serve(
     };
     let nodelay = TcpListenerStream::new(listener).inspect(|connection| {
         if let Ok(connection) = connection {
-            // Without it answers wait for the peer's acknowledgement: slower, still right.
+            // If this fails, responses wait for the peer's TCP acknowledgement, which is slower but
+            // still correct.
             let _ = connection.set_nodelay(true);
         }
     });
@@ -50,7 +51,7 @@ pub(crate) async fn serve(
         .context("the echo server failed")
 }
 
-/// Serves on a free port of 127.0.0.1, tells the address on stdout, and ends when it is asked to.
+/// Serves on `address` until the process receives SIGTERM.
 ///
 /// # Errors
 /// As [`serve`].
@@ -67,7 +68,7 @@ pub(crate) async fn run(address: SocketAddr) -> anyhow::Result<()> {
 
 #[derive(Clone)]
 struct Echo {
-    /// Where orders go: to the branch session that was opened last.
+    /// The outbox of the most recently opened branch session, which receives all phase-two orders.
     orders: Orders,
 }
 
@@ -148,7 +149,7 @@ fn branch(request: v1::BranchRequest) -> Option<v1::BranchEvent> {
             epoch: 1,
         }),
         Body::Register(register) => branch_event::Body::Registered(v1::Registered {
-            // The load numbers its requests so that this is the branch's number.
+            // The load generator numbers its requests so that their parity gives the branch number.
             branch: register.request?.sequence as u32 % 2 + 1,
             give_up_ms: 10_000,
             keep_open: false,

@@ -3,7 +3,7 @@
 use accede_proto::{Xid, XidParts, v1};
 use anyhow::Context as _;
 
-/// Makes XIDs in order inside the lease.
+/// Generates increasing XIDs within a lease.
 pub(super) struct Ids {
     worker: u16,
     first: u64,
@@ -22,7 +22,8 @@ impl Ids {
         })
     }
 
-    /// The next id, as if the clock stood still: time moves on when a millisecond is full.
+    /// Returns the next XID. The clock is not read: the timestamp advances when a millisecond's
+    /// sequence numbers are used up.
     pub(super) fn make(&mut self) -> Option<Xid> {
         let per_ms = u64::from(XidParts::MAX_SEQUENCE) + 1;
         let parts = XidParts {
@@ -36,12 +37,12 @@ impl Ids {
             .flatten()
     }
 
-    /// How many were made.
+    /// Returns how many XIDs have been generated.
     pub(super) fn made(&self) -> u64 {
         self.next - self.first
     }
 
-    /// The lease was renewed.
+    /// Raises the ceiling after the lease has been renewed.
     pub(super) fn extend(&mut self, lease: &v1::Lease) {
         self.ceiling_ms = self.ceiling_ms.max(lease.ceiling_ms);
     }

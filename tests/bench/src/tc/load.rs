@@ -37,37 +37,37 @@ use crate::{
     clock,
 };
 
-/// The name under which the load attaches.
+/// The resource name under which the load generator attaches.
 pub(super) const RESOURCE: &str = "bench-db";
 /// The time to live that the echo server grants.
 pub(super) const LEASE_TTL: Duration = Duration::from_secs(15);
 
-/// Timeout of each transaction: longer than any of them may take, shorter than for ever.
+/// The timeout of each transaction, which is far longer than any should take.
 const TIMEOUT_MS: u32 = 60_000;
-/// Bytes of a row lock: a table's name and a key, as agents make them.
+/// The size of a row lock's key, similar to an agent's: a table name and a primary key.
 const LOCK_BYTES: usize = 30;
-/// How long opening, and ending what is in flight, may take.
+/// How long it may take to open the sessions, or to finish the transactions in flight.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Largest latency that is told apart, in microseconds.
+/// The histograms' upper bound, in microseconds.
 const MAX_LATENCY_US: u64 = 60_000_000;
 
-/// Tags of requests: what was asked, and for which of the transactions in flight.
+/// The high bits of a request's tag give its kind, and the low bits give its transaction's slot.
 const DONE: u64 = 1 << 62;
 const FINISHED: u64 = 1 << 61;
 const SESSION: u64 = 1 << 60;
 const SLOT_MASK: u64 = SESSION - 1;
 
-/// Where a transaction in flight stands.
+/// The progress of a transaction in flight.
 #[derive(Default)]
 struct Transaction {
     xid: u64,
-    /// Counts the transactions of this load.
+    /// The transaction's sequence number within this load.
     number: u64,
     started: Option<Instant>,
-    /// When the commit's answer or an order came, whichever was first.
+    /// When the commit response or a phase-two order arrived, whichever was first.
     decision_seen: Option<Instant>,
     registered: u32,
-    /// Done and finished messages that were acknowledged.
+    /// How many `Done` and `Finished` messages the coordinator has acknowledged.
     acknowledged: u32,
     decided: bool,
 }
@@ -87,11 +87,12 @@ struct Shared {
     phase_two: Mutex<Histogram<u64>>,
     failure: Mutex<Option<String>>,
     changed: Notify,
-    /// `None`: a transaction starts when another one is over.
+    /// The state of an open-loop load. If it is `None`, a transaction starts whenever another
+    /// completes.
     arrivals: Mutex<Option<arrivals::Arrivals>>,
 }
 
-/// A running load.
+/// A running load generator.
 pub(crate) struct Load {
     shared: Arc<Shared>,
     readers: JoinSet<()>,
@@ -100,9 +101,9 @@ pub(crate) struct Load {
 /// Counters at one moment.
 #[derive(Clone, Copy)]
 pub(crate) struct Counts {
-    /// When they were read.
+    /// When the counters were read.
     pub(crate) at: Instant,
-    /// Transactions that are over.
+    /// The number of completed transactions.
     pub(crate) completed: u64,
     /// Messages sent and received.
     pub(super) messages: u64,
@@ -112,7 +113,7 @@ impl Load {
     /// Opens both sessions at `address` and starts `in_flight` transactions.
     ///
     /// # Errors
-    /// When the address does not answer as a coordinator would.
+    /// Fails if no coordinator responds at the address.
     pub(crate) async fn start(address: &str, in_flight: usize) -> anyhow::Result<Self> {
         let open = Self::open(address, in_flight);
         let load = timeout(TIMEOUT, open)
@@ -197,23 +198,23 @@ impl Load {
         Ok(Self { shared, readers })
     }
 
-    /// Forgets the latencies so far.
+    /// Discards the latencies recorded so far.
     pub(super) fn reset_latency(&self) {
         self.shared.latency.lock().reset();
         self.shared.phase_two.lock().reset();
     }
 
-    /// A copy of the latencies, begin to the commit's answer, in microseconds.
+    /// Returns the latencies from begin to the commit response, in microseconds.
     pub(crate) fn latency(&self) -> Histogram<u64> {
         self.shared.latency.lock().clone()
     }
 
-    /// The same from the first news of a decision until the transaction is over.
+    /// Returns the latencies from the first sign of the decision to completion, in microseconds.
     pub(super) fn phase_two(&self) -> Histogram<u64> {
         self.shared.phase_two.lock().clone()
     }
 
-    /// The counters now.
+    /// Returns a snapshot of the counters.
     pub(crate) fn counts(&self) -> Counts {
         let shared = &self.shared;
         Counts {
@@ -225,19 +226,19 @@ impl Load {
         }
     }
 
-    /// Lets the load run for a while.
+    /// Lets the load run for `time`.
     ///
     /// # Errors
-    /// The first thing that went wrong meanwhile.
+    /// Returns the first failure that has occurred.
     pub(crate) async fn run_for(&self, time: Duration) -> anyhow::Result<()> {
         let _ = timeout(time, self.until(|shared| shared.failure.lock().is_some())).await;
         self.failure()
     }
 
-    /// Lets what is in flight end and closes the sessions.
+    /// Waits for the transactions in flight to complete, and closes the sessions.
     ///
     /// # Errors
-    /// When something went wrong, or transactions do not end.
+    /// Fails if the load has failed, or if transactions do not complete in time.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         let shared = &self.shared;
         shared.stopping.store(true, SeqCst);
@@ -250,7 +251,8 @@ impl Load {
         self.failure()?;
         let close = transaction_request::Body::Close(v1::CloseTransactionSession {});
         shared.transactions.push(request(0, close));
-        // The coordinator ends the session; whatever else it does is not measured.
+        // Wait briefly for the coordinator to close the session. Nothing after this point is
+        // measured.
         let _ = timeout(Duration::from_millis(200), self.readers.join_next()).await;
         self.readers.shutdown().await;
         Ok(())
@@ -282,13 +284,13 @@ impl Drop for Load {
 }
 
 impl Shared {
-    /// Starts a transaction at its place, unless the load is to end.
+    /// Starts a transaction in this slot, unless the load is stopping.
     fn begin(&self, slot: usize) {
         if self.stopping.load(SeqCst) {
             return;
         }
         let (xid, number) = {
-            // Begins must go out in the order of their ids.
+            // Hold the lock while sending, because begins must be sent in XID order.
             let mut ids = self.ids.lock();
             let Some(xid) = ids.make() else {
                 return self.fail("the lease's id range is exhausted".to_owned());
@@ -412,7 +414,8 @@ impl Shared {
         }
     }
 
-    /// Moves a transaction on; the next one starts when this one is over.
+    /// Applies `change` to the transaction in this slot. If that completes it, a closed-loop load
+    /// starts the next one.
     fn step<T>(&self, slot: usize, change: impl FnOnce(&mut Transaction) -> T) -> Option<T> {
         let Some(transaction) = self.slots.get(slot) else {
             self.fail(format!("a response to a request that was not sent: {slot}"));
@@ -421,7 +424,7 @@ impl Shared {
         let (result, over) = {
             let mut transaction = transaction.lock();
             let result = change(&mut transaction);
-            // Two done and two finished.
+            // Each of the two branches sends one `Done` and one `Finished`.
             let over = transaction.decided && transaction.acknowledged == 4;
             let decision_seen = transaction.decision_seen.filter(|_| over);
             (
@@ -486,7 +489,7 @@ fn request(tag: u64, body: transaction_request::Body) -> v1::TransactionRequest 
     }
 }
 
-/// A key that nobody else has: no transaction waits for another one.
+/// Builds a unique lock key, so that no transaction waits for another.
 fn lock_key(process: u64, xid: u64, sequence: u64) -> Vec<u8> {
     let mut key = b"stock:".to_vec();
     for part in [process, xid, sequence] {

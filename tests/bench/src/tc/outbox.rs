@@ -9,8 +9,8 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// A queue that any task fills and one stream drains. It holds a handful of messages for each
-/// transaction in flight, so the number of those bounds it.
+/// A queue that any task can fill and one stream drains. It holds a few messages per transaction in
+/// flight, so the number of transactions bounds its size.
 pub(crate) struct Outbox<T> {
     queue: Mutex<Vec<T>>,
     filled: Notify,
@@ -34,7 +34,7 @@ impl<T: Send + 'static> Outbox<T> {
         self.filled.notify_one();
     }
 
-    /// Messages so far.
+    /// Returns how many messages have been pushed.
     pub(crate) fn pushed(&self) -> u64 {
         self.pushed.load(Relaxed)
     }
@@ -45,12 +45,12 @@ impl<T: Send + 'static> Outbox<T> {
         self.filled.notify_one();
     }
 
-    /// The messages in the order in which they came.
+    /// Returns a stream of the messages, in the order in which they were pushed.
     pub(crate) fn drain(self: &Arc<Self>) -> impl Stream<Item = T> + Send + use<T> {
         let outbox = Arc::clone(self);
         stream::unfold(outbox, |outbox| async move {
             loop {
-                // Whoever else is ready may add its messages, so that they share the write.
+                // Let other ready tasks add their messages, so that all are sent in one write.
                 tokio::task::yield_now().await;
                 let closed = outbox.closed.load(SeqCst);
                 let messages = std::mem::take(&mut *outbox.queue.lock());

@@ -9,7 +9,7 @@ use super::*;
 /// How long the load is measured.
 const WINDOW: Duration = Duration::from_millis(200);
 
-/// The load runs against the echo server in this process.
+/// Runs the load against an echo server in this process.
 async fn measure_against_echo(in_flight: usize) -> Measured {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -23,11 +23,12 @@ async fn measure_against_echo(in_flight: usize) -> Measured {
     measured.unwrap()
 }
 
-/// begin, begun-through, 2 × (register, registered, done, accepted), commit, outcome,
-/// 2 × (order, finished, accepted) are 18 messages, of which begun-through may serve several.
+/// Checks the messages per transaction. There are 18: begin, begun-through, 2 × (register,
+/// registered, done, accepted), commit, outcome and 2 × (order, finished, accepted). One
+/// begun-through may cover several transactions.
 ///
-/// The window cuts the transactions that are in flight at its two ends: their messages on one
-/// side count, their end on the other. On a slow machine these are many among few.
+/// Transactions in flight at either end of the window are counted only in part, so the check has a
+/// tolerance. On a slow machine, they are a large share of the total.
 fn assert_messages(measured: Measured, in_flight: f64) {
     let ended_at_least = measured.transactions_per_s * WINDOW.as_secs_f64();
     let tolerance = 18.0 * in_flight / ended_at_least;

@@ -8,14 +8,14 @@ use sqlx::{Connection as _, MySqlConnection};
 use super::{Database, Kind, POLL_INTERVAL, START_TIMEOUT, launch, stock_values};
 use crate::clock;
 
-/// Everything that makes a commit durable stays on; without a binary log, as there is no replica.
+/// Commits stay fully durable. There is no binary log, because there is no replica.
 const SETTINGS: [&str; 3] = [
     "--innodb-flush-log-at-trx-commit=1",
     "--max-connections=300",
     "--innodb-buffer-pool-size=512M",
 ];
 
-// Neither flushes at its end, because its files are removed.
+// Neither server flushes at shutdown, because its files are removed anyway.
 pub(super) async fn start() -> anyhow::Result<Database> {
     let options = [
         "--skip-name-resolve",

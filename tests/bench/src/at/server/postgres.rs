@@ -8,7 +8,7 @@ use sqlx::{Connection as _, PgConnection};
 use super::{Database, Kind, POLL_INTERVAL, ROWS, START_TIMEOUT, launch};
 use crate::clock;
 
-/// Quiet in the background; everything that makes a commit durable stays on.
+/// Background work is minimized, but commits stay fully durable.
 const SETTINGS: [&str; 9] = [
     "fsync=on",
     "synchronous_commit=on",
@@ -18,7 +18,7 @@ const SETTINGS: [&str; 9] = [
     "checkpoint_timeout=1h",
     "autovacuum=off",
     "shared_preload_libraries=pg_stat_statements",
-    // On only for the connections that are counted.
+    // Tracking is enabled only on the connections whose statements are counted.
     "pg_stat_statements.track=none",
 ];
 

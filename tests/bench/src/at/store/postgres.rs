@@ -51,7 +51,7 @@ fn plain(url: &str, connections: u32) -> sqlx::Result<PgPool> {
         .connect_lazy(url)
 }
 
-/// Deletes the undo rows of branches that have ended well.
+/// Returns a function that deletes the undo rows of committed branches.
 pub(super) fn finisher(url: &str) -> sqlx::Result<Finisher> {
     let pool = plain(url, 1)?;
     Ok(Box::new(move |branches: Vec<(Xid, u32)>| {
@@ -144,7 +144,7 @@ impl Store for Postgres {
     fn clean_up(&self) -> BoxFuture<'_, sqlx::Result<()>> {
         Box::pin(async move {
             for statement in [
-                // What is left are the marks of branches that were undone.
+                // The remaining undo rows are markers of branches that were rolled back.
                 "TRUNCATE undo_log, deliveries",
                 "VACUUM stock",
                 "CHECKPOINT",

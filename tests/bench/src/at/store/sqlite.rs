@@ -17,7 +17,7 @@ use super::{
 };
 use crate::at::local::Finisher;
 
-/// SQLite has no queue for its write lock: a connection may ask in vain until the round is over.
+/// SQLite has no queue for its write lock, so a connection may starve until the round is over.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Sqlite {
@@ -47,7 +47,8 @@ pub(super) fn local(
     Ok(Sqlite { plain, at })
 }
 
-/// One connection, because only one can write: several would sleep while the lock is free.
+/// Opens a pool of one connection, because SQLite allows one writer. With several, the waiting ones
+/// would sleep while the lock is free.
 fn plain(url: &str) -> sqlx::Result<SqlitePool> {
     let options = url
         .parse::<SqliteConnectOptions>()?
@@ -57,7 +58,7 @@ fn plain(url: &str) -> sqlx::Result<SqlitePool> {
     Ok(pool.test_before_acquire(false).connect_lazy_with(options))
 }
 
-/// Deletes the undo rows of branches that have ended well.
+/// Returns a function that deletes the undo rows of committed branches.
 pub(super) fn finisher(url: &str) -> sqlx::Result<Finisher> {
     let pool = plain(url)?;
     Ok(Box::new(move |branches: Vec<(Xid, u32)>| {
@@ -112,7 +113,7 @@ impl Store for Sqlite {
         Box::pin(sqlx::query_scalar(IS_UNDO_LEFT).fetch_one(&self.plain))
     }
 
-    /// Only the count of trips needs it.
+    /// Does nothing: this wait is needed only to count round trips, and SQLite has none.
     fn settled(&self) -> BoxFuture<'_, ()> {
         Box::pin(ready(()))
     }

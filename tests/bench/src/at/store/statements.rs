@@ -6,17 +6,17 @@ use sqlx::{AssertSqlSafe, Database, Encode, Type, query::Query};
 
 use super::{BATCH, Job};
 
-/// The texts, which differ in how a parameter is written.
+/// The SQL texts, which differ between databases only in their placeholders.
 pub(super) struct Statements {
     change: Arc<str>,
     change_batch: Arc<str>,
     add_batch: Arc<str>,
 }
 
-/// For PostgreSQL.
+/// The statements for PostgreSQL.
 pub(super) static NUMBERED: LazyLock<Statements> =
     LazyLock::new(|| Statements::new(|number| format!("${number}")));
-/// For MariaDB, MySQL and SQLite.
+/// The statements for MariaDB, MySQL and SQLite.
 pub(super) static QUESTION_MARKS: LazyLock<Statements> =
     LazyLock::new(|| Statements::new(|_| "?".to_owned()));
 

@@ -7,13 +7,14 @@ use accede_proto::v1::{BeginRefused, refusal::Code};
 use super::{Load, Shared};
 use crate::clock;
 
-/// Places are used in turn. One comes again long after its transaction is over.
+/// The number of slots, which are used round-robin. A slot is reused only long after its
+/// transaction has completed.
 const SLOTS: usize = 1 << 20;
 const STEP: Duration = Duration::from_millis(1);
 
 pub(super) struct Arrivals {
     started: usize,
-    /// When the coordinator takes begins again.
+    /// When to send begins again after the coordinator has refused one as overloaded.
     retry_at: Instant,
 }
 
@@ -28,7 +29,7 @@ impl Load {
         Ok(load)
     }
 
-    /// Returns how many transactions per second were finished meanwhile.
+    /// Starts transactions at the given rate for `time`, and returns how many completed per second.
     pub(in crate::tc) async fn offer(
         &self,
         per_second: f64,
@@ -71,7 +72,7 @@ impl Shared {
         }
     }
 
-    /// Its transaction is never finished, and does not count.
+    /// Forgets the transaction of a refused branch. It never completes and is not counted.
     pub(super) fn branch_refused(&self, slot: usize) {
         if let Some(xid) = self.step(slot, |transaction| transaction.xid) {
             self.by_xid.lock().remove(&xid);
