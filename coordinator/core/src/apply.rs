@@ -81,7 +81,7 @@ impl State {
             Command::DropMessage(c) => cx.drop_message(c),
             Command::ConfigureSubscription(c) => cx.configure_subscription(&c),
             Command::ExpectRelay(database) => cx.expect_relay(database),
-            Command::LimitBranches(most) => cx.limit_branches(most),
+            Command::LimitBranches(max_count) => cx.limit_branches(max_count),
             Command::StopKeyed(c) => cx.stop_keyed(c),
         };
         if self.ranges_follow_the_clock() {
@@ -97,7 +97,7 @@ mod tests {
     use crate::{TakeOffice, Timestamp, WallTime};
 
     #[test]
-    fn an_entry_with_an_earlier_time_turns_no_clock_back() {
+    fn entry_with_earlier_timestamp_does_not_move_time_back() {
         let mut state = State::new();
         for (index, at) in [(1, 1050), (2, 1001)] {
             let entry = Entry {

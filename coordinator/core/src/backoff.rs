@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grows_to_the_cap_and_stays_within_its_band() {
+    fn delay_doubles_up_to_the_cap_with_bounded_jitter() {
         let xid = Xid::new(77).expect("not zero");
         let mut full = BACKOFF_FIRST_MS;
         for failures in 1..40 {
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn branches_that_fail_together_spread() {
+    fn branches_that_fail_together_get_different_delays() {
         let xid = Xid::new(77).expect("not zero");
         let delays: alloc::collections::BTreeSet<_> =
             (1..50).map(|b| delay_ms(xid, BranchId(b), 8)).collect();

@@ -33,8 +33,8 @@ pub(crate) use self::{
         put_repair_verb,
     },
     id::{
-        get_asker, get_branch_id, get_process, get_request, get_worker, get_xid, put_request,
-        put_xid,
+        get_branch_id, get_process, get_request, get_requester_xid, get_worker, get_xid,
+        put_request, put_xid,
     },
     lock::{get_row_lock, put_row_lock},
     message::{get_delivery_settings, put_delivery_settings},

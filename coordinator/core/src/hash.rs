@@ -9,7 +9,7 @@
 use core::hash::{BuildHasherDefault, Hasher};
 
 /// A hash table with this module's function.
-pub(crate) type HashMap<K, V> = hashbrown::HashMap<K, V, BuildHasherDefault<Folded>>;
+pub(crate) type HashMap<K, V> = hashbrown::HashMap<K, V, BuildHasherDefault<FoldHasher>>;
 
 /// Digits of pi: odd, with about as many ones as zeros.
 const FIRST: u64 = 0x243f_6a88_85a3_08d3;
@@ -17,22 +17,22 @@ const SECOND: u64 = 0x1319_8a2e_0370_7345;
 
 /// Multiplies and folds the upper half of the product into the lower one, eight bytes at a time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Folded(u64);
+pub(crate) struct FoldHasher(u64);
 
-impl Default for Folded {
+impl Default for FoldHasher {
     fn default() -> Self {
         Self(FIRST)
     }
 }
 
-impl Folded {
+impl FoldHasher {
     fn add(&mut self, word: u64) {
         let product = u128::from(self.0 ^ word) * u128::from(SECOND);
         self.0 = (product >> 64) as u64 ^ product as u64;
     }
 }
 
-impl Hasher for Folded {
+impl Hasher for FoldHasher {
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         for word in words {
@@ -67,11 +67,11 @@ mod tests {
     use crate::id::{LockKey, Xid};
 
     fn hash(value: &impl Hash) -> u64 {
-        BuildHasherDefault::<Folded>::default().hash_one(value)
+        BuildHasherDefault::<FoldHasher>::default().hash_one(value)
     }
 
     #[test]
-    fn neighbours_lie_apart() {
+    fn consecutive_xids_hash_to_different_buckets() {
         let xids = (1..=4096_u64).map(|n| hash(&Xid::new(n << 13).expect("not zero")));
         let hashes: Vec<u64> = xids.collect();
         let low: BTreeSet<u64> = hashes.iter().map(|h| h & 0xffff).collect();
@@ -81,24 +81,24 @@ mod tests {
     }
 
     #[test]
-    fn it_never_changes() {
-        let mut digest = Folded::default();
+    fn digest_matches_golden_value() {
+        let mut digest = FoldHasher::default();
         digest.write_u64(1);
         digest.write(b"order-db");
         assert_eq!(digest.finish(), 6_111_171_412_030_154_873);
     }
 
     #[test]
-    fn every_byte_and_the_length_count() {
+    fn hash_depends_on_every_byte_and_the_length() {
         let long: Vec<u8> = (1..=40).collect();
         let mut all = BTreeSet::new();
         for length in 0..=long.len() {
             assert!(all.insert(hash(&LockKey::from(&long[..length]))));
             assert!(all.insert(hash(&LockKey::from(alloc::vec![0; length + 1]))));
         }
-        for place in 0..long.len() {
+        for position in 0..long.len() {
             let mut other = long.clone();
-            other[place] ^= 0x80;
+            other[position] ^= 0x80;
             assert!(all.insert(hash(&LockKey::from(other))));
         }
     }

@@ -43,7 +43,7 @@ impl Xid {
     }
 
     /// Reads the 64-bit form of a transaction or of what stands for a local one.
-    pub(crate) const fn of_asker(bits: u64) -> Option<Self> {
+    pub(crate) const fn from_requester_bits(bits: u64) -> Option<Self> {
         match NonZeroU64::new(bits) {
             Some(bits) => Some(Self(bits)),
             None => None,
@@ -171,7 +171,7 @@ impl WallTime {
     pub const XID_EPOCH: Self = Self(1_767_225_600_000);
 
     /// The latest time that a clock is believed to show, in November 2060.
-    pub const LATEST_BELIEVED: Self = Self(Self::XID_EPOCH.0 + crate::worker::LATEST_BELIEVED_MS);
+    pub const LATEST_BELIEVED: Self = Self(Self::XID_EPOCH.0 + crate::worker::MAX_PLAUSIBLE_MS);
 
     /// Returns the milliseconds since the XID epoch, saturating at 0.
     #[must_use]

@@ -77,7 +77,7 @@ impl State {
     /// The earliest wall time that the last entry can have had. The coordinator's time never runs
     /// faster than the wall clock.
     fn wall_from_transactions(&self) -> Option<WallTime> {
-        let transactions = self.transactions.glance();
+        let transactions = self.transactions.iter_uncached();
         let walls = transactions.map(|transaction| {
             let age_ms = self.now.since(transaction.began_at());
             WallTime(transaction.began_wall().0.saturating_add(age_ms))

@@ -31,7 +31,7 @@ pub enum Mode {
 
 /// What the resource of a branch is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ResourceKind {
     /// A name that is bound to a database.
     Database,
     /// The name of an action, whose arguments the branch carries.
@@ -42,14 +42,14 @@ pub(crate) enum Place {
 
 /// Which branches of a rollback wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Undoing {
+pub(crate) enum UndoOrder {
     /// Those of one resource: the last one first, the others when it is over.
     LastOfResourceFirst,
     /// Those of this mode, whatever their resources: the last one first, the others when it is
     /// over.
     LastOfModeFirst,
     /// None.
-    AtOnce,
+    Concurrent,
 }
 
 impl Mode {
@@ -88,7 +88,7 @@ impl Mode {
     /// isolation.
     #[must_use]
     pub const fn takes_row_locks(self) -> bool {
-        matches!(self.place(), Place::Database)
+        matches!(self.resource_kind(), ResourceKind::Database)
     }
 
     /// Returns whether a branch may carry a payload for its orders, such as an action's arguments
@@ -98,11 +98,11 @@ impl Mode {
         !matches!(self, Self::At | Self::Lock)
     }
 
-    pub(crate) const fn place(self) -> Place {
+    pub(crate) const fn resource_kind(self) -> ResourceKind {
         match self {
-            Self::At | Self::Xa => Place::Database,
-            Self::Tcc | Self::Saga | Self::ThreePhase | Self::Message => Place::Action,
-            Self::Lock => Place::Locks,
+            Self::At | Self::Xa => ResourceKind::Database,
+            Self::Tcc | Self::Saga | Self::ThreePhase | Self::Message => ResourceKind::Action,
+            Self::Lock => ResourceKind::Locks,
         }
     }
 
@@ -112,13 +112,15 @@ impl Mode {
     }
 
     /// A commit needs no order: nothing that is confirmed can block another branch.
-    pub(crate) const fn undoing(self) -> Undoing {
+    pub(crate) const fn undo_order(self) -> UndoOrder {
         match self {
             // A later image of a row holds what an earlier one left.
-            Self::At => Undoing::LastOfResourceFirst,
-            Self::Saga => Undoing::LastOfModeFirst,
+            Self::At => UndoOrder::LastOfResourceFirst,
+            Self::Saga => UndoOrder::LastOfModeFirst,
             // Each kept its changes to itself until now.
-            Self::Xa | Self::Tcc | Self::ThreePhase | Self::Message | Self::Lock => Undoing::AtOnce,
+            Self::Xa | Self::Tcc | Self::ThreePhase | Self::Message | Self::Lock => {
+                UndoOrder::Concurrent
+            }
         }
     }
 }

@@ -99,7 +99,7 @@ mod tests {
 
         /// Names from empty to longer than a sample, through several samples.
         #[test]
-        fn each_one_reads_as_it_was_packed(names in prop::collection::vec(("[abé]{0,8}", 0..100_usize), 0..400)) {
+        fn packed_transactions_round_trip(names in prop::collection::vec(("[abé]{0,8}", 0..100_usize), 0..400)) {
             let mut packer = Packer::default();
             let all: Vec<_> = (1..).zip(names).map(|(number, (word, times))| named(number, &word.repeat(times))).collect();
             let packed: Vec<_> = all.iter().map(|transaction| packer.pack(transaction)).collect();
@@ -113,7 +113,7 @@ mod tests {
 
     /// LZ4 reaches back 64 KiB, and has other tables beyond that.
     #[test]
-    fn long_ones_read_as_they_were_packed() {
+    fn transactions_beyond_the_lz4_window_round_trip() {
         let mut packer = Packer::default();
         for bytes in [65_000, 65_500, 65_536, 300_000] {
             let numbers = (1_u64..).flat_map(|number| (number * number).to_le_bytes());
@@ -124,9 +124,9 @@ mod tests {
     }
 
     #[test]
-    fn what_transactions_have_in_common_takes_little_room_also_when_it_changes() {
+    fn similar_transactions_compress_well_even_after_the_pattern_changes() {
         let mut packer = Packer::default();
-        let (mut plain, mut room) = (0, 0);
+        let (mut plain, mut packed_bytes) = (0, 0);
         for name in [
             "shop::orders::place_order_with_a_voucher_and_express_delivery",
             "billing.InvoiceService/CorrectTheTaxOfEachLineAndSendItAgain",
@@ -134,9 +134,12 @@ mod tests {
             for number in 1..=1_000 {
                 let packed = packer.pack(&named(number, &format!("{name} {number}")));
                 plain += packed.bytes().len();
-                room += packed.compressed.len() + packed.sample.len() / PER_SAMPLE;
+                packed_bytes += packed.compressed.len() + packed.sample.len() / PER_SAMPLE;
             }
         }
-        assert!(room < plain * 6 / 10, "{room} of {plain} bytes");
+        assert!(
+            packed_bytes < plain * 6 / 10,
+            "{packed_bytes} of {plain} bytes"
+        );
     }
 }

@@ -4,29 +4,31 @@ use crate::{
     command::Command,
     id::{Resource, Xid},
     limits::MAX_PAYLOAD_BYTES_IN_ALL,
-    mode::Place,
+    mode::ResourceKind,
     reply::Rejection,
-    row_lock::Wanted,
+    row_lock::LockRequest,
     state::{Parked, State},
 };
 
 impl State {
     /// Whether a request's resource is known and is what the request is for.
-    pub(crate) fn fits(&self, wanted: &Wanted) -> Result<(), Rejection> {
-        let resource = wanted.resource();
+    pub(crate) fn check_resource(&self, lock_request: &LockRequest) -> Result<(), Rejection> {
+        let resource = lock_request.resource();
         let is_database = self.databases.contains_key(resource);
-        match wanted.place() {
-            Place::Locks => Ok(()),
-            Place::Database if is_database => Ok(()),
-            Place::Action if is_database => Err(Rejection::ResourceIsDatabase),
-            Place::Action if self.actions.contains(resource) => Ok(()),
-            Place::Database if self.actions.contains(resource) => Err(Rejection::ResourceIsAction),
-            Place::Database | Place::Action => Err(Rejection::ResourceUnknown),
+        match lock_request.resource_kind() {
+            ResourceKind::Locks => Ok(()),
+            ResourceKind::Database if is_database => Ok(()),
+            ResourceKind::Action if is_database => Err(Rejection::ResourceIsDatabase),
+            ResourceKind::Action if self.actions.contains(resource) => Ok(()),
+            ResourceKind::Database if self.actions.contains(resource) => {
+                Err(Rejection::ResourceIsAction)
+            }
+            ResourceKind::Database | ResourceKind::Action => Err(Rejection::ResourceUnknown),
         }
     }
 
     /// The kept copy of a resource's name.
-    pub(crate) fn name_of(&self, resource: Resource) -> Resource {
+    pub(crate) fn interned_name(&self, resource: Resource) -> Resource {
         let database = self.databases.get_key_value(&resource);
         let kept = database.map(|(name, _)| name);
         let kept = kept.or_else(|| self.actions.get(&resource)).cloned();
@@ -39,11 +41,11 @@ impl State {
     pub fn needs(&self, name: &Resource) -> Option<Xid> {
         let known = self.transactions.open();
         let mut open = known.filter(|t| t.open_places().any(|place| place == name));
-        let mut waiting = self.locks.tickets().map(|(_, ticket)| &ticket.wanted);
+        let mut waiting = self.locks.tickets().map(|(_, ticket)| &ticket.lock_request);
         // A request that comes before its begin would join what the name stands for by then.
         let mut parked = self.parked.iter();
         None.or_else(|| open.next().map(|t| t.xid))
-            .or_else(|| waiting.find(|w| w.resource() == name).map(Wanted::xid))
+            .or_else(|| waiting.find(|w| w.resource() == name).map(LockRequest::xid))
             .or_else(|| {
                 let wants = |parked: &Parked| parked.commands.iter().any(|c| c.wants(name));
                 parked.find(|(_, p)| wants(p)).map(|(xid, _)| *xid)
@@ -51,7 +53,7 @@ impl State {
     }
 
     /// Whether there is memory left for a payload.
-    pub(crate) fn has_room_for(&self, payload_bytes: u64) -> Result<(), Rejection> {
+    pub(crate) fn check_payload_capacity(&self, payload_bytes: u64) -> Result<(), Rejection> {
         let limit = MAX_PAYLOAD_BYTES_IN_ALL;
         // Without a payload nothing is refused, however full it is.
         if payload_bytes > 0 && self.payload_bytes + payload_bytes > limit {

@@ -32,13 +32,13 @@ impl Default for Retention {
 impl Retention {
     /// What every state had before the settings stood in the log. Old entries and snapshots mean
     /// it, whatever the defaults are now.
-    pub(crate) const UNWRITTEN: Self = Self {
+    pub(crate) const LEGACY: Self = Self {
         ms: 600_000,
         transactions: 100_000,
     };
 
     /// The nearest that is allowed: a state stays bounded whatever the log says.
-    pub(crate) fn allowed(self) -> Self {
+    pub(crate) fn clamped(self) -> Self {
         Self {
             ms: self.ms.clamp(MIN_RETENTION_MS, MAX_RETENTION_MS),
             transactions: self

@@ -43,7 +43,7 @@ impl<K: Copy + Ord, V> Runs<K, V> {
 
     pub(crate) fn get(&self, key: K) -> Option<&V> {
         let (_, run) = self.runs.range(..=Some(key)).next_back()?;
-        Some(&run[place(run, key).ok()?].1)
+        Some(&run[position(run, key).ok()?].1)
     }
 
     pub(crate) fn first_key(&self) -> Option<K> {
@@ -75,7 +75,7 @@ impl<K: Copy + Ord, V> Runs<K, V> {
             Some((_, run)) => run,
             None => self.runs.entry(None).or_default(),
         };
-        match place(run, key) {
+        match position(run, key) {
             Ok(at) => return run[at].1 = value,
             Err(at) => run.insert(at, (key, value)),
         }
@@ -88,7 +88,7 @@ impl<K: Copy + Ord, V> Runs<K, V> {
 
     pub(crate) fn remove(&mut self, key: K) -> Option<V> {
         let (&lowest, run) = self.runs.range_mut(..=Some(key)).next_back()?;
-        let (_, value) = run.remove(place(run, key).ok()?)?;
+        let (_, value) = run.remove(position(run, key).ok()?)?;
         self.len -= 1;
         if run.is_empty() {
             self.runs.remove(&lowest);
@@ -106,7 +106,7 @@ impl<K: Copy + Ord, V> Runs<K, V> {
     }
 }
 
-fn place<K: Copy + Ord, V>(run: &VecDeque<(K, V)>, key: K) -> Result<usize, usize> {
+fn position<K: Copy + Ord, V>(run: &VecDeque<(K, V)>, key: K) -> Result<usize, usize> {
     run.binary_search_by_key(&key, |(key, _)| *key)
 }
 
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    fn room(map: &Runs<u32, usize>) -> usize {
+    fn total_capacity(map: &Runs<u32, usize>) -> usize {
         map.runs.values().map(VecDeque::capacity).sum()
     }
 
@@ -124,7 +124,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 32, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn it_answers_as_a_tree_does(changes in prop::collection::vec((0..600_u32, 1..150_u32, any::<bool>()), 0..60)) {
+        fn map_behaves_like_btree_map(changes in prop::collection::vec((0..600_u32, 1..150_u32, any::<bool>()), 0..60)) {
             let (mut map, mut tree) = (Runs::default(), BTreeMap::new());
             for (value, (from, count, adds)) in changes.into_iter().enumerate() {
                 for key in from..from + count {
@@ -153,14 +153,22 @@ mod tests {
     }
 
     #[test]
-    fn its_room_follows_its_entries() {
+    fn capacity_stays_proportional_to_the_entry_count() {
         let mut map = Runs::default();
         // Ascending, except that each 64 keys come in reverse.
         (0..100_000).for_each(|key| map.insert(key ^ 63, 0));
-        assert!(room(&map) < map.len() * 5 / 4, "{}", room(&map));
+        assert!(
+            total_capacity(&map) < map.len() * 5 / 4,
+            "{}",
+            total_capacity(&map)
+        );
         for key in (0..100_000).filter(|key| key % 100 != 0) {
             map.remove(key);
         }
-        assert!(room(&map) < map.len() * 8, "{}", room(&map));
+        assert!(
+            total_capacity(&map) < map.len() * 8,
+            "{}",
+            total_capacity(&map)
+        );
     }
 }

@@ -137,9 +137,9 @@ impl Saga {
         // All that it follows, however indirectly: steps wait for earlier ones only.
         let mut before = alloc::vec![false; self.steps.len()];
         before[at] = true;
-        for place in (0..=at).rev() {
-            if before[place] {
-                let after = &self.steps[place].plan.after;
+        for position in (0..=at).rev() {
+            if before[position] {
+                let after = &self.steps[position].plan.after;
                 after.iter().for_each(|at| before[usize::from(*at)] = true);
             }
         }

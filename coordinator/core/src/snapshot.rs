@@ -84,7 +84,7 @@ impl State {
         w.varint(self.grace_until.0);
         put_retention(&mut w, self.retention);
         w.varint(self.level.into());
-        w.option(self.max_branches, |w, most| w.varint(most.into()));
+        w.option(self.max_branches, |w, max_count| w.varint(max_count.into()));
         w.option(self.last_wall, |w, wall| w.varint(wall.0));
         w.varint(self.floor_ms);
         w.varint(self.retired_workers.into());
@@ -138,8 +138,8 @@ impl State {
             epoch: Epoch(r.varint()?),
             grace_until: Timestamp(r.varint()?),
             retention: match version {
-                WITH_RETENTION.. => get_retention(&mut r)?.allowed(),
-                _ => Retention::UNWRITTEN,
+                WITH_RETENTION.. => get_retention(&mut r)?.clamped(),
+                _ => Retention::LEGACY,
             },
             level: match version {
                 WITH_LEVEL.. => r.small("level")?,
@@ -167,13 +167,13 @@ impl State {
         if version >= WITH_ACTIONS {
             state.actions = r.list(Reader::shared_str)?.into_iter().collect();
             let known = |action| state.databases.contains_key(action);
-            sound(!state.actions.iter().any(known), "name of an action")?;
+            ensure_valid(!state.actions.iter().any(known), "name of an action")?;
         }
         if version >= WITH_MESSAGES {
             state.subscriptions = get_subscriptions(&mut r, version)?;
             let mut names = state.subscriptions.all().map(|(_, name, _)| name);
             let actions = names.all(|name| state.actions.contains(name));
-            sound(actions, "name of a subscription")?;
+            ensure_valid(actions, "name of a subscription")?;
         }
         if version >= WITH_RELAYS {
             state.relayed = r.list(Reader::shared_str)?.into_iter().collect();
@@ -187,16 +187,16 @@ impl State {
         let next_ticket = r.varint()?;
         state.derive()?;
         for (id, ticket) in r.list(get_ticket)? {
-            let xid = ticket.wanted.xid();
+            let xid = ticket.lock_request.xid();
             let known = xid.is_outside() || state.transactions.contains(xid);
             let fresh = state.locks.ticket(id).is_none() && id.0 < next_ticket;
-            sound(known && fresh, "waiting request")?;
+            ensure_valid(known && fresh, "waiting request")?;
             state.arm(ticket.until, Timer::LockWait(id))?;
             state.locks.restore(id, ticket);
         }
         state.locks.restore_next_ticket(next_ticket);
         for (xid, parked) in r.list(|r| Ok((get_xid(r)?, get_parked(r)?)))? {
-            sound(!state.parked.contains_key(&xid), "parked request")?;
+            ensure_valid(!state.parked.contains_key(&xid), "parked request")?;
             state.arm(parked.until, Timer::Parked(xid))?;
             state.parked_requests += parked.commands.len();
             state.payload_bytes += parked.payload_bytes();
@@ -209,13 +209,13 @@ impl State {
     fn read_transaction(&mut self, r: &mut Reader<'_>, version: u8) -> Result<(), DecodeError> {
         let transaction = transaction::get(r, version)?;
         if let Some(keyed) = transaction.keyed() {
-            sound(
+            ensure_valid(
                 self.transaction_by_key(&keyed.key).is_none(),
                 "key of a transaction",
             )?;
             self.payload_bytes += keyed.options.len() as u64;
         }
-        sound(
+        ensure_valid(
             !self.transactions.contains(transaction.xid),
             "transaction id",
         )?;
@@ -236,11 +236,11 @@ impl State {
                 continue;
             };
             self.arm(holder.until, Timer::Lease(id))?;
-            sound(self.leased.insert(holder.process, id).is_none(), "lease")?;
+            ensure_valid(self.leased.insert(holder.process, id).is_none(), "lease")?;
         }
-        self.reserve_again()?;
+        self.restore_message_worker()?;
         let transactions = core::mem::take(&mut self.transactions);
-        for transaction in transactions.glance() {
+        for transaction in transactions.iter_uncached() {
             self.derive_from(&transaction)?;
         }
         self.transactions = transactions;
@@ -248,7 +248,7 @@ impl State {
     }
 
     fn derive_from(&mut self, t: &Transaction) -> Result<(), DecodeError> {
-        self.is_below_next(t.xid)?;
+        self.check_message_xid(t.xid)?;
         if let Some(ended_at) = t.ended_at {
             self.ended.insert((ended_at, t.xid), ());
         }
@@ -260,7 +260,7 @@ impl State {
             self.derive_from_undecided(t)?;
         }
         let pre_committed = t.status == Status::PreCommitted;
-        sound(pre_committed == t.pre_commit_until.is_some(), "pre-commit")?;
+        ensure_valid(pre_committed == t.pre_commit_until.is_some(), "pre-commit")?;
         let until = t.pre_commit_until;
         #[cfg(feature = "planted-bugs")]
         let until = until.filter(|_| !planted::is(Bug::PreCommitWaitsForEver));
@@ -289,7 +289,7 @@ impl State {
             let held = self
                 .locks
                 .restore_hold(t.xid, branch.id, &branch.resource, locks);
-            sound(held, "row lock")?;
+            ensure_valid(held, "row lock")?;
             if let Some(at) = branch.next_attempt_at {
                 self.arm(at, Timer::Attempt(t.xid, branch.id))?;
             }
@@ -317,12 +317,12 @@ impl State {
     }
 
     fn arm(&mut self, at: Timestamp, timer: Timer) -> Result<(), DecodeError> {
-        sound(self.deadlines.restore(at, timer), "time")
+        ensure_valid(self.deadlines.restore(at, timer), "time")
     }
 }
 
 /// The bytes can be read but contradict themselves.
-fn sound(holds: bool, what: &'static str) -> Result<(), DecodeError> {
+fn ensure_valid(holds: bool, what: &'static str) -> Result<(), DecodeError> {
     if holds {
         Ok(())
     } else {

@@ -283,18 +283,23 @@ impl State {
     #[must_use]
     pub fn first_wait(&self, xid: Xid) -> Option<(&Resource, Option<Xid>)> {
         let id = self.locks.tickets_of(xid).next()?;
-        let wanted = &self.locks.ticket(id)?.wanted;
+        let lock_request = &self.locks.ticket(id)?.lock_request;
         Some((
-            wanted.resource(),
-            self.locks.first_blocker(wanted, Some(id)),
+            lock_request.resource(),
+            self.locks.first_blocker(lock_request, Some(id)),
         ))
     }
 
     /// Returns the rows that have waiters, starting with those of the oldest request.
     pub fn rows_waited_for(&self) -> impl Iterator<Item = RowLockStatus> {
-        let rows = self.locks.tickets().flat_map(|(_, Ticket { wanted, .. })| {
-            wanted.locks().map(|(key, _)| (wanted.resource(), key))
-        });
+        let rows = self
+            .locks
+            .tickets()
+            .flat_map(|(_, Ticket { lock_request, .. })| {
+                lock_request
+                    .locks()
+                    .map(|(key, _)| (lock_request.resource(), key))
+            });
         let mut seen = BTreeSet::new();
         rows.filter(move |row| seen.insert(*row))
             .filter_map(|(resource, key)| self.locks.status(resource, key))
@@ -317,11 +322,11 @@ impl State {
             .tickets_of(xid)
             .filter_map(|id| self.locks.ticket(id).map(|ticket| (id, ticket)))
             .map(|(id, ticket)| WaitingRequest {
-                resource: ticket.wanted.resource().clone(),
-                row_locks: ticket.wanted.row_locks(),
+                resource: ticket.lock_request.resource().clone(),
+                row_locks: ticket.lock_request.row_locks(),
                 blocked_by: self
                     .locks
-                    .blockers(&ticket.wanted, Some(id))
+                    .blockers(&ticket.lock_request, Some(id))
                     .into_iter()
                     .collect(),
                 since: ticket.since,
@@ -334,7 +339,7 @@ impl State {
     /// [`Blocked`](crate::Blocked) command for it change the state.
     #[must_use]
     pub fn holds_up(&self, xid: Xid) -> bool {
-        self.locks.waiting() > 0 && !self.held_up_by(xid).is_empty()
+        self.locks.waiting() > 0 && !self.requests_blocked_by(xid).is_empty()
     }
 
     /// Returns whether a caller is waiting for this transaction's begin, or for its branches after
@@ -365,8 +370,8 @@ impl State {
 
     /// The waiting requests with local locks that wait for this transaction, or for one whose own
     /// code waits for it because it is nested there; each with the transaction in its way.
-    pub(crate) fn held_up_by(&self, xid: Xid) -> BTreeMap<TicketId, Xid> {
-        let mut held_up = BTreeMap::new();
+    pub(crate) fn requests_blocked_by(&self, xid: Xid) -> BTreeMap<TicketId, Xid> {
+        let mut blocking = BTreeMap::new();
         let mut seen = BTreeSet::new();
         let undecided = |t: &&Transaction| t.decision().is_none();
         let mut next = self.transaction(xid).filter(undecided);
@@ -374,17 +379,17 @@ impl State {
             && seen.insert(transaction.xid)
         {
             for ticket in self.behind(transaction) {
-                let holds = |t: &Ticket| t.wanted.holds_local_locks();
+                let holds = |t: &Ticket| t.lock_request.holds_local_locks();
                 if self.locks.ticket(ticket).is_some_and(holds)
                     && self.locks.waits_for(ticket, transaction.xid)
                 {
-                    held_up.entry(ticket).or_insert(transaction.xid);
+                    blocking.entry(ticket).or_insert(transaction.xid);
                 }
             }
             let parent = transaction.parent.and_then(|xid| self.transaction(xid));
             next = parent.filter(undecided);
         }
-        held_up
+        blocking
     }
 
     fn behind_held(&self, transaction: &Transaction) -> BTreeSet<TicketId> {
@@ -401,8 +406,8 @@ impl State {
         let mut behind = self.behind_held(transaction);
         let tickets = self.locks.tickets_of(transaction.xid);
         for ticket in tickets.filter_map(|id| self.locks.ticket(id)) {
-            let keys = ticket.wanted.locks().map(|(key, _)| key);
-            behind.extend(self.locks.queued_for(ticket.wanted.resource(), keys));
+            let keys = ticket.lock_request.locks().map(|(key, _)| key);
+            behind.extend(self.locks.queued_for(ticket.lock_request.resource(), keys));
         }
         behind
     }
@@ -423,8 +428,8 @@ impl State {
             .tickets_of(xid)
             .filter_map(|id| self.locks.ticket(id));
         let waited = tickets.flat_map(|ticket| {
-            let locks = ticket.wanted.locks();
-            locks.map(move |(key, _)| (ticket.wanted.resource(), key))
+            let locks = ticket.lock_request.locks();
+            locks.map(move |(key, _)| (ticket.lock_request.resource(), key))
         });
         // Several branches may hold a row, several requests wait for it.
         let rows: BTreeSet<(&Resource, &LockKey)> = held.chain(waited).collect();

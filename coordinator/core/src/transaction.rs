@@ -333,7 +333,7 @@ impl Transaction {
     }
 
     /// Changes the status; panics where the transition does not exist, which is a bug.
-    pub(crate) fn turn(&mut self, event: Event) {
+    pub(crate) fn transition(&mut self, event: Event) {
         let Some(next) = self.status.next(event) else {
             panic!(
                 "transaction {}: {event:?} cannot follow {:?}",
@@ -353,7 +353,7 @@ impl Transaction {
 }
 
 /// Room for one more in a list that mostly stays short: ended transactions keep theirs for long.
-pub(crate) fn make_room<T>(list: &mut Vec<T>) {
+pub(crate) fn reserve_one<T>(list: &mut Vec<T>) {
     if list.len() == list.capacity() {
         list.reserve_exact(list.len().max(2));
     }

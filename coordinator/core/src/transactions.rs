@@ -12,7 +12,7 @@ use core::{hash::Hasher as _, ops::Bound};
 use hashbrown::hash_map::Entry;
 
 use crate::{
-    hash::{Folded, HashMap},
+    hash::{FoldHasher, HashMap},
     id::Xid,
     limits::ENDED_UNPACKED,
     packed::{Packed, Packer},
@@ -26,7 +26,7 @@ use crate::{
 type HashedKey = (u64, Arc<str>);
 
 fn hashed(key: Arc<str>) -> HashedKey {
-    let mut hasher = Folded::default();
+    let mut hasher = FoldHasher::default();
     hasher.write(key.as_bytes());
     (hasher.finish(), key)
 }
@@ -56,7 +56,7 @@ impl PartialEq for Transactions {
     fn eq(&self, other: &Self) -> bool {
         self.by_status == other.by_status
             && self.by_key == other.by_key
-            && self.glance().eq(other.glance())
+            && self.iter_uncached().eq(other.iter_uncached())
     }
 }
 
@@ -110,7 +110,7 @@ impl Transactions {
     }
 
     /// Must follow every change of a status.
-    pub(crate) fn turned(&mut self, xid: Xid, from: Status, to: Status) {
+    pub(crate) fn status_changed(&mut self, xid: Xid, from: Status, to: Status) {
         self.by_status[slot(from)].remove(xid);
         self.by_status[slot(to)].insert(xid, ());
         if to.has_ended() {
@@ -156,7 +156,7 @@ impl Transactions {
     }
 
     /// All, in ascending order. Those that are packed take room only while they are looked at.
-    pub(crate) fn glance(&self) -> impl Iterator<Item = Cow<'_, Transaction>> {
+    pub(crate) fn iter_uncached(&self) -> impl Iterator<Item = Cow<'_, Transaction>> {
         let look = |xid| match self.packed(xid) {
             Some(packed) => Some(Cow::Owned(packed.unpack())),
             None => self.get(xid).map(Cow::Borrowed),
@@ -280,13 +280,13 @@ mod tests {
         let mut known = Transactions::default();
         for number in 1..=MANY {
             known.insert(ended(number));
-            known.turned(xid(number), Status::Committing, Status::Committed);
+            known.status_changed(xid(number), Status::Committing, Status::Committed);
         }
         known
     }
 
     #[test]
-    fn all_but_the_last_that_ended_are_packed_and_read_as_before() {
+    fn older_ended_transactions_are_packed_and_stay_readable() {
         let known = many();
         assert_eq!(
             (known.by_xid.len(), known.len() as u64),
@@ -294,7 +294,7 @@ mod tests {
         );
         assert!(
             known
-                .glance()
+                .iter_uncached()
                 .map(Cow::into_owned)
                 .eq((1..=MANY).map(ended))
         );
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_one_can_be_changed_and_forgotten() {
+    fn packed_transaction_can_be_modified_and_removed() {
         let mut known = many();
         assert_eq!(known.get(xid(1)), Some(&ended(1)));
         known.get_mut(xid(1)).expect("known").lease_ended = true;

@@ -6,7 +6,7 @@ use crate::id::{ProcessId, Timestamp, WallTime, WorkerId, Xid};
 
 /// The latest time part for which a clock is believed: a clock that shows the year 2060 is wrong,
 /// and whoever follows it uses up the XIDs.
-pub(crate) const LATEST_BELIEVED_MS: u64 = 1 << 40;
+pub(crate) const MAX_PLAUSIBLE_MS: u64 = 1 << 40;
 
 /// What is known of a worker id, leased or not. Never deleted: the next holder must start above.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Worker {
     /// follows the clock, so that a restore can skip the lost ones.
     /// `None`: there is no higher one.
     pub(crate) fn make_xid(&mut self, id: WorkerId, wall: WallTime) -> Option<Xid> {
-        let clock = wall.since_xid_epoch().min(LATEST_BELIEVED_MS);
+        let clock = wall.since_xid_epoch().min(MAX_PLAUSIBLE_MS);
         let by_clock = Xid::first_at(clock.max(self.floor_ms), id)?;
         let next = match self.begun_through {
             Some(last) if last >= by_clock => last.following()?,

@@ -5,8 +5,8 @@ use alloc::boxed::Box;
 use super::{
     DecodeError, Reader, Writer,
     id::{
-        get_asker, get_branch_id, get_process, get_request, get_worker, get_xid, put_request,
-        put_xid,
+        get_branch_id, get_process, get_request, get_requester_xid, get_worker, get_xid,
+        put_request, put_xid,
     },
     message::{
         get_delivery_settings, get_drop_message, get_prepare_message, get_publish,
@@ -231,9 +231,9 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.str(&configure.name);
             put_delivery_settings(w, configure.settings);
         }
-        Command::LimitBranches(most) => {
+        Command::LimitBranches(max_count) => {
             w.u8(tag::LIMIT_BRANCHES);
-            w.varint((*most).into());
+            w.varint((*max_count).into());
         }
         Command::StopKeyed(stop) => {
             w.u8(tag::STOP_KEYED);
@@ -258,8 +258,8 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
 
 pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
     Ok(match r.u8()? {
-        tag::TAKE_OFFICE_BARE => Command::TakeOffice(TakeOffice {
-            retention: Retention::UNWRITTEN,
+        tag::TAKE_OFFICE_LEGACY => Command::TakeOffice(TakeOffice {
+            retention: Retention::LEGACY,
         }),
         tag::TAKE_OFFICE => Command::TakeOffice(TakeOffice {
             retention: get_retention(r)?,
@@ -343,7 +343,7 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
             branch: get_branch_id(r)?,
         }),
         tag::WITHDRAW_BRANCH => Command::WithdrawBranch(WithdrawBranch {
-            xid: get_asker(r)?,
+            xid: get_requester_xid(r)?,
             request: get_request(r)?,
         }),
         tag::DOOM_BRANCH => Command::DoomBranch(DoomBranch {

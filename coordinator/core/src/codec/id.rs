@@ -14,8 +14,8 @@ pub(crate) fn get_xid(r: &mut Reader<'_>) -> Result<Xid, DecodeError> {
 }
 
 /// A transaction, or what stands for a local one outside of any.
-pub(crate) fn get_asker(r: &mut Reader<'_>) -> Result<Xid, DecodeError> {
-    Xid::of_asker(r.fixed()?).ok_or(DecodeError::OutOfRange {
+pub(crate) fn get_requester_xid(r: &mut Reader<'_>) -> Result<Xid, DecodeError> {
+    Xid::from_requester_bits(r.fixed()?).ok_or(DecodeError::OutOfRange {
         what: "transaction id",
     })
 }

@@ -3,7 +3,7 @@
 use super::{
     DecodeError, Reader, Writer,
     command::{flags, get_flags},
-    get_asker, get_mode, get_process, get_request, get_xid,
+    get_mode, get_process, get_request, get_requester_xid, get_xid,
     lock::{get_lock_mode, put_lock_mode},
     put_mode, put_request, put_xid, tag,
 };
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The agent is the process that asks: its id is not written twice.
-const AGENT_ASKS: u8 = 1;
+const AGENT_IS_REQUESTER: u8 = 1;
 /// The caller holds local locks.
 const HOLDS_LOCAL_LOCKS: u8 = 2;
 /// The keys are followed by the modes. Without it all locks are exclusive.
@@ -42,18 +42,18 @@ pub(super) fn put_register_branch(w: &mut Writer, register: &RegisterBranch) {
         holds_local_locks,
         can_keep_open,
     } = register;
-    let agent_asks = *agent == request.process;
+    let agent_is_requester = *agent == request.process;
     put_xid(w, *xid);
     put_request(w, *request);
     let has_modes = locks.iter().any(|lock| lock.mode != LockMode::Exclusive);
     w.u8(flags([
-        (agent_asks, AGENT_ASKS),
+        (agent_is_requester, AGENT_IS_REQUESTER),
         (*holds_local_locks, HOLDS_LOCAL_LOCKS),
         (has_modes, HAS_MODES),
         (!payload.is_empty(), HAS_PAYLOAD),
         (*can_keep_open, CAN_KEEP_OPEN),
     ]));
-    if !agent_asks {
+    if !agent_is_requester {
         w.fixed(agent.0);
     }
     w.str(resource);
@@ -71,9 +71,9 @@ pub(super) fn put_register_branch(w: &mut Writer, register: &RegisterBranch) {
 pub(super) fn get_register_branch(r: &mut Reader<'_>) -> Result<RegisterBranch, DecodeError> {
     let xid = get_xid(r)?;
     let request = get_request(r)?;
-    let known = AGENT_ASKS | HOLDS_LOCAL_LOCKS | HAS_MODES | HAS_PAYLOAD | CAN_KEEP_OPEN;
+    let known = AGENT_IS_REQUESTER | HOLDS_LOCAL_LOCKS | HAS_MODES | HAS_PAYLOAD | CAN_KEEP_OPEN;
     let flags = get_flags(r, "set of register flags", known)?;
-    let agent = if flags & AGENT_ASKS != 0 {
+    let agent = if flags & AGENT_IS_REQUESTER != 0 {
         request.process
     } else {
         get_process(r)?
@@ -128,7 +128,7 @@ pub(super) fn put_check_locks(w: &mut Writer, check: &CheckLocks) {
 }
 
 pub(super) fn get_check_locks(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
-    let xid = get_asker(r)?;
+    let xid = get_requester_xid(r)?;
     let request = get_request(r)?;
     let known = CHECK_HOLDS_LOCAL_LOCKS | CHECK_SHARED;
     let flags = get_flags(r, "set of check flags", known)?;

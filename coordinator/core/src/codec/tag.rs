@@ -1,7 +1,7 @@
 //! The tag byte of each command. Tags are never renumbered or reused.
 
 /// Read only: from before the leader's settings stood in it.
-pub(super) const TAKE_OFFICE_BARE: u8 = 1;
+pub(super) const TAKE_OFFICE_LEGACY: u8 = 1;
 pub(super) const LEASE_WORKER: u8 = 2;
 pub(super) const END_LEASE: u8 = 3;
 pub(super) const BEGIN: u8 = 4;

@@ -17,7 +17,7 @@ fn xid() -> impl Strategy<Value = Xid> {
 }
 
 /// A transaction, or what stands for a local one.
-fn asker() -> impl Strategy<Value = Xid> {
+fn requester_xid() -> impl Strategy<Value = Xid> {
     prop_oneof![xid(), request().prop_map(Xid::outside)]
 }
 
@@ -164,7 +164,7 @@ fn lock_commands() -> impl Strategy<Value = Command> {
         any::<(u32, bool, bool)>(),
     );
     let check = (
-        asker(),
+        requester_xid(),
         request(),
         text(),
         keys(),
@@ -215,7 +215,7 @@ fn branch_commands() -> impl Strategy<Value = Command> {
     let branch = || any::<u32>().prop_map(BranchId);
     prop_oneof![
         (xid(), branch()).prop_map(|(xid, branch)| Command::BranchDone(BranchDone { xid, branch })),
-        (asker(), request())
+        (requester_xid(), request())
             .prop_map(|(xid, request)| Command::WithdrawBranch(WithdrawBranch { xid, request })),
         (xid(), branch(), text()).prop_map(|(xid, branch, detail)| Command::DoomBranch(
             DoomBranch {
@@ -303,18 +303,18 @@ fn encode(batch: &Batch) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn what_was_written_is_read_back(batch in batch()) {
+    fn batch_round_trips(batch in batch()) {
         prop_assert_eq!(decode_batch(&encode(&batch)), Ok(batch));
     }
 
     #[test]
-    fn every_shortened_form_is_refused(batch in batch(), cut in any::<prop::sample::Index>()) {
+    fn truncated_batch_is_rejected(batch in batch(), cut in any::<prop::sample::Index>()) {
         let bytes = encode(&batch);
         prop_assert!(decode_batch(&bytes[..cut.index(bytes.len())]).is_err());
     }
 
     #[test]
-    fn a_changed_byte_never_panics(
+    fn decoding_a_corrupted_byte_never_panics(
         batch in batch(), place in any::<prop::sample::Index>(), byte in any::<u8>(),
     ) {
         let mut bytes = encode(&batch);
@@ -324,7 +324,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn decoding_random_bytes_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = decode_batch(&bytes);
         bytes.splice(0..0, [1, 0, 0, 3]);
         let _ = decode_batch(&bytes);
@@ -339,7 +339,7 @@ fn refused(command: &[u8]) -> DecodeError {
 }
 
 #[test]
-fn each_kind_of_damage_has_its_name() {
+fn each_kind_of_corruption_returns_its_own_error() {
     use DecodeError::*;
     assert_eq!(decode_batch(&[]), Err(Truncated));
     assert_eq!(
@@ -453,7 +453,7 @@ fn each_kind_of_damage_has_its_name() {
 }
 
 #[test]
-fn messages_say_what_is_wrong() {
+fn decode_errors_have_descriptive_messages() {
     let shown = |error: DecodeError| format!("{error}");
     assert_eq!(
         shown(DecodeError::Truncated),
@@ -490,7 +490,7 @@ fn messages_say_what_is_wrong() {
 }
 
 #[test]
-fn a_register_with_one_lock_is_small() {
+fn registration_with_one_lock_encodes_in_64_bytes() {
     let register = Command::RegisterBranch(RegisterBranch {
         xid: Xid::new(0x0123_4567_89ab_cdef).unwrap(),
         request: RequestId {
@@ -513,7 +513,7 @@ fn a_register_with_one_lock_is_small() {
 
 /// When this fails, raise the level as well: members of the version before would stop at the new bytes.
 #[test]
-fn the_level_stands_for_these_formats() {
+fn format_changes_require_a_new_level() {
     use super::{BATCH_VERSION, LEVEL, Reader, get_command};
     let is_known = |tag: &u8| {
         !matches!(

@@ -5,14 +5,14 @@ use core::hash::Hasher as _;
 use super::size;
 use crate::{
     handle::Context,
-    hash::Folded,
+    hash::FoldHasher,
     id::{BranchId, Xid},
     keyed::{AddBranch, CalledBranch},
     limits::{MAX_PAYLOAD_BYTES, MAX_URL_BYTES},
     mode::Mode,
     reply::{Rejection, Reply},
     status::BranchEvent,
-    transaction::{Answer, Branch, Request, make_room},
+    transaction::{Answer, Branch, Request, reserve_one},
 };
 
 impl Context<'_> {
@@ -29,12 +29,13 @@ impl Context<'_> {
             branch,
         }: AddBranch,
     ) -> Result<(), Rejection> {
-        fits(&branch)?;
-        let mut hash = Folded::default();
+        validate(&branch)?;
+        let mut hash = FoldHasher::default();
         hash.write(&branch.payload);
-        let (content, has_room) = (
+        let (content, capacity_check) = (
             hash.finish(),
-            self.state.has_room_for(branch.payload.len() as u64),
+            self.state
+                .check_payload_capacity(branch.payload.len() as u64),
         );
         let limit = self.state.branch_limit();
         let transaction = self.known(xid)?;
@@ -56,22 +57,22 @@ impl Context<'_> {
                 .ok_or(Rejection::DifferentContent);
         }
         limit.admits(transaction, 1)?;
-        has_room?;
+        capacity_check?;
         let answer = Answer::Registered {
-            branch: self.push_called(xid, branch),
+            branch: self.push_callback_branch(xid, branch),
             give_up_ms: 0,
             keep_open: false,
         };
-        self.indexed(xid).requests.push(Request {
+        self.transaction_mut(xid).requests.push(Request {
             id: request,
             content,
             answer,
         });
-        self.prepare_what_is_open(xid);
+        self.prepare_kept_open(xid);
         Ok(())
     }
 
-    pub(super) fn push_called(
+    pub(super) fn push_callback_branch(
         &mut self,
         xid: Xid,
         CalledBranch {
@@ -82,19 +83,19 @@ impl Context<'_> {
     ) -> BranchId {
         self.state.payload_bytes += payload.len() as u64;
         let now = self.now();
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let id = BranchId(transaction.branches.len() as u32 + 1);
         let mut branch = Branch::new(id, resource, mode, payload, transaction.after(now));
         branch.was_done = true;
-        branch.turn(BranchEvent::Done);
-        make_room(&mut transaction.branches);
+        branch.transition(BranchEvent::Done);
+        reserve_one(&mut transaction.branches);
         transaction.branches.push(branch);
         self.note_done(xid, id);
         id
     }
 }
 
-pub(super) fn fits(branch: &CalledBranch) -> Result<(), Rejection> {
+pub(super) fn validate(branch: &CalledBranch) -> Result<(), Rejection> {
     size::check("a callback's URL", branch.resource.len(), MAX_URL_BYTES)?;
     size::check(
         "a branch's payload",

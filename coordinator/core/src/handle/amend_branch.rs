@@ -24,7 +24,7 @@ impl Context<'_> {
     ) -> Result<(), Rejection> {
         let bytes = payload.len() as u64;
         size::check("a branch's payload", payload.len(), MAX_PAYLOAD_BYTES)?;
-        self.state.has_room_for(bytes)?;
+        self.state.check_payload_capacity(bytes)?;
         let transaction = self.known(xid)?;
         if let Some(decision) = transaction.decision() {
             return Err(Rejection::AlreadyDecided(decision));

@@ -1,6 +1,6 @@
 //! Updates a keyed transaction's options from a later request.
 
-use super::begin_keyed::options_fit;
+use super::begin_keyed::check_options_size;
 use crate::{
     handle::Context,
     keyed::AmendKeyed,
@@ -15,8 +15,8 @@ impl Context<'_> {
 
     fn try_amend_keyed(&mut self, command: AmendKeyed) -> Result<(), Rejection> {
         let bytes = command.options.len() as u64;
-        options_fit(&command.options)?;
-        self.state.has_room_for(bytes)?;
+        check_options_size(&command.options)?;
+        self.state.check_payload_capacity(bytes)?;
         let transaction = self.known(command.xid)?;
         if transaction.status.has_ended() {
             return Ok(());

@@ -70,14 +70,14 @@ impl Context<'_> {
         }
         // Also when it is refused below: from here on nobody shall wait for it to begin.
         worker.begun_through = Some(xid);
-        if let Err(rejection) = self.has_room_for_transaction() {
+        if let Err(rejection) = self.check_transaction_capacity() {
             self.unpark(xid);
             return Err(rejection);
         }
         Ok(true)
     }
 
-    pub(super) fn has_room_for_transaction(&self) -> Result<(), Rejection> {
+    pub(super) fn check_transaction_capacity(&self) -> Result<(), Rejection> {
         let counts = self.state.counts();
         let open = counts.active
             + counts.delegated

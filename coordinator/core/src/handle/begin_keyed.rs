@@ -23,7 +23,8 @@ impl Context<'_> {
         if self.state.transaction_by_key(&command.keyed.key).is_some() {
             return Ok(());
         }
-        self.state.has_room_for(checked_bytes(&command)? as u64)?;
+        self.state
+            .check_payload_capacity(checked_bytes(&command)? as u64)?;
         let BeginKeyed {
             process,
             xid,
@@ -46,7 +47,7 @@ impl Context<'_> {
         self.state.payload_bytes += keyed.options.len() as u64;
         self.open(&begin, timeout_ms.min(NO_TIMEOUT_MS), Some(Box::new(keyed)));
         for branch in branches {
-            self.push_called(xid, branch);
+            self.push_callback_branch(xid, branch);
         }
         if let Some(steps) = plan {
             self.commit_after(
@@ -79,7 +80,7 @@ impl Context<'_> {
     }
 }
 
-pub(super) fn options_fit(options: &[u8]) -> Result<(), Rejection> {
+pub(super) fn check_options_size(options: &[u8]) -> Result<(), Rejection> {
     let what = "the size of a transaction's callback headers";
     size::check(what, options.len(), MAX_PAYLOAD_BYTES)
 }
@@ -95,15 +96,15 @@ fn checked_bytes(
 ) -> Result<usize, Rejection> {
     let steps = plan.as_deref().unwrap_or_default();
     size::check("a transaction's key", keyed.key.len(), MAX_TEXT_BYTES)?;
-    options_fit(&keyed.options)?;
+    check_options_size(&keyed.options)?;
     size::check(
         "the number of branches",
         branches.len() + steps.len(),
         MAX_BRANCHES,
     )?;
-    branches.iter().try_for_each(add_branch::fits)?;
+    branches.iter().try_for_each(add_branch::validate)?;
     if !steps.is_empty() {
-        start_saga::fits(steps)?;
+        start_saga::validate(steps)?;
     }
     if steps.iter().any(|step| !step.callback) {
         return Err(Rejection::Malformed(

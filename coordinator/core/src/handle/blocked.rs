@@ -22,11 +22,11 @@ impl Context<'_> {
         }
         // The first that is found is refused for sure, so this ends.
         loop {
-            let held_up = self.state.held_up_by(command.xid);
-            if held_up.is_empty() {
+            let blocking = self.state.requests_blocked_by(command.xid);
+            if blocking.is_empty() {
                 return Reply::Ok;
             }
-            for (ticket, holder) in held_up {
+            for (ticket, holder) in blocking {
                 // One that left may have cleared the way for the next, which may still wait for
                 // another of those who stand still.
                 if self.state.locks.waits_for(ticket, holder) {

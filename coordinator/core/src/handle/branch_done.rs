@@ -43,7 +43,7 @@ impl Context<'_> {
             }
             BranchStatus::Registered => {
                 branch.was_done = true;
-                branch.turn(BranchEvent::Done);
+                branch.transition(BranchEvent::Done);
                 #[cfg(feature = "planted-bugs")]
                 if branch.mode.is_pre_committed() && planted::is(Bug::PreCommitBeforeDecision) {
                     let branch = branch.clone();

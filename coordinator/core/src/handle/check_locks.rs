@@ -5,7 +5,7 @@
 
 use super::size;
 use crate::{
-    command::CheckLocks, handle::Context, lock_mode::LockMode, reply::Reply, row_lock::Wanted,
+    command::CheckLocks, handle::Context, lock_mode::LockMode, reply::Reply, row_lock::LockRequest,
 };
 
 impl Context<'_> {
@@ -14,10 +14,10 @@ impl Context<'_> {
         let locks = locks.map(|key| (key, &LockMode::Exclusive));
         // The listener has applied the lower limits of agents.
         let checked = size::name("a resource's name", &command.resource)
-            .and_then(|()| size::locks(locks, size::OF_SEATA));
+            .and_then(|()| size::locks(locks, size::SEATA_LOCK_LIMITS));
         if let Err(rejection) = checked {
             return Reply::Refused(rejection);
         }
-        self.want(Wanted::Check(command))
+        self.request_locks(LockRequest::Check(command))
     }
 }

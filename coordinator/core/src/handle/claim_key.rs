@@ -46,7 +46,7 @@ impl Context<'_> {
         if self.state.payload_bytes > limit {
             return Err(Rejection::PayloadsFull { limit });
         }
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         if transaction.once.is_some() || transaction.lock.is_some() {
             return Err(Rejection::Malformed(
                 "a transaction can claim at most one key, and a lock cannot claim any",

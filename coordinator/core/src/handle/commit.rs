@@ -41,11 +41,11 @@ impl Context<'_> {
         if self.is_complete(xid) {
             return self.decide_commit(xid);
         }
-        if let Some(branch) = self.may_decide_alone(xid) {
+        if let Some(branch) = self.one_phase_candidate(xid) {
             return self.delegate(xid, branch);
         }
         let now = self.now();
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let until = match transaction.plan_is_done() && !transaction.awaits_vote() {
             // "Done" travels on another stream than this: give it time to arrive.
             true => now.plus(DONE_WAIT_MS),
@@ -59,10 +59,10 @@ impl Context<'_> {
     #[cfg(feature = "planted-bugs")]
     fn decide_again(&mut self, xid: Xid) -> Reply {
         let decision = Decision::Commit;
-        let before = core::mem::replace(&mut self.indexed(xid).status, Status::Committing);
+        let before = core::mem::replace(&mut self.transaction_mut(xid).status, Status::Committing);
         self.state
             .transactions
-            .turned(xid, before, Status::Committing);
+            .status_changed(xid, before, Status::Committing);
         self.effects.push(Effect::Decided { xid, decision });
         Reply::Decided(decision, None)
     }
@@ -85,18 +85,18 @@ impl Context<'_> {
         let asked = transaction.is_some_and(|t| t.decision().is_none() && wanted(t));
         if asked && self.is_complete(xid) {
             self.decide_commit(xid);
-        } else if asked && let Some(branch) = self.may_decide_alone(xid) {
+        } else if asked && let Some(branch) = self.one_phase_candidate(xid) {
             self.delegate(xid, branch);
         }
     }
 
     /// A commit has waited long enough; its timer is not armed any more.
-    pub(super) fn commit_wait_is_over(&mut self, xid: Xid) {
-        let unfinished = self.indexed(xid).unfinished_branch();
+    pub(super) fn on_commit_timeout(&mut self, xid: Xid) {
+        let unfinished = self.transaction_mut(xid).unfinished_branch();
         // Without a registered branch it was a queued request that kept it from being complete.
-        let next = BranchId(self.indexed(xid).branches.len() as u32 + 1);
+        let next = BranchId(self.transaction_mut(xid).branches.len() as u32 + 1);
         let reason = RollBackReason::BranchUnfinished(unfinished.unwrap_or(next));
-        self.commit_wait_fired(xid);
+        self.rearm_commit_wait(xid);
         self.decide_roll_back(xid, reason);
     }
 }

@@ -25,7 +25,7 @@ impl Context<'_> {
         let reply = Reply::Decided(Decision::Commit, None);
         let done =
             |branch: &&Branch| branch.status == BranchStatus::Done && branch.mode != Mode::Lock;
-        let branches = self.indexed(xid).branches.iter().filter(done);
+        let branches = self.transaction_mut(xid).branches.iter().filter(done);
         let done: Vec<(BranchId, bool)> = branches
             .map(|branch| (branch.id, branch.mode.is_pre_committed()))
             .collect();
@@ -47,7 +47,7 @@ impl Context<'_> {
         }
         for (id, pre_commits) in done {
             let rules = self.state.turn_rules();
-            let transaction = self.indexed(xid);
+            let transaction = self.transaction_mut(xid);
             let is_step = transaction.is_step(id);
             let in_turn = transaction
                 .branch(id)
@@ -69,7 +69,7 @@ impl Context<'_> {
     /// Decides to roll back: undoes each resource's branches, the last one first.
     pub(super) fn decide_roll_back(&mut self, xid: Xid, reason: RollBackReason) -> Reply {
         let reply = Reply::Decided(Decision::RollBack, Some(reason.clone()));
-        self.indexed(xid).reason = Some(reason);
+        self.transaction_mut(xid).reason = Some(reason);
         let event = Event::Decide(Decision::RollBack);
         self.decided(xid, event, Decision::RollBack, &reply);
         let queued: BTreeSet<TicketId> = self.state.locks.tickets_of(xid).collect();
@@ -78,19 +78,19 @@ impl Context<'_> {
         }
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::LocksReleasedTooEarly) {
-            for branch in &self.indexed(xid).branches.clone() {
+            for branch in &self.transaction_mut(xid).branches.clone() {
                 self.release_branch(xid, branch.id);
             }
         }
-        for branch in &self.indexed(xid).branches.clone() {
-            self.make_way_for_undo(xid, branch);
+        for branch in &self.transaction_mut(xid).branches.clone() {
+            self.refuse_undo_blockers(xid, branch);
         }
-        self.go_on(xid);
+        self.advance_phase_two(xid);
         reply
     }
 
     pub(super) fn decided(&mut self, xid: Xid, event: Event, decision: Decision, reply: &Reply) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let asked = transaction.commit_asked();
         let active = transaction.status == Status::Active;
         #[cfg(feature = "planted-bugs")]
@@ -98,7 +98,7 @@ impl Context<'_> {
         if active {
             self.leave_active(xid);
         }
-        self.turn(xid, event);
+        self.transition(xid, event);
         self.note_decided(xid);
         if asked {
             let waiter = Waiter::Commit(xid);
@@ -115,14 +115,14 @@ impl Context<'_> {
 
     /// Of an active transaction.
     pub(super) fn move_deadline(&mut self, xid: Xid, to: Timestamp) {
-        let former = core::mem::replace(&mut self.indexed(xid).deadline, to);
+        let former = core::mem::replace(&mut self.transaction_mut(xid).deadline, to);
         self.state.deadlines.disarm(former, Timer::Deadline(xid));
         self.state.deadlines.arm(to, Timer::Deadline(xid));
     }
 
     /// From now on neither its deadline nor its worker's lease ends the transaction.
     pub(super) fn leave_active(&mut self, xid: Xid) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let (deadline, parent) = (transaction.deadline, transaction.parent);
         let commit_until = transaction.commit_until.take();
         self.state.deadlines.disarm(deadline, Timer::Deadline(xid));
@@ -143,14 +143,14 @@ impl Context<'_> {
     }
 
     /// The timer of a transaction's deadline went off: put it back, the decision disarms it.
-    pub(super) fn deadline_fired(&mut self, xid: Xid) {
-        let deadline = self.indexed(xid).deadline;
+    pub(super) fn rearm_deadline(&mut self, xid: Xid) {
+        let deadline = self.transaction_mut(xid).deadline;
         self.state.deadlines.arm(deadline, Timer::Deadline(xid));
     }
 
     /// The same for a commit's wait.
-    pub(super) fn commit_wait_fired(&mut self, xid: Xid) {
-        if let Some(until) = self.indexed(xid).commit_until {
+    pub(super) fn rearm_commit_wait(&mut self, xid: Xid) {
+        if let Some(until) = self.transaction_mut(xid).commit_until {
             self.state.deadlines.arm(until, Timer::CommitWait(xid));
         }
     }

@@ -25,7 +25,7 @@ impl Context<'_> {
             reason,
             notice,
         } = command;
-        size::on_record(
+        size::check_operator(
             &by,
             &reason,
             "dropping a message requires an operator name and a reason",

@@ -20,12 +20,12 @@ impl Context<'_> {
         self.state
             .deadlines
             .disarm(holder.until, Timer::Lease(command.worker));
-        self.lease_is_over(command.worker);
+        self.on_lease_end(command.worker);
         Reply::Ok
     }
 
     /// The timer of the lease is not armed any more.
-    pub(super) fn lease_is_over(&mut self, id: WorkerId) {
+    pub(super) fn on_lease_end(&mut self, id: WorkerId) {
         let worker = self
             .state
             .workers
@@ -38,7 +38,7 @@ impl Context<'_> {
         // There may be very many: each becomes due now, and `Expire` takes them in portions.
         let now = self.state.now;
         for xid in undecided {
-            let transaction = self.indexed(xid);
+            let transaction = self.transaction_mut(xid);
             // Its plan lies here: only its own deadline ends it.
             if transaction.commits_by_itself() {
                 continue;

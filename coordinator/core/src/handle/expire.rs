@@ -22,14 +22,14 @@ impl Context<'_> {
                 return Reply::Ok;
             };
             match timer {
-                Timer::Deadline(xid) => self.deadline_is_over(xid),
-                Timer::CommitWait(xid) => self.commit_wait_is_over(xid),
+                Timer::Deadline(xid) => self.on_deadline(xid),
+                Timer::CommitWait(xid) => self.on_commit_timeout(xid),
                 Timer::Attempt(xid, branch) => self.next_attempt(xid, branch),
-                Timer::StepAnswer(xid, branch) => self.answer_is_late(xid, branch),
-                Timer::LockWait(ticket) => self.lock_wait_is_over(ticket),
-                Timer::Parked(xid) => self.parking_is_over(xid),
-                Timer::Lease(worker) => self.lease_is_over(worker),
-                Timer::PreCommit(xid) => self.pre_commit_wait_is_over(xid),
+                Timer::StepAnswer(xid, branch) => self.on_step_timeout(xid, branch),
+                Timer::LockWait(ticket) => self.on_lock_wait_timeout(ticket),
+                Timer::Parked(xid) => self.on_park_timeout(xid),
+                Timer::Lease(worker) => self.on_lease_end(worker),
+                Timer::PreCommit(xid) => self.on_pre_commit_timeout(xid),
             }
         }
         match self.state.next_deadline() {
@@ -38,9 +38,9 @@ impl Context<'_> {
         }
     }
 
-    fn deadline_is_over(&mut self, xid: Xid) {
+    fn on_deadline(&mut self, xid: Xid) {
         let has_lost_a_lock = self.state.has_lost_a_lock(xid);
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         #[cfg(not(feature = "planted-bugs"))]
         assert_eq!(
             transaction.status,
@@ -54,7 +54,7 @@ impl Context<'_> {
         } else {
             RollBackReason::TimedOut
         };
-        self.deadline_fired(xid);
+        self.rearm_deadline(xid);
         self.decide_roll_back(xid, reason);
     }
 
@@ -62,20 +62,20 @@ impl Context<'_> {
         let now = self.now();
         #[cfg(feature = "planted-bugs")]
         if crate::planted::is(crate::planted::Bug::HalfMessageExpires)
-            && self.indexed(xid).name.starts_with("accede.half.")
+            && self.transaction_mut(xid).name.starts_with("accede.half.")
             && let Some(branch) = self
-                .indexed(xid)
+                .transaction_mut(xid)
                 .branch_mut(id)
                 .filter(|branch| branch.attempt.0 > 0)
         {
             branch.next_attempt_at = None;
             return self.close_branch(xid, id, crate::status::BranchEvent::Drop);
         }
-        let until = self.indexed(xid).pre_commit_until;
+        let until = self.transaction_mut(xid).pre_commit_until;
         if until.is_some_and(|until| until <= now) {
             return self.end_pre_commit_by(xid, id);
         }
-        let action = self.indexed(xid).branch(id).map(|b| b.action);
+        let action = self.transaction_mut(xid).branch(id).map(|b| b.action);
         if let Some(action) = action {
             self.order_as(xid, id, action);
         }

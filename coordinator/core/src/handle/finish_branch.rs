@@ -37,13 +37,13 @@ impl Context<'_> {
         if branch.status.is_over() {
             return Ok(());
         }
-        if let Some(news) = self.news_of_kept_open(command) {
-            return news;
+        if let Some(handled) = self.handle_kept_open_outcome(command) {
+            return handled;
         }
-        if let Some(news) = self.news_of_step(command) {
-            return news;
+        if let Some(handled) = self.handle_step_outcome(command) {
+            return handled;
         }
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let branch = transaction.branch(id).ok_or(Rejection::BranchUnknown)?;
         if matches!(branch.status, BranchStatus::Registered | BranchStatus::Done) {
             return Err(Rejection::BranchState("it was never ordered to finish"));
@@ -81,15 +81,15 @@ impl Context<'_> {
     fn attempt_failed(&mut self, xid: Xid, id: BranchId, problem: &Problem, after_ms: u32) {
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::FailedDeliveryCounts)
-            && self.indexed(xid).is_message()
-            && self.indexed(xid).message_key.is_none()
+            && self.transaction_mut(xid).is_message()
+            && self.transaction_mut(xid).message_key.is_none()
         {
             return self.branch_is_finished(xid, id);
         }
         let Some(budget) = self.retry_budget(xid, id) else {
             return self.outage(xid, id, problem, after_ms);
         };
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         let failures = branch.count_failure();
@@ -102,7 +102,7 @@ impl Context<'_> {
 
     /// Counted apart: an outage is nobody's fault and ends by itself.
     pub(super) fn outage(&mut self, xid: Xid, id: BranchId, problem: &Problem, after_ms: u32) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         branch.outages = branch.outages.saturating_add(1);
@@ -120,46 +120,46 @@ impl Context<'_> {
         after_ms: u32,
     ) {
         self.note_failed(xid, id, problem);
-        let wished = u64::from(after_ms.min(MAX_RETRY_AFTER_MS));
-        let delay = backoff::delay_ms(xid, id, failures).max(wished);
+        let requested_delay = u64::from(after_ms.min(MAX_RETRY_AFTER_MS));
+        let delay = backoff::delay_ms(xid, id, failures).max(requested_delay);
         let at = self.now().plus(delay);
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
-        branch.problem = Some(Box::new(cut(problem)));
+        branch.problem = Some(Box::new(truncate_problem(problem)));
         branch.next_attempt_at = Some(at);
         self.state.deadlines.arm(at, Timer::Attempt(xid, id));
     }
 
     fn attempt_is_stuck(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
-        if self.pre_commit_failed_for_good(xid, id, problem) {
+        if self.pre_commit_failed_permanently(xid, id, problem) {
             return;
         }
         self.branch_is_stuck(xid, id, problem);
     }
 
     fn branch_is_stuck(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         #[cfg(feature = "planted-bugs")]
         if branch.mode == Mode::Message && planted::is(Bug::StuckMessageDropped) {
             return self.close_branch(xid, id, BranchEvent::Drop);
         }
-        branch.problem = Some(Box::new(cut(problem)));
-        branch.turn(BranchEvent::GetStuck);
+        branch.problem = Some(Box::new(truncate_problem(problem)));
+        branch.transition(BranchEvent::GetStuck);
         self.note_failed(xid, id, problem);
         // Whoever may still have to hear of the commit does so by the order to commit.
         self.end_pre_commit(xid);
-        self.turn(xid, Event::GetStuck);
+        self.transition(xid, Event::GetStuck);
         self.effects.push(Effect::Stuck { xid, branch: id });
     }
 }
 
-pub(super) fn cut(problem: &Problem) -> Problem {
+pub(super) fn truncate_problem(problem: &Problem) -> Problem {
     Problem {
-        reason: size::cut(&problem.reason, MAX_PROBLEM_BYTES),
-        difference: size::cut(&problem.difference, MAX_PROBLEM_BYTES),
-        repair_statement: size::cut(&problem.repair_statement, MAX_PROBLEM_BYTES),
+        reason: size::truncate(&problem.reason, MAX_PROBLEM_BYTES),
+        difference: size::truncate(&problem.difference, MAX_PROBLEM_BYTES),
+        repair_statement: size::truncate(&problem.repair_statement, MAX_PROBLEM_BYTES),
     }
 }

@@ -21,7 +21,7 @@ impl Context<'_> {
 
     fn try_forget_resource(&mut self, command: &ForgetResource) -> Result<(), Rejection> {
         let missing = "forgetting a resource requires an operator name and a reason";
-        size::on_record(&command.by, &command.reason, missing)?;
+        size::check_operator(&command.by, &command.reason, missing)?;
         let name = &command.resource;
         if !self.state.databases.contains_key(name) && !self.state.actions.contains(name) {
             return Err(Rejection::ResourceUnknown);

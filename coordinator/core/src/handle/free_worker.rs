@@ -10,7 +10,7 @@ use crate::{
     id::WorkerId,
     limits::{LEASE_RANGE_MS, MIN_LEASE_RANGE_MS},
     reply::Rejection,
-    worker::LATEST_BELIEVED_MS,
+    worker::MAX_PLAUSIBLE_MS,
 };
 
 /// What a worker id is taken for. It matters only in logs of level 7 and before.
@@ -57,7 +57,7 @@ impl Context<'_> {
         if planted::is(Bug::LeaseFollowsTheClock) || planted::is(Bug::WorkerReusedAtOnce) {
             return lowest().or_else(|| self.unused_worker());
         }
-        let not_ahead = || self.rested_worker().or_else(|| self.unused_worker());
+        let not_ahead = || self.reusable_worker().or_else(|| self.unused_worker());
         match (self.state.ranges_follow_the_clock(), purpose) {
             (true, _) => not_ahead().or_else(|| self.least_ahead_worker()),
             (false, Purpose::Ids) => not_ahead().or_else(lowest),
@@ -73,10 +73,10 @@ impl Context<'_> {
     }
 
     /// An id whose last range is over.
-    fn rested_worker(&self) -> Option<WorkerId> {
+    fn reusable_worker(&self) -> Option<WorkerId> {
         let start_ms = self.start_ms();
-        let rested = self.free_workers().find(|(ms, _)| *ms <= start_ms);
-        rested.map(|(_, id)| id)
+        let reusable = self.free_workers().find(|(ms, _)| *ms <= start_ms);
+        reusable.map(|(_, id)| id)
     }
 
     fn unused_worker(&self) -> Option<WorkerId> {
@@ -90,9 +90,9 @@ impl Context<'_> {
     /// stands still because it is outside the range of XIDs, so then the id is used.
     fn least_ahead_worker(&self) -> Option<WorkerId> {
         let (unused_from_ms, id) = self.free_workers().min()?;
-        let clock_runs = (1..LATEST_BELIEVED_MS).contains(&self.wall.since_xid_epoch());
+        let clock_runs = (1..MAX_PLAUSIBLE_MS).contains(&self.wall.since_xid_epoch());
         let is_recent = unused_from_ms.abs_diff(self.reach_ms()) < MIN_LEASE_RANGE_MS;
-        let is_unfit = self.state.workers[&id].is_spoilt() || clock_runs && is_recent;
+        let is_unfit = self.state.workers[&id].is_exhausted() || clock_runs && is_recent;
         (!is_unfit).then_some(id)
     }
 }

@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl Context<'_> {
-    pub(crate) fn limit_branches(&mut self, most: u32) -> Reply {
-        self.state.max_branches = Some(most.min(MAX_BRANCH_LIMIT));
+    pub(crate) fn limit_branches(&mut self, max_count: u32) -> Reply {
+        self.state.max_branches = Some(max_count.min(MAX_BRANCH_LIMIT));
         Reply::Ok
     }
 }
@@ -22,7 +22,10 @@ pub(super) struct BranchLimit(usize);
 
 impl State {
     pub(super) fn branch_limit(&self) -> BranchLimit {
-        BranchLimit(self.max_branches.map_or(MAX_BRANCHES, |most| most as usize))
+        BranchLimit(
+            self.max_branches
+                .map_or(MAX_BRANCHES, |max_count| max_count as usize),
+        )
     }
 }
 
@@ -38,7 +41,7 @@ impl BranchLimit {
 
     /// The limit on requests, if the transaction has reached it.
     pub(super) fn requests_reached(self, transaction: &Transaction) -> Option<u64> {
-        let most = self.0 * (MAX_REQUESTS / MAX_BRANCHES);
-        (transaction.requests.len() >= most).then_some(most as u64)
+        let max_count = self.0 * (MAX_REQUESTS / MAX_BRANCHES);
+        (transaction.requests.len() >= max_count).then_some(max_count as u64)
     }
 }

@@ -42,8 +42,7 @@ mod withdraw_branch;
 mod decide;
 mod deliver;
 mod free_worker;
-mod known;
-mod make_way;
+mod lookup;
 mod note;
 mod one_phase;
 mod phase_two;
@@ -53,6 +52,7 @@ mod same_request;
 mod size;
 mod steps;
 mod under_lock;
+mod undo_conflicts;
 
 use crate::{
     effect::Effects, id::WallTime, state::State, timeline::Happening, transaction::Transaction,

@@ -20,10 +20,10 @@ impl Context<'_> {
     }
 
     pub(super) fn note_waited(&mut self, ticket: &Ticket, refused: Option<&Rejection>) {
-        if let Some(transaction) = self.state.transactions.get(ticket.wanted.xid()) {
+        if let Some(transaction) = self.state.transactions.get(ticket.lock_request.xid()) {
             let waited = Happening::Waited {
-                request: ticket.wanted.request(),
-                resource: ticket.wanted.resource(),
+                request: ticket.lock_request.request(),
+                resource: ticket.lock_request.resource(),
                 ms: self.state.now.since(ticket.since),
                 refused,
             };
@@ -51,7 +51,7 @@ impl Context<'_> {
                 failed.at.remove(0);
             }
             failed.at.push(now);
-            failed.reason = size::cut(&problem.reason, FAILED_REASON_BYTES);
+            failed.reason = size::truncate(&problem.reason, FAILED_REASON_BYTES);
         });
     }
 

@@ -12,7 +12,7 @@
 
 use alloc::{boxed::Box, vec::Vec};
 
-use super::{finish_branch::cut, size};
+use super::{finish_branch::truncate_problem, size};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -30,15 +30,15 @@ use crate::{
 impl Context<'_> {
     /// The local transaction of a branch that has just joined stays open.
     pub(super) fn keep_open(&mut self, xid: Xid, id: BranchId) {
-        if let Some(branch) = self.indexed(xid).branch_mut(id) {
-            branch.turn(BranchEvent::KeepOpen);
+        if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
+            branch.transition(BranchEvent::KeepOpen);
         }
     }
 
     /// Another branch has joined: the one that is kept open must be able to wait for it.
-    pub(super) fn prepare_what_is_open(&mut self, xid: Xid) {
+    pub(super) fn prepare_kept_open(&mut self, xid: Xid) {
         // A branch is kept open only if all before it are over.
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         transaction.skip_finished();
         let first = transaction.unfinished().next();
         let open = first.filter(|b| b.is_kept_open()).map(|b| b.id);
@@ -52,7 +52,7 @@ impl Context<'_> {
     }
 
     /// The branch that could decide this transaction, if there is nothing else to wait for.
-    pub(super) fn may_decide_alone(&self, xid: Xid) -> Option<BranchId> {
+    pub(super) fn one_phase_candidate(&self, xid: Xid) -> Option<BranchId> {
         let transaction = self.state.transactions.get(xid)?;
         let waits = self.state.locks.tickets_of(xid).next().is_some();
         if waits || transaction.status != Status::Active || !transaction.plan_is_done() {
@@ -67,26 +67,26 @@ impl Context<'_> {
             return rolled_back;
         }
         #[cfg(feature = "planted-bugs")]
-        let deadline = self.indexed(xid).deadline;
+        let deadline = self.transaction_mut(xid).deadline;
         self.leave_active(xid);
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::DelegatedTimesOut) {
             self.state.deadlines.arm(deadline, Timer::Deadline(xid));
         }
-        self.turn(xid, Event::Delegate);
+        self.transition(xid, Event::Delegate);
         self.order_as(xid, id, Action::CommitOnePhase);
         Reply::Waiting(Waiter::Commit(xid))
     }
 
     /// What came of an order, if it is about a branch that was kept open and not decided before;
     /// `None` if it is about another.
-    pub(super) fn news_of_kept_open(
+    pub(super) fn handle_kept_open_outcome(
         &mut self,
         command: &FinishBranch,
     ) -> Option<Result<(), Rejection>> {
         let (xid, id) = (command.xid, command.branch);
         let epoch = self.state.epoch;
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let delegated = transaction.status == Status::Delegated;
         let branch = transaction.branch_mut(id)?;
         let kept_open = branch.status == BranchStatus::KeptOpen;
@@ -102,7 +102,7 @@ impl Context<'_> {
             Outcome::Prepared if kept_open => self.branch_is_prepared(xid, id),
             Outcome::Finished if delegated => self.delegate_committed(xid, id),
             // As durable as a success, whichever attempt found it.
-            Outcome::Refused(problem) if kept_open => self.vote_is_no(xid, id, problem),
+            Outcome::Refused(problem) if kept_open => self.prepare_refused(xid, id, problem),
             Outcome::Refused(problem) => self.delegate_refused(xid, id, &problem.reason),
             Outcome::Finished | Outcome::PreCommitted | Outcome::Ran(_) => {
                 return Some(Err(Rejection::BranchState(
@@ -119,16 +119,16 @@ impl Context<'_> {
             }
             // There is nothing that a person could decide, so it is never stuck.
             Outcome::Stuck(problem) | Outcome::Failed(problem) => {
-                self.try_to_end_again(xid, id, problem, 0);
+                self.retry_kept_open(xid, id, problem, 0);
             }
-            Outcome::Later(problem, ms) => self.try_to_end_again(xid, id, problem, *ms),
+            Outcome::Later(problem, ms) => self.retry_kept_open(xid, id, problem, *ms),
             Outcome::Unavailable(problem) => self.outage(xid, id, problem, 0),
         }
         Some(Ok(()))
     }
 
-    fn try_to_end_again(&mut self, xid: Xid, id: BranchId, problem: &Problem, after_ms: u32) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+    fn retry_kept_open(&mut self, xid: Xid, id: BranchId, problem: &Problem, after_ms: u32) {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         let failures = branch.count_failure();
@@ -138,26 +138,26 @@ impl Context<'_> {
     /// A branch that was kept open is prepared, because it was ordered to or could not wait.
     pub(super) fn branch_is_prepared(&mut self, xid: Xid, id: BranchId) {
         self.note_done(xid, id);
-        self.expect_no_vote(xid, id);
-        if let Some(branch) = self.indexed(xid).branch_mut(id) {
+        self.cancel_prepare(xid, id);
+        if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
             branch.was_done = true;
             branch.problem = None;
             branch.action = Action::Commit;
-            branch.turn(BranchEvent::Done);
+            branch.transition(BranchEvent::Done);
         }
         self.commit_if_complete(xid);
     }
 
     /// A branch that was kept open is rolled back: so is the transaction, whose application was
     /// told that the branch is done.
-    fn vote_is_no(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
+    fn prepare_refused(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
         self.note_failed(xid, id, problem);
         self.note_over(xid, id);
-        self.expect_no_vote(xid, id);
-        if let Some(branch) = self.indexed(xid).branch_mut(id) {
-            branch.problem = Some(Box::new(cut(problem)));
+        self.cancel_prepare(xid, id);
+        if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
+            branch.problem = Some(Box::new(truncate_problem(problem)));
             branch.action = Action::RollBack;
-            branch.turn(BranchEvent::Withdraw);
+            branch.transition(BranchEvent::Withdraw);
         }
         self.drop_payload(xid, id);
         self.release_branch(xid, id);
@@ -169,7 +169,7 @@ impl Context<'_> {
     fn delegate_committed(&mut self, xid: Xid, id: BranchId) {
         let reply = Reply::Decided(Decision::Commit, None);
         let event = Event::Decide(Decision::Commit);
-        if let Some(branch) = self.indexed(xid).branch_mut(id) {
+        if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
             branch.was_done = true;
         }
         self.effects.push(Effect::DropOrder { xid, branch: id });
@@ -187,22 +187,22 @@ impl Context<'_> {
 
     /// The transaction is decided to roll back: a branch that is preparing is told so instead.
     pub(super) fn stop_preparing(&mut self, xid: Xid) {
-        let preparing = self.indexed(xid).branches.iter();
+        let preparing = self.transaction_mut(xid).branches.iter();
         let preparing: Vec<BranchId> = preparing
             .filter(|b| b.is_preparing())
             .map(|b| b.id)
             .collect();
         for id in preparing {
-            self.expect_no_vote(xid, id);
-            if let Some(branch) = self.indexed(xid).branch_mut(id) {
+            self.cancel_prepare(xid, id);
+            if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
                 branch.action = Action::RollBack;
             }
         }
     }
 
     /// No answer to an order to prepare is awaited any more, and none will be given again.
-    pub(super) fn expect_no_vote(&mut self, xid: Xid, id: BranchId) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+    pub(super) fn cancel_prepare(&mut self, xid: Xid, id: BranchId) {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         branch.failures = 0;

@@ -9,7 +9,7 @@ use crate::{
     effect::{Action, Effect},
     handle::Context,
     id::{Attempt, BranchId, Resource, Xid},
-    mode::{Mode, Undoing},
+    mode::{Mode, UndoOrder},
     reply::Decision,
     row_lock::TicketId,
     saga::Saga,
@@ -20,18 +20,18 @@ use crate::{
 
 /// Branches that are undone one after the other.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Line<'a> {
-    On(&'a Resource),
-    Of(Mode),
+enum UndoQueue<'a> {
+    Resource(&'a Resource),
+    Mode(Mode),
 }
 
-impl<'a> Line<'a> {
+impl<'a> UndoQueue<'a> {
     /// Where a branch stands; `None` if it waits for no other.
     fn of(branch: &'a Branch) -> Option<Self> {
-        match branch.mode.undoing() {
-            Undoing::LastOfResourceFirst => Some(Self::On(&branch.resource)),
-            Undoing::LastOfModeFirst => Some(Self::Of(branch.mode)),
-            Undoing::AtOnce => None,
+        match branch.mode.undo_order() {
+            UndoOrder::LastOfResourceFirst => Some(Self::Resource(&branch.resource)),
+            UndoOrder::LastOfModeFirst => Some(Self::Mode(branch.mode)),
+            UndoOrder::Concurrent => None,
         }
     }
 }
@@ -46,17 +46,17 @@ fn waits(branch: &Branch) -> bool {
 
 impl Transaction {
     /// The unfinished branch that comes after `over` in its line.
-    fn in_line_after(&self, over: &Branch) -> Option<&Branch> {
-        let line = Line::of(over)?;
+    fn next_in_undo_queue(&self, over: &Branch) -> Option<&Branch> {
+        let queue = UndoQueue::of(over)?;
         let mut older = self.branches[..over.id.0 as usize].iter();
-        older.rfind(|b| !b.status.is_over() && Line::of(b).is_some_and(|other| other == line))
+        older.rfind(|b| !b.status.is_over() && UndoQueue::of(b).is_some_and(|other| other == queue))
     }
 
     /// The branches of a rollback that were only waiting for `over`. Looking at its successors alone
     /// keeps phase two linear in the number of branches.
     fn undone_after(&self, over: &Branch, rules: TurnRules) -> [Option<BranchId>; 2] {
         let in_turn = self.in_turn_after(over, rules);
-        let in_line = self.in_line_after(over);
+        let in_queue = self.next_in_undo_queue(over);
         let has_turn = |branch: &&Branch| match self.turn_of(branch, rules) {
             None => true,
             same if same == self.turn_of(over, rules) => {
@@ -65,27 +65,27 @@ impl Transaction {
             _ => self.next_in_turn(rules).contains(&Some(branch.id)),
         };
         let is_first = |branch: &&Branch| {
-            let is_in_line = in_line.is_some_and(|first| first.id == branch.id);
-            !is_in_line && !self.is_behind_in_line(branch)
+            let is_in_queue = in_queue.is_some_and(|first| first.id == branch.id);
+            !is_in_queue && !self.is_behind_in_undo_queue(branch)
         };
-        let next = [in_line.filter(has_turn), in_turn.filter(is_first)];
+        let next = [in_queue.filter(has_turn), in_turn.filter(is_first)];
         let mut next = next.map(|branch| branch.filter(|b| waits(b)).map(Branch::id));
         next.sort_unstable_by(|a, b| b.cmp(a));
         next
     }
 
     /// Whether a newer branch in the same line is unfinished.
-    fn is_behind_in_line(&self, branch: &Branch) -> bool {
-        let line = Line::of(branch);
+    fn is_behind_in_undo_queue(&self, branch: &Branch) -> bool {
+        let queue = UndoQueue::of(branch);
         let mut newer = self.unfinished().rev().take_while(|b| b.id > branch.id);
-        line.is_some() && newer.any(|b| Line::of(b) == line)
+        queue.is_some() && newer.any(|b| UndoQueue::of(b) == queue)
     }
 }
 
 impl Context<'_> {
     /// Sends the first order for a branch, as the transaction was decided.
     pub(super) fn order(&mut self, xid: Xid, id: BranchId) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let action = match transaction
             .decision()
             .expect("only decided transactions are finished")
@@ -109,12 +109,12 @@ impl Context<'_> {
     pub(super) fn order_as(&mut self, xid: Xid, id: BranchId, action: Action) {
         self.note_ordered(xid, id);
         let epoch = self.state.epoch;
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         let before_decision = matches!(action, Action::Run | Action::Prepare);
         if branch.status != BranchStatus::Finishing && !before_decision {
-            branch.turn(BranchEvent::Order);
+            branch.transition(BranchEvent::Order);
         }
         branch.action = action;
         let before = branch.attempt;
@@ -125,9 +125,9 @@ impl Context<'_> {
         }
         branch.next_attempt_at = None;
         if action == Action::Run {
-            self.expect_answer(xid, id);
+            self.arm_step_timeout(xid, id);
         }
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         if let Some(branch) = transaction.branch(id) {
             let order = transaction.order(branch, epoch);
             self.effects.push(Effect::Order(order));
@@ -135,19 +135,19 @@ impl Context<'_> {
     }
 
     /// Orders the branches that wait for no other. A transaction without unfinished branches ends.
-    pub(super) fn go_on(&mut self, xid: Xid) {
-        self.order_all_that_are_due(xid);
+    pub(super) fn advance_phase_two(&mut self, xid: Xid) {
+        self.order_ready_branches(xid);
         self.end_if_over(xid);
     }
 
     /// The same when one branch that was ordered is over.
-    fn go_on_after(&mut self, xid: Xid, id: BranchId) {
+    fn advance_phase_two_after(&mut self, xid: Xid, id: BranchId) {
         #[cfg(feature = "planted-bugs")]
         if planted::any() {
-            return self.go_on(xid);
+            return self.advance_phase_two(xid);
         }
         let rules = self.state.turn_rules();
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         transaction.skip_finished();
         let next = match (transaction.decision(), transaction.branch(id)) {
             (Some(Decision::RollBack), Some(over)) if transaction.lock.is_none() => {
@@ -166,15 +166,15 @@ impl Context<'_> {
             .for_each(|id| self.order(xid, id));
         if is_checked {
             let effects = self.effects.len();
-            self.order_all_that_are_due(xid);
+            self.order_ready_branches(xid);
             assert_eq!(effects, self.effects.len(), "a successor was missed");
         }
         self.end_if_over(xid);
     }
 
-    pub(super) fn order_all_that_are_due(&mut self, xid: Xid) {
+    pub(super) fn order_ready_branches(&mut self, xid: Xid) {
         let rules = self.state.turn_rules();
-        let transaction = &*self.indexed(xid);
+        let transaction = &*self.transaction_mut(xid);
         if transaction.decision() == Some(Decision::RollBack) && transaction.lock.is_none() {
             let in_turn = transaction.next_in_turn(rules);
             let mut seen = BTreeSet::new();
@@ -193,7 +193,7 @@ impl Context<'_> {
                 branches
             };
             for branch in last_first {
-                let first_in_line = Line::of(branch).is_none_or(|line| seen.insert(line));
+                let first_in_queue = UndoQueue::of(branch).is_none_or(|queue| seen.insert(queue));
                 let waits = waits(branch);
                 #[cfg(feature = "planted-bugs")]
                 if waits && !branch.was_done && planted::forgets(branch.mode) {
@@ -202,7 +202,7 @@ impl Context<'_> {
                 }
                 let has_turn = transaction.turn_of(branch, rules).is_none()
                     || in_turn.contains(&Some(branch.id));
-                if first_in_line && has_turn && waits {
+                if first_in_queue && has_turn && waits {
                     next.push(branch.id);
                 }
             }
@@ -212,7 +212,7 @@ impl Context<'_> {
             #[cfg(feature = "planted-bugs")]
             for id in forgotten {
                 if self
-                    .indexed(xid)
+                    .transaction_mut(xid)
                     .branch(id)
                     .is_some_and(|b| b.status.is_over())
                 {
@@ -229,9 +229,9 @@ impl Context<'_> {
 
     pub(super) fn commit_next_in_turn(&mut self, xid: Xid) {
         let rules = self.state.turn_rules();
-        let in_turn = self.indexed(xid).next_in_turn(rules);
+        let in_turn = self.transaction_mut(xid).next_in_turn(rules);
         for id in in_turn.into_iter().flatten() {
-            let branch = self.indexed(xid).branch(id);
+            let branch = self.transaction_mut(xid).branch(id);
             if branch.is_some_and(|branch| branch.status == BranchStatus::Done) {
                 self.order(xid, id);
             }
@@ -240,7 +240,7 @@ impl Context<'_> {
 
     /// A branch is durably finished, by whatever attempt.
     pub(super) fn branch_is_finished(&mut self, xid: Xid, id: BranchId) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         let event = match (branch.status, branch.action) {
@@ -252,10 +252,10 @@ impl Context<'_> {
 
     /// Nothing is owed to a branch any more.
     pub(super) fn close_branch(&mut self, xid: Xid, id: BranchId, event: BranchEvent) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
-        branch.turn(event);
+        branch.transition(event);
         branch.problem = branch
             .problem
             .take()
@@ -269,12 +269,12 @@ impl Context<'_> {
         self.unstick(xid);
         self.release_branch(xid, id);
         self.commit_if_pre_committed(xid);
-        self.go_on_after(xid, id);
+        self.advance_phase_two_after(xid, id);
     }
 
     /// No order will need it: ended transactions stay known for long.
     pub(super) fn drop_payload(&mut self, xid: Xid, id: BranchId) {
-        if let Some(branch) = self.indexed(xid).branch_mut(id) {
+        if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
             let payload = core::mem::take(&mut branch.payload);
             self.state.payload_bytes -= payload.len() as u64;
         }
@@ -287,7 +287,7 @@ impl Context<'_> {
     }
 
     pub(super) fn take_locks_of(&mut self, xid: Xid, id: BranchId) -> BTreeSet<TicketId> {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return BTreeSet::new();
         };
         let locks = core::mem::take(&mut branch.locks);
@@ -297,7 +297,7 @@ impl Context<'_> {
 
     /// The transaction may be forgotten afterwards.
     pub(super) fn end_if_over(&mut self, xid: Xid) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let Some(decision) = transaction
             .decision()
             .filter(|_| !transaction.status.has_ended())
@@ -305,11 +305,11 @@ impl Context<'_> {
             return;
         };
         let is_over = match transaction.lock {
-            Some(_) => self.pass_lock_on(xid),
+            Some(_) => self.release_named_lock(xid),
             None => transaction.unfinished().next().is_none(),
         };
         if is_over {
-            let under = self.indexed(xid).under.take();
+            let under = self.transaction_mut(xid).under.take();
             self.end(xid, decision);
             if let Some(lock) = under {
                 self.leave_lock(xid, lock);
@@ -319,7 +319,7 @@ impl Context<'_> {
 
     fn end(&mut self, xid: Xid, decision: Decision) {
         let now = self.state.now;
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         // Nobody asks how a message or a lock went, and there are many. Only what an operator did stays
         // known, and that a lock was lost.
         let was_lost = decision == Decision::RollBack && transaction.token().is_some();
@@ -338,7 +338,7 @@ impl Context<'_> {
             self.state.payload_bytes -= options.len() as u64;
         }
         self.free_key(undone);
-        self.turn(xid, Event::End);
+        self.transition(xid, Event::End);
         self.state.ended.insert((now, xid), ());
         self.effects.push(Effect::Ended { xid, decision });
         // Those that are too many for a new setting go in portions, as time passes.

@@ -6,7 +6,7 @@
 
 use alloc::{boxed::Box, vec::Vec};
 
-use super::finish_branch::cut;
+use super::finish_branch::truncate_problem;
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -24,7 +24,7 @@ impl Context<'_> {
     /// The transaction has just become pre-committed.
     pub(super) fn begin_pre_commit(&mut self, xid: Xid) {
         let until = self.now().plus(PRE_COMMIT_WAIT_MS);
-        self.indexed(xid).pre_commit_until = Some(until);
+        self.transaction_mut(xid).pre_commit_until = Some(until);
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::PreCommitWaitsForEver) {
             return;
@@ -43,14 +43,14 @@ impl Context<'_> {
 
     /// A branch has heard of the commit; true of any attempt, whoever ordered it.
     pub(super) fn branch_is_pre_committed(&mut self, xid: Xid, id: BranchId) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         // Late: it was ordered to commit meanwhile.
-        if !must_hear(branch) {
+        if !awaits_pre_commit(branch) {
             return;
         }
-        branch.turn(BranchEvent::PreCommit);
+        branch.transition(BranchEvent::PreCommit);
         branch.problem = None;
         branch.failures = 0;
         branch.outages = 0;
@@ -64,14 +64,16 @@ impl Context<'_> {
 
     /// An attempt to pre-commit says that it will never work: the orders to commit go out, and
     /// show whether that works. False if the attempt was for something else.
-    pub(super) fn pre_commit_failed_for_good(
+    pub(super) fn pre_commit_failed_permanently(
         &mut self,
         xid: Xid,
         id: BranchId,
         problem: &Problem,
     ) -> bool {
-        match self.indexed(xid).branch_mut(id) {
-            Some(branch) if must_hear(branch) => branch.problem = Some(Box::new(cut(problem))),
+        match self.transaction_mut(xid).branch_mut(id) {
+            Some(branch) if awaits_pre_commit(branch) => {
+                branch.problem = Some(Box::new(truncate_problem(problem)))
+            }
             _ => return false,
         }
         self.note_failed(xid, id, problem);
@@ -81,19 +83,21 @@ impl Context<'_> {
 
     /// Goes on to the orders to commit once nobody must hear of the commit any more.
     pub(super) fn commit_if_pre_committed(&mut self, xid: Xid) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::PreCommitNotAwaited) {
             return self.end_pre_commit(xid);
         }
-        if transaction.status == Status::PreCommitted && !transaction.unfinished().any(must_hear) {
+        if transaction.status == Status::PreCommitted
+            && !transaction.unfinished().any(awaits_pre_commit)
+        {
             self.end_pre_commit(xid);
         }
     }
 
     /// Those who have not answered had their time; their timer is not armed any more.
-    pub(super) fn pre_commit_wait_is_over(&mut self, xid: Xid) {
-        if let Some(until) = self.indexed(xid).pre_commit_until {
+    pub(super) fn on_pre_commit_timeout(&mut self, xid: Xid) {
+        if let Some(until) = self.transaction_mut(xid).pre_commit_until {
             self.state.deadlines.arm(until, Timer::PreCommit(xid));
         }
         self.end_pre_commit(xid);
@@ -102,7 +106,7 @@ impl Context<'_> {
     /// The same, noticed by an attempt of this branch that is due, whose timer is not armed any
     /// more: it is made as an attempt of what comes next.
     pub(super) fn end_pre_commit_by(&mut self, xid: Xid, id: BranchId) {
-        let action = self.indexed(xid).branch_mut(id).map(|branch| {
+        let action = self.transaction_mut(xid).branch_mut(id).map(|branch| {
             branch.next_attempt_at = None;
             branch.action
         });
@@ -115,7 +119,7 @@ impl Context<'_> {
 
     /// Orders every branch of 3PC to commit, if the transaction is pre-committed.
     pub(super) fn end_pre_commit(&mut self, xid: Xid) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         if transaction.status != Status::PreCommitted {
             return;
         }
@@ -129,7 +133,7 @@ impl Context<'_> {
             .filter(owed)
             .map(|b| b.id)
             .collect();
-        self.turn(xid, Event::PreCommitIsOver);
+        self.transition(xid, Event::PreCommitIsOver);
         if let Some(until) = until {
             #[cfg(feature = "planted-bugs")]
             if planted::is(Bug::PreCommitWaitsForEver) {
@@ -138,7 +142,7 @@ impl Context<'_> {
             self.state.deadlines.disarm(until, Timer::PreCommit(xid));
         }
         for id in owed {
-            let Some(branch) = self.indexed(xid).branch_mut(id) else {
+            let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
                 continue;
             };
             branch.failures = 0;
@@ -152,6 +156,6 @@ impl Context<'_> {
 }
 
 /// An order to pre-commit is out, or owed.
-fn must_hear(branch: &Branch) -> bool {
+fn awaits_pre_commit(branch: &Branch) -> bool {
     branch.status == BranchStatus::Finishing && branch.action == Action::PreCommit
 }

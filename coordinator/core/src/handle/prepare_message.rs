@@ -19,23 +19,23 @@ impl Context<'_> {
     }
 
     fn try_prepare(&mut self, command: PrepareMessage) -> Result<Xid, Rejection> {
-        let question = Message {
+        let status_check = Message {
             topic: command.topic,
             key: None,
             payload: command.payload,
             may_go_unheard: false,
         };
-        let listeners = self.listeners(&question)?;
-        if listeners.len() > 1 {
+        let recipients = self.recipients(&status_check)?;
+        if recipients.len() > 1 {
             return Err(Rejection::Malformed(
                 "only one subscription may handle the checks for a half message",
             ));
         }
         let xid = self.next_xid()?;
         let at = self.now().plus(command.ask_after_ms.into());
-        for id in self.keep_message(xid, question, listeners) {
-            if let Some(branch) = self.indexed(xid).branch_mut(id) {
-                branch.turn(BranchEvent::Order);
+        for id in self.store_message(xid, status_check, recipients) {
+            if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
+                branch.transition(BranchEvent::Order);
                 branch.next_attempt_at = Some(at);
                 self.state.deadlines.arm(at, Timer::Attempt(xid, id));
             }

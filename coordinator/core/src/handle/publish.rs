@@ -41,20 +41,20 @@ impl Context<'_> {
     }
 
     pub(super) fn publish_one(&mut self, message: Message) -> Result<(), Rejection> {
-        let listeners = self.listeners(&message)?;
+        let recipients = self.recipients(&message)?;
         // It may go unheard.
-        if listeners.is_empty() {
+        if recipients.is_empty() {
             return Ok(());
         }
         let xid = self.next_xid()?;
-        for branch in self.keep_message(xid, message, listeners) {
+        for branch in self.store_message(xid, message, recipients) {
             self.order(xid, branch);
         }
         Ok(())
     }
 
     /// The subscriptions that get a message, if it is sound and all of them have room for it.
-    pub(super) fn listeners(&self, message: &Message) -> Result<Vec<Resource>, Rejection> {
+    pub(super) fn recipients(&self, message: &Message) -> Result<Vec<Resource>, Rejection> {
         size::name("a topic", &message.topic)?;
         let key = message.key.as_ref().map_or(0, |key| key.len());
         size::check("a message's key", key, MAX_MESSAGE_KEY_BYTES)?;
@@ -86,8 +86,8 @@ impl Context<'_> {
         {
             return Err(Rejection::MessagesFull);
         }
-        self.state.has_room_for(more_bytes)?;
-        self.has_room_for_transaction()?;
+        self.state.check_payload_capacity(more_bytes)?;
+        self.check_transaction_capacity()?;
         Ok(of_topic.keys().cloned().collect())
     }
 
@@ -113,15 +113,15 @@ impl Context<'_> {
     }
 
     /// Makes the message's transaction. Returns the deliveries that wait for no earlier one.
-    pub(super) fn keep_message(
+    pub(super) fn store_message(
         &mut self,
         xid: Xid,
         message: Message,
-        listeners: Vec<Resource>,
+        recipients: Vec<Resource>,
     ) -> Vec<BranchId> {
         let state = &mut *self.state;
         let bytes = message.payload.len() as u64;
-        let branches = (1..).map(BranchId).zip(listeners);
+        let branches = (1..).map(BranchId).zip(recipients);
         let branches = branches.map(|(id, subscription)| Branch {
             status: BranchStatus::Done,
             was_done: true,

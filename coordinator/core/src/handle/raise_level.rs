@@ -19,7 +19,7 @@ impl Context<'_> {
             let open = self.state.transactions.open();
             let rolling_back = open.filter(|t| t.decision() == Some(Decision::RollBack));
             for xid in rolling_back.map(Transaction::xid).collect::<Vec<_>>() {
-                self.order_all_that_are_due(xid);
+                self.order_ready_branches(xid);
             }
         }
         Reply::Ok

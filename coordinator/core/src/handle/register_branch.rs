@@ -9,7 +9,7 @@ use crate::{
     limits::MAX_PAYLOAD_BYTES,
     mode::Mode,
     reply::{Rejection, Reply},
-    row_lock::Wanted,
+    row_lock::LockRequest,
 };
 
 impl Context<'_> {
@@ -21,7 +21,7 @@ impl Context<'_> {
         if let Err(rejection) = check(&command, application.as_deref()) {
             return Reply::Refused(rejection);
         }
-        self.want(Wanted::Register(command, application))
+        self.request_locks(LockRequest::Register(command, application))
     }
 }
 
@@ -29,7 +29,7 @@ fn check(command: &RegisterBranch, application: Option<&str>) -> Result<(), Reje
     size::name("an application's name", application.unwrap_or_default())?;
     size::name("a resource's name", &command.resource)?;
     let locks = command.locks.iter();
-    let limits = application.map_or(size::OF_AGENTS, |_| size::OF_SEATA);
+    let limits = application.map_or(size::AGENT_LOCK_LIMITS, |_| size::SEATA_LOCK_LIMITS);
     size::locks(locks.map(|lock| (&lock.key, &lock.mode)), limits)?;
     let payload = command.payload.len();
     size::check("a branch's payload", payload, MAX_PAYLOAD_BYTES)?;

@@ -23,7 +23,7 @@ impl Context<'_> {
 
     fn try_remove(&mut self, command: &RemoveSubscription) -> Result<u64, Rejection> {
         let missing = "removing a subscription requires an operator name and a reason";
-        size::on_record(&command.by, &command.reason, missing)?;
+        size::check_operator(&command.by, &command.reason, missing)?;
         let subscriptions = &mut self.state.subscriptions;
         let topic = subscriptions.topic_of(&command.name).cloned();
         let removed = topic.and_then(|topic| subscriptions.remove(&topic, &command.name));
@@ -40,11 +40,11 @@ impl Context<'_> {
     }
 
     /// A transaction with an operator's word on record stays known when it has ended.
-    fn drop_delivery(&mut self, xid: Xid, command: &RemoveSubscription, on_record: bool) {
-        let Some(branch) = self.indexed(xid).delivery_to(&command.name) else {
+    fn drop_delivery(&mut self, xid: Xid, command: &RemoveSubscription, keep_record: bool) {
+        let Some(branch) = self.transaction_mut(xid).delivery_to(&command.name) else {
             return;
         };
-        if on_record {
+        if keep_record {
             let repair = Repair {
                 xid,
                 branch: Some(branch),

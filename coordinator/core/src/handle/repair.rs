@@ -31,7 +31,7 @@ impl Context<'_> {
 
     fn branches_to_repair(&mut self, command: &Repair) -> Result<Vec<BranchId>, Rejection> {
         let missing = "a repair requires an operator name and a reason";
-        size::on_record(&command.by, &command.reason, missing)?;
+        size::check_operator(&command.by, &command.reason, missing)?;
         let transaction = self.known(command.xid)?;
         let repairable = |branch: &Branch| {
             // An attempt that only waits for its time can be brought forward.
@@ -74,7 +74,7 @@ impl Context<'_> {
             reason: size::text(&command.reason),
             wall: self.wall,
         };
-        let repairs = &mut self.indexed(command.xid).repairs;
+        let repairs = &mut self.transaction_mut(command.xid).repairs;
         if repairs.len() >= MAX_REPAIRS {
             repairs.remove(0);
         }
@@ -83,7 +83,7 @@ impl Context<'_> {
     }
 
     pub(super) fn resolve(&mut self, xid: Xid, id: BranchId, verb: RepairVerb) {
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         branch.failures = 0;

@@ -12,13 +12,13 @@ use crate::{
     handle::Context,
     id::{BranchId, RequestId, Timestamp, Xid},
     limits::{MAX_LOCK_WAIT_MS, MAX_PARKED_REQUESTS, MAX_WAITING_REQUESTS, PARK_MS},
-    mode::{Mode, Place},
+    mode::{Mode, ResourceKind},
     named_lock::TakeLock,
     reply::{Rejection, Reply, Waiter, Whereabouts},
-    row_lock::{Dequeued, Ticket, TicketId, Wanted},
+    row_lock::{Dequeued, LockRequest, Ticket, TicketId},
     state::Parked,
     status::Status,
-    transaction::{Answer, Branch, Request, Transaction, make_room},
+    transaction::{Answer, Branch, Request, Transaction, reserve_one},
 };
 
 pub(super) const IS_A_LOCK: Rejection = Rejection::Malformed(
@@ -27,28 +27,28 @@ pub(super) const IS_A_LOCK: Rejection = Rejection::Malformed(
 
 impl Context<'_> {
     /// The reply to a register or check.
-    pub(super) fn want(&mut self, wanted: Wanted) -> Reply {
-        let (xid, request) = (wanted.xid(), wanted.request());
-        let content = digest(&wanted);
+    pub(super) fn request_locks(&mut self, lock_request: LockRequest) -> Reply {
+        let (xid, request) = (lock_request.xid(), lock_request.request());
+        let content = digest(&lock_request);
         if xid.is_outside() {
-            return self.want_outside(wanted, content);
+            return self.check_locks_outside(lock_request, content);
         }
         if let Some(repeat) = self.repeated(xid, request, content) {
             return repeat;
         }
         if self.state.whereabouts(xid) == Whereabouts::NotBegun {
-            return self.park(xid, request, wanted.into());
+            return self.park(xid, request, lock_request.into());
         }
         let answer = match self
-            .admit(&wanted)
-            .and_then(|()| self.take_or_queue(wanted))
+            .admit(&lock_request)
+            .and_then(|()| self.take_or_queue(lock_request))
         {
             Ok(answer) => answer,
-            Err(Shed::Unrecorded(rejection)) => return Reply::Refused(rejection),
-            Err(Shed::Recorded(rejection)) => Answer::Refused(rejection),
+            Err(Refusal::Unrecorded(rejection)) => return Reply::Refused(rejection),
+            Err(Refusal::Recorded(rejection)) => Answer::Refused(rejection),
         };
         let reply = self.reply_for(xid, request, &answer);
-        self.indexed(xid).requests.push(Request {
+        self.transaction_mut(xid).requests.push(Request {
             id: request,
             content,
             answer,
@@ -58,21 +58,26 @@ impl Context<'_> {
 
     /// The reply to a check outside of any transaction. Nothing is remembered of it: a repeat joins
     /// the first as long as that waits, and else checks again.
-    fn want_outside(&mut self, wanted: Wanted, content: u64) -> Reply {
-        let (xid, request) = (wanted.xid(), wanted.request());
+    fn check_locks_outside(&mut self, lock_request: LockRequest, content: u64) -> Reply {
+        let (xid, request) = (lock_request.xid(), lock_request.request());
         if let Some(ticket) = self.ticket_outside(xid, request) {
-            let same = self.state.locks.ticket(ticket).map(|t| digest(&t.wanted)) == Some(content);
+            let same = self
+                .state
+                .locks
+                .ticket(ticket)
+                .map(|t| digest(&t.lock_request))
+                == Some(content);
             return match same {
                 true => Reply::Waiting(Waiter::Request(xid, request)),
                 false => Reply::Refused(Rejection::DifferentContent),
             };
         }
-        if let Err(rejection) = self.state.fits(&wanted) {
+        if let Err(rejection) = self.state.check_resource(&lock_request) {
             return Reply::Refused(rejection);
         }
-        match self.take_or_queue(wanted) {
+        match self.take_or_queue(lock_request) {
             Ok(answer) => self.reply_for(xid, request, &answer),
-            Err(Shed::Unrecorded(rejection) | Shed::Recorded(rejection)) => {
+            Err(Refusal::Unrecorded(rejection) | Refusal::Recorded(rejection)) => {
                 Reply::Refused(rejection)
             }
         }
@@ -80,11 +85,11 @@ impl Context<'_> {
 
     fn ticket_outside(&self, xid: Xid, request: RequestId) -> Option<TicketId> {
         let locks = &self.state.locks;
-        let is_it = |id: &TicketId| {
+        let is_same_request = |id: &TicketId| {
             let ticket = locks.ticket(*id);
-            ticket.is_some_and(|ticket| ticket.wanted.request() == request)
+            ticket.is_some_and(|ticket| ticket.lock_request.request() == request)
         };
-        locks.tickets_of(xid).find(is_it)
+        locks.tickets_of(xid).find(is_same_request)
     }
 
     /// A check outside of any transaction is given up.
@@ -151,7 +156,7 @@ impl Context<'_> {
         }
         let state = &mut *self.state;
         let payload = command.payload_bytes();
-        if let Err(rejection) = state.has_room_for(payload) {
+        if let Err(rejection) = state.check_payload_capacity(payload) {
             return Reply::Refused(rejection);
         }
         state.parked_requests += 1;
@@ -169,52 +174,56 @@ impl Context<'_> {
     }
 
     /// The refusals that do not depend on row locks, in order of precedence.
-    fn admit(&mut self, wanted: &Wanted) -> Result<(), Shed> {
-        let fits = self.state.fits(wanted);
-        let has_room = self.state.has_room_for(wanted.payload_bytes());
+    fn admit(&mut self, lock_request: &LockRequest) -> Result<(), Refusal> {
+        let resource_check = self.state.check_resource(lock_request);
+        let capacity_check = self
+            .state
+            .check_payload_capacity(lock_request.payload_bytes());
         let limit = self.state.branch_limit();
-        let transaction = self.known(wanted.xid()).map_err(Shed::Unrecorded)?;
-        limit.admits(transaction, 1).map_err(Shed::Unrecorded)?;
+        let transaction = self
+            .known(lock_request.xid())
+            .map_err(Refusal::Unrecorded)?;
+        limit.admits(transaction, 1).map_err(Refusal::Unrecorded)?;
         if let Some(limit) = limit.requests_reached(transaction) {
-            return Err(Shed::Unrecorded(Rejection::TooManyBranches { limit }));
+            return Err(Refusal::Unrecorded(Rejection::TooManyBranches { limit }));
         }
         if let Some(decision) = transaction.decision() {
-            return Err(Shed::Unrecorded(Rejection::AlreadyDecided(decision)));
+            return Err(Refusal::Unrecorded(Rejection::AlreadyDecided(decision)));
         }
-        if transaction.lock.is_some() && wanted.place() != Place::Locks {
-            return Err(Shed::Unrecorded(IS_A_LOCK));
+        if transaction.lock.is_some() && lock_request.resource_kind() != ResourceKind::Locks {
+            return Err(Refusal::Unrecorded(IS_A_LOCK));
         }
         if transaction.commit_asked() {
-            return Err(Shed::Recorded(Rejection::CommitAsked));
+            return Err(Refusal::Recorded(Rejection::CommitAsked));
         }
-        fits.map_err(Shed::Recorded)?;
-        has_room.map_err(Shed::Unrecorded)
+        resource_check.map_err(Refusal::Recorded)?;
+        capacity_check.map_err(Refusal::Unrecorded)
     }
 
-    fn take_or_queue(&mut self, wanted: Wanted) -> Result<Answer, Shed> {
-        if self.state.locks.is_free(&wanted, None) {
-            let (answer, new_waits) = self.grant(wanted, None);
+    fn take_or_queue(&mut self, lock_request: LockRequest) -> Result<Answer, Refusal> {
+        if self.state.locks.is_free(&lock_request, None) {
+            let (answer, new_waits) = self.grant(lock_request, None);
             self.settle(BTreeSet::new(), new_waits);
             return Ok(answer);
         }
-        if let Some(rejection) = self.holder_in_the_way(&wanted) {
-            return Err(Shed::Recorded(rejection));
+        if let Some(rejection) = self.undo_conflict(&lock_request) {
+            return Err(Refusal::Recorded(rejection));
         }
-        let wait_ms = wanted.wait_limit_ms().min(MAX_LOCK_WAIT_MS);
+        let wait_ms = lock_request.wait_limit_ms().min(MAX_LOCK_WAIT_MS);
         if wait_ms == 0 {
-            return Err(Shed::Recorded(self.timed_out(&wanted, None)));
+            return Err(Refusal::Recorded(self.timed_out(&lock_request, None)));
         }
-        if let Some(cycle) = self.cycle(&wanted, None) {
-            return Err(Shed::Recorded(Rejection::Deadlock { cycle }));
+        if let Some(cycle) = self.cycle(&lock_request, None) {
+            return Err(Refusal::Recorded(Rejection::Deadlock { cycle }));
         }
         if self.state.locks.waiting() >= MAX_WAITING_REQUESTS {
             let limit = MAX_WAITING_REQUESTS as u64;
-            return Err(Shed::Unrecorded(Rejection::TooManyWaiting { limit }));
+            return Err(Refusal::Unrecorded(Rejection::TooManyWaiting { limit }));
         }
         let since = self.state.now;
         let until = since.plus(u64::from(wait_ms));
         let id = self.state.locks.enqueue(Ticket {
-            wanted,
+            lock_request,
             since,
             until,
         });
@@ -222,12 +231,12 @@ impl Context<'_> {
         Ok(Answer::Waiting(id))
     }
 
-    fn cycle(&self, wanted: &Wanted, ticket: Option<TicketId>) -> Option<Vec<Xid>> {
+    fn cycle(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> Option<Vec<Xid>> {
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::CyclesAllowed) {
             return None;
         }
-        let xid = wanted.xid();
+        let xid = lock_request.xid();
         let transaction = self.state.transactions.get(xid);
         let holds =
             |t: &Transaction| t.parent.is_some() || t.branches.iter().any(|b| !b.locks.is_empty());
@@ -244,24 +253,28 @@ impl Context<'_> {
                 .map(|n| n.iter().copied().collect())
                 .unwrap_or_default()
         };
-        self.state.locks.cycle(wanted, ticket, nested)
+        self.state.locks.cycle(lock_request, ticket, nested)
     }
 
-    fn timed_out(&self, wanted: &Wanted, ticket: Option<TicketId>) -> Rejection {
+    fn timed_out(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> Rejection {
         Rejection::LockWaitTimedOut {
             // Two requests of one transaction on one row cannot block each other for long; name it.
             holder: self
                 .state
                 .locks
-                .first_blocker(wanted, ticket)
-                .unwrap_or(wanted.xid()),
+                .first_blocker(lock_request, ticket)
+                .unwrap_or(lock_request.xid()),
         }
     }
 
     /// Gives a request what it wanted; nothing is in its way. Also says who may wait for it from
     /// now on.
-    fn grant(&mut self, wanted: Wanted, queued: Option<Timestamp>) -> (Answer, BTreeSet<Xid>) {
-        let Wanted::Register(register, application) = wanted else {
+    fn grant(
+        &mut self,
+        lock_request: LockRequest,
+        queued: Option<Timestamp>,
+    ) -> (Answer, BTreeSet<Xid>) {
+        let LockRequest::Register(register, application) = lock_request else {
             return (Answer::LocksFree, BTreeSet::new());
         };
         let RegisterBranch {
@@ -272,10 +285,10 @@ impl Context<'_> {
             ..
         } = register;
         // One copy of each resource's name serves all branches.
-        let resource = self.state.name_of(resource);
+        let resource = self.state.interned_name(resource);
         self.state.payload_bytes += payload.len() as u64;
         let now = self.now();
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let left = transaction.deadline.since(now);
         let give_up_ms = u32::try_from(left).unwrap_or(u32::MAX);
         let id = BranchId(transaction.branches.len() as u32 + 1);
@@ -287,8 +300,8 @@ impl Context<'_> {
         } else {
             BTreeSet::new()
         };
-        let branches = &mut self.indexed(xid).branches;
-        make_room(branches);
+        let branches = &mut self.transaction_mut(xid).branches;
+        reserve_one(branches);
         branches.push(Branch {
             agent: register.agent,
             application,
@@ -300,7 +313,7 @@ impl Context<'_> {
         } else if register.mode == Mode::Lock {
             self.lock_is_granted(xid, id);
         } else {
-            self.prepare_what_is_open(xid);
+            self.prepare_kept_open(xid);
         }
         let answer = Answer::Registered {
             branch: id,
@@ -322,7 +335,7 @@ impl Context<'_> {
             if let Some(id) = candidates.pop_first() {
                 self.grant_if_free(id, &mut candidates, &mut suspects);
             } else if let Some(xid) = suspects.pop_first() {
-                let Some((id, cycle)) = self.waits_in_circle(xid) else {
+                let Some((id, cycle)) = self.find_deadlock(xid) else {
                     continue;
                 };
                 let Some(left) = self.leave_queues(id) else {
@@ -330,7 +343,11 @@ impl Context<'_> {
                 };
                 let refused = Rejection::Deadlock { cycle };
                 self.note_waited(&left.ticket, Some(&refused));
-                self.answer(xid, left.ticket.wanted.request(), Answer::Refused(refused));
+                self.answer(
+                    xid,
+                    left.ticket.lock_request.request(),
+                    Answer::Refused(refused),
+                );
                 candidates.extend(left.next);
                 suspects.extend(left.suspects);
                 suspects.insert(xid);
@@ -347,16 +364,16 @@ impl Context<'_> {
         suspects: &mut BTreeSet<Xid>,
     ) {
         let ticket = self.state.locks.ticket(id);
-        if !ticket.is_some_and(|ticket| self.state.locks.is_free(&ticket.wanted, Some(id))) {
+        if !ticket.is_some_and(|ticket| self.state.locks.is_free(&ticket.lock_request, Some(id))) {
             return;
         }
         let Some(left) = self.leave_queues(id) else {
             return;
         };
         self.note_waited(&left.ticket, None);
-        let wanted = left.ticket.wanted;
-        let (xid, request) = (wanted.xid(), wanted.request());
-        let (answer, new_waits) = self.grant(wanted, Some(left.ticket.since));
+        let lock_request = left.ticket.lock_request;
+        let (xid, request) = (lock_request.xid(), lock_request.request());
+        let (answer, new_waits) = self.grant(lock_request, Some(left.ticket.since));
         candidates.extend(left.next);
         suspects.extend(left.suspects);
         // As a holder the transaction overtakes those who queue for the same rows.
@@ -366,14 +383,14 @@ impl Context<'_> {
     }
 
     /// A waiting request of an undecided transaction that is part of a circle.
-    fn waits_in_circle(&self, xid: Xid) -> Option<(TicketId, Vec<Xid>)> {
+    fn find_deadlock(&self, xid: Xid) -> Option<(TicketId, Vec<Xid>)> {
         let transaction = self.state.transactions.get(xid);
         if !xid.is_outside() && transaction?.status != Status::Active {
             return None;
         }
         self.state.locks.tickets_of(xid).find_map(|id| {
             let ticket = self.state.locks.ticket(id)?;
-            Some((id, self.cycle(&ticket.wanted, Some(id))?))
+            Some((id, self.cycle(&ticket.lock_request, Some(id))?))
         })
     }
 
@@ -387,7 +404,7 @@ impl Context<'_> {
     fn answer(&mut self, xid: Xid, request: RequestId, answer: Answer) {
         let reply = self.reply_for(xid, request, &answer);
         if !xid.is_outside()
-            && let Some(record) = self.indexed(xid).request_mut(request)
+            && let Some(record) = self.transaction_mut(xid).request_mut(request)
         {
             record.answer = answer;
         }
@@ -409,7 +426,7 @@ impl Context<'_> {
             next,
             mut suspects,
         } = left;
-        let xid = ticket.wanted.xid();
+        let xid = ticket.lock_request.xid();
         suspects.insert(xid);
         let refused = if let Answer::Refused(why) = &answer {
             why
@@ -417,7 +434,7 @@ impl Context<'_> {
             &Rejection::Withdrawn
         };
         self.note_waited(&ticket, Some(refused));
-        self.answer(xid, ticket.wanted.request(), answer);
+        self.answer(xid, ticket.lock_request.request(), answer);
         self.settle(next, suspects);
     }
 
@@ -439,18 +456,18 @@ impl Context<'_> {
     }
 
     /// The wait limit of a request has passed; its timer is not armed any more.
-    pub(super) fn lock_wait_is_over(&mut self, id: TicketId) {
+    pub(super) fn on_lock_wait_timeout(&mut self, id: TicketId) {
         let Some(ticket) = self.state.locks.ticket(id) else {
             return;
         };
-        let rejection = self.timed_out(&ticket.wanted, Some(id));
+        let rejection = self.timed_out(&ticket.lock_request, Some(id));
         if let Some(left) = self.state.locks.dequeue(id) {
             self.wait_ended(left, Answer::Refused(rejection));
         }
     }
 
     /// Requests whose begin never came; their timer is not armed any more.
-    pub(super) fn parking_is_over(&mut self, xid: Xid) {
+    pub(super) fn on_park_timeout(&mut self, xid: Xid) {
         let Some(parked) = self.state.parked.remove(&xid) else {
             return;
         };
@@ -478,7 +495,7 @@ impl Context<'_> {
 }
 
 /// A refusal of a register or check.
-enum Shed {
+enum Refusal {
     /// A repeat may get another answer.
     Unrecorded(Rejection),
     /// A repeat gets the same.

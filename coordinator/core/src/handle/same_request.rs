@@ -4,10 +4,10 @@ use core::hash::Hasher as _;
 
 use crate::{
     command::{CheckLocks, Command, RegisterBranch},
-    hash::Folded,
+    hash::FoldHasher,
     lock_mode::LockMode,
     mode::Mode,
-    row_lock::Wanted,
+    row_lock::LockRequest,
 };
 
 /// The same request once more; its wait limit may differ in a repeat, and the first one counts.
@@ -34,25 +34,25 @@ pub(super) fn repeats(known: &Command, command: &Command) -> bool {
 }
 
 /// A digest of all that makes a request what it is; its wait limit may differ in a repeat.
-pub(super) fn digest(wanted: &Wanted) -> u64 {
-    let mut hash = Folded::default();
-    hash.write_u64(match wanted {
-        Wanted::Register(..) => 1,
-        Wanted::Check(_) => 2,
+pub(super) fn digest(lock_request: &LockRequest) -> u64 {
+    let mut hash = FoldHasher::default();
+    hash.write_u64(match lock_request {
+        LockRequest::Register(..) => 1,
+        LockRequest::Check(_) => 2,
     });
-    hash.write(wanted.resource().as_bytes());
-    for (key, mode) in wanted.locks() {
+    hash.write(lock_request.resource().as_bytes());
+    for (key, mode) in lock_request.locks() {
         hash.write(key);
         digest_mode(&mut hash, mode);
     }
-    if let Wanted::Register(register, _) = wanted {
+    if let LockRequest::Register(register, _) = lock_request {
         digest_end(&mut hash, register);
     }
     hash.finish()
 }
 
 /// A branch of AT adds nothing: what came before there were other modes keeps its digest.
-fn digest_end(hash: &mut Folded, register: &RegisterBranch) {
+fn digest_end(hash: &mut FoldHasher, register: &RegisterBranch) {
     hash.write_u64(match register.mode {
         Mode::At => return,
         Mode::Xa => 1,
@@ -69,7 +69,7 @@ fn digest_end(hash: &mut Folded, register: &RegisterBranch) {
 }
 
 /// An exclusive lock adds nothing: it is what keys are locked by unless told otherwise.
-fn digest_mode(hash: &mut Folded, mode: &LockMode) {
+fn digest_mode(hash: &mut FoldHasher, mode: &LockMode) {
     match mode {
         LockMode::Exclusive => {}
         LockMode::Shared => hash.write_u64(1),

@@ -28,7 +28,11 @@ pub(super) fn name(what: &'static str, name: &str) -> Result<(), Rejection> {
 }
 
 /// Who an operator is and why they act goes on record; `missing` says that it must be told.
-pub(super) fn on_record(by: &str, reason: &str, missing: &'static str) -> Result<(), Rejection> {
+pub(super) fn check_operator(
+    by: &str,
+    reason: &str,
+    missing: &'static str,
+) -> Result<(), Rejection> {
     name("the operator name", by)?;
     if by.trim().is_empty() || reason.trim().is_empty() {
         return Err(Rejection::Malformed(missing));
@@ -38,15 +42,15 @@ pub(super) fn on_record(by: &str, reason: &str, missing: &'static str) -> Result
 
 /// The maximum number of row locks in a request, and of bytes in their keys.
 pub(super) type LockLimits = (usize, usize);
-pub(super) const OF_AGENTS: LockLimits = (MAX_LOCKS_PER_BRANCH, MAX_LOCK_BYTES_PER_BRANCH);
-pub(super) const OF_SEATA: LockLimits = (MAX_SEATA_LOCKS, MAX_SEATA_LOCK_BYTES);
+pub(super) const AGENT_LOCK_LIMITS: LockLimits = (MAX_LOCKS_PER_BRANCH, MAX_LOCK_BYTES_PER_BRANCH);
+pub(super) const SEATA_LOCK_LIMITS: LockLimits = (MAX_SEATA_LOCKS, MAX_SEATA_LOCK_BYTES);
 
 /// Keys must be sorted without repeats: a request then has one form only.
 pub(super) fn locks<'a>(
     locks: impl ExactSizeIterator<Item = (&'a LockKey, &'a LockMode)>,
-    (most, most_bytes): LockLimits,
+    (max_count, most_bytes): LockLimits,
 ) -> Result<(), Rejection> {
-    check("the number of row locks", locks.len(), most)?;
+    check("the number of row locks", locks.len(), max_count)?;
     let (mut bytes, mut sorted, mut last) = (0, true, None);
     for (key, mode) in locks {
         check("a row lock key", key.len(), MAX_LOCK_KEY_BYTES)?;
@@ -96,10 +100,10 @@ fn escrow(deltas: &[ColumnDelta]) -> Result<usize, Rejection> {
 
 /// A text for people, cut to its limit: it must never be the reason to refuse a decision.
 pub(super) fn text(text: &str) -> String {
-    cut(text, MAX_TEXT_BYTES)
+    truncate(text, MAX_TEXT_BYTES)
 }
 
-pub(super) fn cut(text: &str, limit: usize) -> String {
+pub(super) fn truncate(text: &str, limit: usize) -> String {
     let end = (0..=limit.min(text.len()))
         .rev()
         .find(|end| text.is_char_boundary(*end));

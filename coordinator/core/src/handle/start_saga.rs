@@ -7,7 +7,7 @@ use super::size;
 use crate::{
     command::{Command, StartSaga},
     handle::Context,
-    hash::Folded,
+    hash::FoldHasher,
     limits::{
         MAX_PAYLOAD_BYTES, MAX_PLAN_BYTES, MAX_STEP_ATTEMPTS, MAX_STEPS, MAX_TIMEOUT_MS,
         MAX_URL_BYTES,
@@ -21,7 +21,7 @@ use crate::{
 impl Context<'_> {
     pub(crate) fn start_saga(&mut self, command: StartSaga) -> Reply {
         let (xid, request) = (command.xid, command.request);
-        if let Err(rejection) = fits(&command.steps) {
+        if let Err(rejection) = validate(&command.steps) {
             return Reply::Refused(rejection);
         }
         let content = digest(&command);
@@ -48,7 +48,7 @@ impl Context<'_> {
             steps: steps.collect(),
         };
         self.state.payload_bytes += saga.payload_bytes();
-        self.indexed(xid).saga = Some(Box::new(saga));
+        self.transaction_mut(xid).saga = Some(Box::new(saga));
         self.start_steps(xid);
         Reply::Waiting(Waiter::Request(xid, request))
     }
@@ -61,7 +61,7 @@ impl Context<'_> {
         });
         let unknown = unknown.map(|step| step.resource.clone());
         let payloads = command.steps.iter().map(|step| step.input.len() as u64);
-        let has_room = self.state.has_room_for(payloads.sum());
+        let capacity_check = self.state.check_payload_capacity(payloads.sum());
         let limit = self.state.branch_limit();
         let transaction = self.known(command.xid)?;
         if let Some(known) = transaction.request(command.request) {
@@ -86,14 +86,14 @@ impl Context<'_> {
             return Err(Rejection::ActionUnknown { action });
         }
         limit.admits(transaction, command.steps.len())?;
-        has_room
+        capacity_check
     }
 }
 
 impl State {
     fn unstarted(&self, mut plan: StepPlan) -> Step {
         // One copy of each action's name serves all steps.
-        plan.resource = self.name_of(plan.resource);
+        plan.resource = self.interned_name(plan.resource);
         Step {
             plan,
             branch: None,
@@ -120,7 +120,7 @@ fn repeated(transaction: &Transaction, command: &StartSaga, content: u64) -> Opt
 }
 
 /// What a plan must be like whatever the state is, in order of precedence.
-pub(super) fn fits(steps: &[StepPlan]) -> Result<(), Rejection> {
+pub(super) fn validate(steps: &[StepPlan]) -> Result<(), Rejection> {
     size::check("the number of saga steps", steps.len(), MAX_STEPS)?;
     for step in steps {
         size::name("a step's name", &step.name)?;
@@ -147,7 +147,7 @@ pub(super) fn fits(steps: &[StepPlan]) -> Result<(), Rejection> {
         return Err(Rejection::Malformed("a saga must have at least one step"));
     }
     for (at, step) in steps.iter().enumerate() {
-        is_sound(at, step)?;
+        validate_step(at, step)?;
         if steps[..at].iter().any(|earlier| earlier.name == step.name) {
             let why = "step names must be unique within a saga";
             return Err(Rejection::Malformed(why));
@@ -156,7 +156,7 @@ pub(super) fn fits(steps: &[StepPlan]) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn is_sound(at: usize, step: &StepPlan) -> Result<(), Rejection> {
+fn validate_step(at: usize, step: &StepPlan) -> Result<(), Rejection> {
     let malformed = |why| Err(Rejection::Malformed(why));
     if step.name.is_empty() || step.resource.is_empty() {
         return malformed("a step must have a name and either an action or a callback URL");
@@ -178,7 +178,7 @@ fn is_sound(at: usize, step: &StepPlan) -> Result<(), Rejection> {
 
 /// A digest of all that makes a plan what it is.
 fn digest(command: &StartSaga) -> u64 {
-    let mut hash = Folded::default();
+    let mut hash = FoldHasher::default();
     hash.write_u64(u64::from(command.commit_when_done));
     for step in &command.steps {
         hash.write(step.name.as_bytes());

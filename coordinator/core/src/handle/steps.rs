@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, format, vec::Vec};
 
-use super::{finish_branch::cut, size};
+use super::{finish_branch::truncate_problem, size};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
     reply::{Decision, Rejection, Reply, RollBackReason, Waiter},
     saga::{OnTrouble, StepOver},
     status::{BranchEvent, BranchStatus},
-    transaction::{Branch, make_room},
+    transaction::{Branch, reserve_one},
 };
 
 impl Context<'_> {
@@ -29,7 +29,7 @@ impl Context<'_> {
     }
 
     fn next_step(&mut self, xid: Xid) -> Option<usize> {
-        let saga = self.indexed(xid).saga()?;
+        let saga = self.transaction_mut(xid).saga()?;
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::StepTooEarly) {
             let unstarted = saga.steps.iter().position(|step| step.branch.is_none());
@@ -40,7 +40,7 @@ impl Context<'_> {
 
     fn start_step(&mut self, xid: Xid, at: usize) {
         let now = self.now();
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let id = BranchId(transaction.branches.len() as u32 + 1);
         let Some(step) = transaction.saga.as_mut().and_then(|s| s.steps.get_mut(at)) else {
             return;
@@ -49,19 +49,19 @@ impl Context<'_> {
         let resource = step.plan.resource.clone();
         let payload = core::mem::take(&mut step.plan.input);
         let now = transaction.after(now);
-        make_room(&mut transaction.branches);
+        reserve_one(&mut transaction.branches);
         transaction.branches.push(Branch {
             action: Action::Run,
             ..Branch::new(id, resource, Mode::Saga, payload, now)
         });
         self.order_as(xid, id, Action::Run);
-        self.prepare_what_is_open(xid);
+        self.prepare_kept_open(xid);
     }
 
     /// The order for an attempt goes out.
-    pub(super) fn expect_answer(&mut self, xid: Xid, id: BranchId) {
+    pub(super) fn arm_step_timeout(&mut self, xid: Xid, id: BranchId) {
         let now = self.now();
-        let saga = self.indexed(xid).saga.as_mut();
+        let saga = self.transaction_mut(xid).saga.as_mut();
         if let Some(step) = saga.and_then(|saga| saga.step_mut(id)) {
             let until = now.plus(step.plan.attempt_timeout_ms.into());
             step.answer_by = Some(until);
@@ -70,8 +70,8 @@ impl Context<'_> {
     }
 
     /// An attempt is over, or no longer of interest.
-    fn expect_no_answer(&mut self, xid: Xid, id: BranchId) {
-        let saga = self.indexed(xid).saga.as_mut();
+    fn disarm_step_timeout(&mut self, xid: Xid, id: BranchId) {
+        let saga = self.transaction_mut(xid).saga.as_mut();
         let step = saga.and_then(|saga| saga.step_mut(id));
         if let Some(until) = step.and_then(|step| step.answer_by.take()) {
             self.state
@@ -82,10 +82,13 @@ impl Context<'_> {
 
     /// What came of an order, if it says something about a step; `None` if it is about a
     /// compensation or no step at all.
-    pub(super) fn news_of_step(&mut self, command: &FinishBranch) -> Option<Result<(), Rejection>> {
+    pub(super) fn handle_step_outcome(
+        &mut self,
+        command: &FinishBranch,
+    ) -> Option<Result<(), Rejection>> {
         let (xid, id) = (command.xid, command.branch);
         let epoch = self.state.epoch;
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let is_step = transaction.is_step(id);
         let branch = transaction.branch_mut(id)?;
         if !is_step {
@@ -93,7 +96,7 @@ impl Context<'_> {
             return of_step.then_some(Err(Rejection::BranchState("it is not a saga step")));
         }
         if !branch.is_running() {
-            return self.late_news_of_step(command);
+            return self.handle_late_step_outcome(command);
         }
         let current =
             branch.is_ordered() && branch.attempt == command.attempt && epoch == command.epoch;
@@ -108,7 +111,7 @@ impl Context<'_> {
             _ if !current => {}
             Outcome::Refused(problem) | Outcome::Stuck(problem) => {
                 self.step_is_over(xid, id, StepOver::Refused);
-                self.give_up(xid, id, problem);
+                self.fail_saga(xid, id, problem);
             }
             Outcome::Failed(problem) => self.step_failed(xid, id, StepOver::Failed, problem, 0),
             Outcome::Later(problem, after_ms) => {
@@ -123,9 +126,12 @@ impl Context<'_> {
     }
 
     /// The same about a step that is done, or is to be compensated.
-    fn late_news_of_step(&mut self, command: &FinishBranch) -> Option<Result<(), Rejection>> {
+    fn handle_late_step_outcome(
+        &mut self,
+        command: &FinishBranch,
+    ) -> Option<Result<(), Rejection>> {
         let id = command.branch;
-        let transaction = self.indexed(command.xid);
+        let transaction = self.transaction_mut(command.xid);
         let branch = transaction.branch_mut(id)?;
         let not_ordered = matches!(branch.status, BranchStatus::Registered | BranchStatus::Done);
         let Outcome::Ran(result) = &command.outcome else {
@@ -151,7 +157,7 @@ impl Context<'_> {
     }
 
     fn step_ran(&mut self, xid: Xid, id: BranchId, result: &Payload) {
-        let waits = self.indexed(xid).branch_mut(id).and_then(|branch| {
+        let waits = self.transaction_mut(xid).branch_mut(id).and_then(|branch| {
             branch.was_done = true;
             branch.next_attempt_at.take()
         });
@@ -167,15 +173,15 @@ impl Context<'_> {
                 reason,
                 ..Problem::default()
             };
-            return self.give_up(xid, id, &problem);
+            return self.fail_saga(xid, id, &problem);
         }
         self.note_done(xid, id);
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         if let Some(branch) = transaction.branch_mut(id) {
             branch.failures = 0;
             branch.outages = 0;
             branch.problem = None;
-            branch.turn(BranchEvent::Done);
+            branch.transition(BranchEvent::Done);
         }
         let saga = transaction.saga.as_mut();
         if let Some(step) = saga.and_then(|saga| saga.step_mut(id)) {
@@ -183,7 +189,7 @@ impl Context<'_> {
         }
         self.state.payload_bytes += result.len() as u64;
         self.start_steps(xid);
-        let saga = self.indexed(xid).saga();
+        let saga = self.transaction_mut(xid).saga();
         if let Some(saga) = saga.filter(|saga| !saga.is_awaited()) {
             let waiter = Waiter::Request(xid, saga.request);
             let reply = Reply::SagaDone(saga.results(), None);
@@ -193,8 +199,8 @@ impl Context<'_> {
     }
 
     /// The time of an attempt is over; its timer is not armed any more.
-    pub(super) fn answer_is_late(&mut self, xid: Xid, id: BranchId) {
-        let saga = self.indexed(xid).saga.as_mut();
+    pub(super) fn on_step_timeout(&mut self, xid: Xid, id: BranchId) {
+        let saga = self.transaction_mut(xid).saga.as_mut();
         let Some(step) = saga.and_then(|saga| saga.step_mut(id)) else {
             return;
         };
@@ -218,7 +224,7 @@ impl Context<'_> {
         after_ms: u32,
     ) {
         self.step_is_over(xid, id, how);
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let step = transaction.saga().and_then(|saga| saga.step_of(id));
         let policy = step.map(|step| step.plan.on_trouble);
         let Some(branch) = transaction.branch_mut(id) else {
@@ -227,27 +233,27 @@ impl Context<'_> {
         let failures = branch.count_failure();
         match policy {
             Some(OnTrouble::Backward { attempts }) if failures >= attempts => {
-                self.give_up(xid, id, problem);
+                self.fail_saga(xid, id, problem);
             }
             _ => self.try_again(xid, id, failures, problem, after_ms),
         }
     }
 
     fn step_is_over(&mut self, xid: Xid, id: BranchId, how: StepOver) {
-        self.expect_no_answer(xid, id);
+        self.disarm_step_timeout(xid, id);
         let branch = id;
         self.effects.push(Effect::StepOver { xid, branch, how });
     }
 
     /// A step cannot be done: what was done so far is compensated.
-    fn give_up(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
+    fn fail_saga(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
         self.note_failed(xid, id, problem);
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let step = transaction.saga().and_then(|saga| saga.step_of(id));
         let name = step.map_or("", |step| step.name());
         let detail = size::text(&format!("{name}: {}", problem.reason));
         if let Some(branch) = transaction.branch_mut(id) {
-            branch.problem = Some(Box::new(cut(problem)));
+            branch.problem = Some(Box::new(truncate_problem(problem)));
         }
         self.decide_roll_back(xid, RollBackReason::StepFailed(id, detail));
     }
@@ -255,7 +261,7 @@ impl Context<'_> {
     /// The transaction was decided: no step is begun or tried again, and whoever waits for the
     /// plan's end has it.
     pub(super) fn end_plan(&mut self, xid: Xid, decided: &Reply) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let rolls_back = transaction.status.decision() == Some(Decision::RollBack);
         let Some(saga) = &mut transaction.saga else {
             return;
@@ -279,9 +285,9 @@ impl Context<'_> {
 
     /// A step that is under way is not waited for: its compensation finds out what it did.
     fn stop_step(&mut self, xid: Xid, id: BranchId) {
-        self.expect_no_answer(xid, id);
+        self.disarm_step_timeout(xid, id);
         self.effects.push(Effect::DropOrder { xid, branch: id });
-        let Some(branch) = self.indexed(xid).branch_mut(id) else {
+        let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
         branch.action = Action::RollBack;

@@ -20,7 +20,7 @@ impl Context<'_> {
     }
 
     fn try_stop(&mut self, StopKeyed { xid, by, reason }: StopKeyed) -> Result<(), Rejection> {
-        size::on_record(&by, &reason, "stopping requires a name and a reason")?;
+        size::check_operator(&by, &reason, "stopping requires a name and a reason")?;
         let transaction = self.known(xid)?;
         let has_agents = transaction.branches.iter().any(|b| b.agent.0 != 0);
         if transaction.keyed.is_none() || has_agents || transaction.decision().is_none() {

@@ -11,9 +11,9 @@ use crate::{
     },
     named_lock::{NamedLock, RenewLock, Sharing, TakeLock},
     reply::{Decision, Rejection, Reply},
-    row_lock::Wanted,
+    row_lock::LockRequest,
     status::BranchEvent,
-    worker::LATEST_BELIEVED_MS,
+    worker::MAX_PLAUSIBLE_MS,
 };
 
 impl Context<'_> {
@@ -24,17 +24,17 @@ impl Context<'_> {
     fn try_take_lock(&mut self, command: &TakeLock) -> Result<Reply, Rejection> {
         let xid = command.xid;
         self.is_alive(xid)?;
-        match &self.indexed(xid).lock {
+        match &self.transaction_mut(xid).lock {
             None => self.become_lock(command)?,
             Some(lock) if (lock.sharing, lock.term_ms) == (command.sharing, command.term_ms) => {}
             Some(_) => return Err(Rejection::DifferentContent),
         }
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         Ok(match transaction.token() {
             Some(token) => Reply::LockHeld { token },
             None => {
                 let branch = command.as_branch(&transaction.name);
-                self.want(Wanted::Register(branch, None))
+                self.request_locks(LockRequest::Register(branch, None))
             }
         })
     }
@@ -43,7 +43,7 @@ impl Context<'_> {
         if let Err(rejection) = self.is_alive(xid) {
             return Reply::Refused(rejection);
         }
-        let Some(token) = self.indexed(xid).token() else {
+        let Some(token) = self.transaction_mut(xid).token() else {
             return Reply::Refused(Rejection::Malformed("it does not hold a lock"));
         };
         self.begin_term(xid, 0);
@@ -81,7 +81,7 @@ impl Context<'_> {
                 MAX_PERMITS as usize,
             )?;
         }
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         if transaction.name.is_empty() || sharing == Sharing::Permits(0) {
             return Err(Rejection::Malformed(
                 "a lock requires a name and at least one permit",
@@ -105,7 +105,7 @@ impl Context<'_> {
             .locks_from(under)
             .filter(|outer| outer.name == name)
             .find_map(|outer| outer.lock.as_deref().filter(|lock| covers(lock))?.token);
-        self.indexed(xid).lock = Some(Box::new(NamedLock {
+        self.transaction_mut(xid).lock = Some(Box::new(NamedLock {
             sharing,
             term_ms,
             token,
@@ -122,7 +122,7 @@ impl Context<'_> {
     /// The branch of a lock has got the name.
     pub(super) fn lock_is_granted(&mut self, xid: Xid, id: BranchId) {
         // By the clock, so that a restore can skip the lost tokens.
-        let by_clock = self.wall.since_xid_epoch().min(LATEST_BELIEVED_MS) * TOKENS_PER_MILLISECOND;
+        let by_clock = self.wall.since_xid_epoch().min(MAX_PLAUSIBLE_MS) * TOKENS_PER_MILLISECOND;
         let token = by_clock.max(self.state.last_token.saturating_add(1));
         #[cfg(feature = "planted-bugs")]
         let token = match crate::planted::is(crate::planted::Bug::TokensFollowTheClock) {
@@ -130,13 +130,13 @@ impl Context<'_> {
             false => token,
         };
         self.state.last_token = token;
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         if let Some(lock) = &mut transaction.lock {
             lock.token = Some(token);
         }
         if let Some(branch) = transaction.branch_mut(id) {
             branch.was_done = true;
-            branch.turn(BranchEvent::Done);
+            branch.transition(BranchEvent::Done);
         }
         self.note_done(xid, id);
         if self.is_alive(xid).is_ok() {
@@ -146,7 +146,7 @@ impl Context<'_> {
 
     fn begin_term(&mut self, xid: Xid, after_ms: u32) {
         let ms = match self
-            .indexed(xid)
+            .transaction_mut(xid)
             .lock
             .as_ref()
             .map_or(0, |lock| lock.term_ms)

@@ -8,7 +8,7 @@ impl Context<'_> {
         self.state.epoch = Epoch(index);
         // Clients need time to find the new leader before anything of theirs expires.
         self.state.grace_until = self.state.now.plus(GRACE_MS);
-        self.state.retention = command.retention.allowed();
+        self.state.retention = command.retention.clamped();
         Reply::InOffice(self.state.epoch)
     }
 }

@@ -40,7 +40,7 @@ impl Context<'_> {
             .transaction(lock)
             .is_some_and(|known| known.holds_lock());
         if is_held && !self.state.has_lost_a_lock(lock) {
-            self.indexed(xid).under = Some(lock);
+            self.transaction_mut(xid).under = Some(lock);
             self.state.under_locks.entry(lock).or_default().insert(xid);
         } else {
             #[cfg(feature = "planted-bugs")]
@@ -69,22 +69,22 @@ impl Context<'_> {
             return;
         }
         for xid in self.state.work_under(lock).collect::<Vec<_>>() {
-            if self.indexed(xid).status == Status::Active {
+            if self.transaction_mut(xid).status == Status::Active {
                 self.move_deadline(xid, self.now());
             }
         }
     }
 
     /// Frees the name of a lock that is decided. False: work under it has not ended.
-    pub(super) fn pass_lock_on(&mut self, lock: Xid) -> bool {
+    pub(super) fn release_named_lock(&mut self, lock: Xid) -> bool {
         let is_busy = self.state.under_locks.contains_key(&lock);
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::LockPassesBeforeUndo) {
             self.release_branch(lock, NAME);
         }
-        let branch = self.indexed(lock).branch_mut(NAME);
+        let branch = self.transaction_mut(lock).branch_mut(NAME);
         if let Some(branch) = branch.filter(|branch| !is_busy && !branch.status.is_over()) {
-            branch.turn(BranchEvent::Finish);
+            branch.transition(BranchEvent::Finish);
             self.note_over(lock, NAME);
             self.release_branch(lock, NAME);
         }

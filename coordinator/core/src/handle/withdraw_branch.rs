@@ -28,7 +28,7 @@ impl Context<'_> {
             }
             Whereabouts::Known => {}
         }
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let Some(record) = transaction.request_mut(command.request) else {
             return self.withdraw_unseen(command);
         };
@@ -49,7 +49,7 @@ impl Context<'_> {
 
     fn withdraw_unseen(&mut self, command: &WithdrawBranch) -> Reply {
         let limit = self.state.branch_limit();
-        let transaction = self.indexed(command.xid);
+        let transaction = self.transaction_mut(command.xid);
         // Once decided nothing can join, so there is nothing to bar.
         if transaction.decision().is_some() {
             return Reply::Ok;
@@ -67,18 +67,18 @@ impl Context<'_> {
 
     fn withdraw_registered(&mut self, command: &WithdrawBranch, id: BranchId) -> Reply {
         let xid = command.xid;
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let delegated = transaction.status == Status::Delegated;
         let Some(branch) = transaction.branch_mut(id) else {
             return Reply::Refused(Rejection::BranchUnknown);
         };
         match branch.status {
             BranchStatus::Registered | BranchStatus::KeptOpen => {
-                self.expect_no_vote(xid, id);
+                self.cancel_prepare(xid, id);
                 self.note_over(xid, id);
-                let transaction = self.indexed(xid);
+                let transaction = self.transaction_mut(xid);
                 if let Some(branch) = transaction.branch_mut(id) {
-                    branch.turn(BranchEvent::Withdraw);
+                    branch.transition(BranchEvent::Withdraw);
                 }
                 if let Some(record) = transaction.request_mut(command.request) {
                     record.answer = Answer::Withdrawn;
@@ -87,7 +87,7 @@ impl Context<'_> {
                 self.release_branch(xid, id);
                 self.refuse_cycles_of(xid);
                 self.commit_if_complete(xid);
-                self.go_on(xid);
+                self.advance_phase_two(xid);
                 Reply::Ok
             }
             // The commit overtook this message: its answer is that nothing was committed.

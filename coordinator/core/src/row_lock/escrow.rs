@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn takers_share_what_there_is() {
+    fn concurrent_decrements_within_bounds_are_allowed() {
         // Ten, of which others took four and three: all may come back, which is no more than ten.
         assert!(fits(
             &change(-3, 0),
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_taken_back_cannot_be_spent() {
+    fn decrement_cannot_spend_an_uncommitted_increment() {
         // Two others put in what is taken here.
         let held = [(2, change(5, 5))];
         assert!(!fits(&change(-3, 2), &held), "5 - 3 - 5 < 0");
@@ -113,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn what_may_come_back_needs_room() {
+    fn increment_is_refused_if_a_rollback_would_exceed_the_upper_bound() {
         let held = [(2, change(-5, 5))];
         assert!(!fits(&change(3, 8), &held), "8 + 5 > 10");
         assert!(fits(&change(3, 5), &held));
     }
 
     #[test]
-    fn own_changes_are_undone_last_first() {
+    fn bounds_check_undoes_each_transactions_changes_newest_first() {
         let taker = (2, change(-1, 9));
         // Put in five, now takes three: never less than before.
         assert!(fits(&change(-3, 2), &[(1, change(5, 6)), taker]));
@@ -132,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn the_narrowest_bounds_count() {
+    fn narrowest_bounds_of_all_holders_apply() {
         let mut narrow = change(-1, 9);
         narrow.upper = 9;
         assert!(!fits(&change(1, 9), &[(2, narrow)]), "9 + 1 > 9");
     }
 
     #[test]
-    fn the_largest_numbers_do_not_overflow() {
+    fn extreme_values_do_not_overflow() {
         let mut mine = change(i64::MIN, i64::MIN);
         (mine.lower, mine.upper) = (i64::MIN, i64::MAX);
         assert!(!fits(&mine, &[(2, mine.clone()), (3, mine.clone())]));

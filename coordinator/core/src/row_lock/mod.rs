@@ -1,18 +1,18 @@
 //! The row lock table, with the holders and the wait queue of each row.
 //!
 //! A request (a [`Ticket`]) is queued on each of its rows. It is granted when no holder conflicts
-//! with it ([`row::Row::in_the_way`]) and it has its turn in every queue. Requests are therefore
+//! with it ([`row::Row::conflicting_holders`]) and it has its turn in every queue. Requests are therefore
 //! served in order, except that a holder's further requests bypass its own waiters.
 
 mod escrow;
+mod lock_request;
 mod row;
 mod waits;
-mod wanted;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::lock_request::{LockRequest, Ticket, TicketId};
 use self::row::{Queued, Row};
-pub(crate) use self::wanted::{Ticket, TicketId, Wanted};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -87,11 +87,11 @@ impl RowLocks {
             holders,
             waiting: tickets
                 .map(|ticket| LockWaiter {
-                    xid: ticket.wanted.xid(),
-                    mode: ticket.wanted.mode_of(key).clone(),
+                    xid: ticket.lock_request.xid(),
+                    mode: ticket.lock_request.mode_of(key).clone(),
                     since: ticket.since,
                     until: ticket.until,
-                    holds_local_locks: ticket.wanted.holds_local_locks(),
+                    holds_local_locks: ticket.lock_request.holds_local_locks(),
                 })
                 .collect(),
         })
@@ -102,25 +102,28 @@ impl RowLocks {
         self.waiting_of.get(&xid).into_iter().flatten().copied()
     }
 
-    /// The transactions that changed rows of `wanted`, others than its own: to undo that they need
+    /// The transactions that changed rows of `lock_request`, others than its own: to undo that they need
     /// the database's locks.
-    pub(crate) fn writers<'a>(&'a self, wanted: &'a Wanted) -> impl Iterator<Item = Xid> + 'a {
-        let holds = self.rows_of(wanted).flat_map(|(row, _)| row.holds());
+    pub(crate) fn writers<'a>(
+        &'a self,
+        lock_request: &'a LockRequest,
+    ) -> impl Iterator<Item = Xid> + 'a {
+        let holds = self.rows_of(lock_request).flat_map(|(row, _)| row.holds());
         let writers = holds.filter(|(_, mode)| **mode != LockMode::Shared);
         writers
             .map(|(holder, _)| holder)
-            .filter(|holder| *holder != wanted.xid())
+            .filter(|holder| *holder != lock_request.xid())
     }
 
-    /// The other transactions that hold rows shared for which `wanted` has to wait: for them, or for an
+    /// The other transactions that hold rows shared for which `lock_request` has to wait: for them, or for an
     /// earlier request that waits for them.
-    pub(crate) fn readers_in_the_way<'a>(
+    pub(crate) fn blocking_readers<'a>(
         &'a self,
-        wanted: &'a Wanted,
+        lock_request: &'a LockRequest,
         ticket: Option<TicketId>,
     ) -> impl Iterator<Item = Xid> {
-        let xid = wanted.xid();
-        let rows = self.rows_of(wanted);
+        let xid = lock_request.xid();
+        let rows = self.rows_of(lock_request);
         rows.filter(move |(row, mode)| !row.admits(xid, mode, ticket))
             .flat_map(|(row, _)| row.holds())
             .filter(move |(holder, mode)| **mode == LockMode::Shared && *holder != xid)
@@ -128,16 +131,19 @@ impl RowLocks {
     }
 
     /// The rows of a request that are held or queued for, each with the mode wanted.
-    fn rows_of<'a>(&'a self, wanted: &'a Wanted) -> impl Iterator<Item = (&'a Row, &'a LockMode)> {
-        let rows = self.rows.get(wanted.resource());
-        let locks = wanted.locks();
+    fn rows_of<'a>(
+        &'a self,
+        lock_request: &'a LockRequest,
+    ) -> impl Iterator<Item = (&'a Row, &'a LockMode)> {
+        let rows = self.rows.get(lock_request.resource());
+        let locks = lock_request.locks();
         locks.filter_map(move |(key, mode)| Some((rows?.get(key)?, mode)))
     }
 
     /// True when nothing is in the way of a request, `ticket` being its place in the queues.
-    pub(crate) fn is_free(&self, wanted: &Wanted, ticket: Option<TicketId>) -> bool {
-        let xid = wanted.xid();
-        self.rows_of(wanted).all(|(row, mode)| {
+    pub(crate) fn is_free(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> bool {
+        let xid = lock_request.xid();
+        self.rows_of(lock_request).all(|(row, mode)| {
             #[cfg(feature = "planted-bugs")]
             if planted::is(Bug::WaiterSkipped) && !row.is_held() {
                 return true;
@@ -168,7 +174,7 @@ impl RowLocks {
         for lock in locks {
             let row = rows.entry(lock.key.clone()).or_default();
             self.held += u64::from(row.hold(xid, branch, &lock.mode));
-            waited_for |= row.is_held_together() && !row.queue.is_empty();
+            waited_for |= row.has_compatible_holds() && !row.queue.is_empty();
         }
         waited_for
     }
@@ -245,12 +251,12 @@ impl RowLocks {
     }
 
     fn enqueue_as(&mut self, id: TicketId, ticket: Ticket) {
-        let xid = ticket.wanted.xid();
+        let xid = ticket.lock_request.xid();
         let rows = self
             .rows
-            .entry(ticket.wanted.resource().clone())
+            .entry(ticket.lock_request.resource().clone())
             .or_default();
-        for (key, mode) in ticket.wanted.locks() {
+        for (key, mode) in ticket.lock_request.locks() {
             // Also where its own transaction holds the row now: that branch may be withdrawn.
             rows.entry(key.clone())
                 .or_default()
@@ -268,7 +274,7 @@ impl RowLocks {
     /// Takes a request out of all queues.
     pub(crate) fn dequeue(&mut self, id: TicketId) -> Option<Dequeued> {
         let ticket = self.tickets.remove(&id)?;
-        let xid = ticket.wanted.xid();
+        let xid = ticket.lock_request.xid();
         if let Some(mine) = self.waiting_of.get_mut(&xid) {
             mine.remove(&id);
             if mine.is_empty() {
@@ -277,13 +283,13 @@ impl RowLocks {
         }
         let mut next = BTreeSet::new();
         let mut suspects = BTreeSet::new();
-        if let Some(rows) = self.rows.get_mut(ticket.wanted.resource()) {
-            for (key, _) in ticket.wanted.locks() {
+        if let Some(rows) = self.rows.get_mut(ticket.lock_request.resource()) {
+            for (key, _) in ticket.lock_request.locks() {
                 let Some(row) = rows.get_mut(key) else {
                     continue;
                 };
-                if let Some(place) = row.leave(id) {
-                    suspects.extend(row.behind_the_gap(place).map(|queued| queued.xid));
+                if let Some(position) = row.leave(id) {
+                    suspects.extend(row.behind_merged_readers(position).map(|queued| queued.xid));
                 }
                 next.extend(row.next());
                 if !row.is_held() && row.queue.is_empty() {
@@ -292,7 +298,7 @@ impl RowLocks {
             }
         }
         // Only behind a request of its own does one care who passes that.
-        suspects.retain(|xid| self.waits_often(*xid));
+        suspects.retain(|xid| self.has_multiple_requests(*xid));
         Some(Dequeued {
             ticket,
             next,
@@ -315,7 +321,7 @@ impl RowLocks {
 #[cfg(test)]
 impl RowLocks {
     /// The same without traces of resources in which nothing is locked any more.
-    pub(crate) fn tidied(mut self) -> Self {
+    pub(crate) fn without_empty_resources(mut self) -> Self {
         self.rows.retain(|_, rows| !rows.is_empty());
         self
     }

@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 
-use super::{escrow, wanted::TicketId};
+use super::{escrow, lock_request::TicketId};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -17,7 +17,7 @@ pub(super) struct Row {
     exclusive: Option<Exclusive>,
     /// In the order of transactions and their branches. Boxed, as most rows have none.
     #[expect(clippy::box_collection, reason = "a row without any must stay small")]
-    together: Option<Box<Vec<Hold>>>,
+    compatible_holds: Option<Box<Vec<Hold>>>,
     pub(super) queue: VecDeque<Queued>,
 }
 
@@ -48,15 +48,19 @@ impl Row {
     /// The exclusive holder, then the others, branch by branch.
     pub(super) fn holds(&self) -> impl Iterator<Item = (Xid, &LockMode)> {
         let exclusive = self.exclusive.iter().map(|h| (h.xid, &LockMode::Exclusive));
-        exclusive.chain(self.together().iter().map(|hold| (hold.xid, &hold.mode)))
+        exclusive.chain(
+            self.compatible_holds()
+                .iter()
+                .map(|hold| (hold.xid, &hold.mode)),
+        )
     }
 
     /// The same without visiting the holds of `xid`, which may have one for each of many branches.
     fn holds_of_others(&self, xid: Xid) -> impl Iterator<Item = (Xid, &LockMode)> {
         let exclusive = self.exclusive.iter().filter(move |h| h.xid != xid);
-        let together = self.together();
-        let before = &together[..together.partition_point(|hold| hold.xid < xid)];
-        let after = &together[together.partition_point(|hold| hold.xid <= xid)..];
+        let compatible_holds = self.compatible_holds();
+        let before = &compatible_holds[..compatible_holds.partition_point(|hold| hold.xid < xid)];
+        let after = &compatible_holds[compatible_holds.partition_point(|hold| hold.xid <= xid)..];
         exclusive.map(|h| (h.xid, &LockMode::Exclusive)).chain(
             before
                 .iter()
@@ -74,12 +78,12 @@ impl Row {
         self.holds().chain(more)
     }
 
-    fn together(&self) -> &[Hold] {
-        self.together.as_deref().map_or(&[], Vec::as_slice)
+    fn compatible_holds(&self) -> &[Hold] {
+        self.compatible_holds.as_deref().map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn is_held(&self) -> bool {
-        self.exclusive.is_some() || self.together.is_some()
+        self.exclusive.is_some() || self.compatible_holds.is_some()
     }
 
     pub(super) fn is_held_by(&self, xid: Xid) -> bool {
@@ -93,36 +97,36 @@ impl Row {
 
     /// True if no holder is in the way of `xid`. Most rows have one holder or none.
     fn is_free_for(&self, xid: Xid, mode: &LockMode) -> bool {
-        match (&self.exclusive, &self.together) {
+        match (&self.exclusive, &self.compatible_holds) {
             (Some(holder), _) => holder.xid == xid,
             (None, None) => true,
-            (None, Some(_)) => self.in_the_way(xid, mode).next().is_none(),
+            (None, Some(_)) => self.conflicting_holders(xid, mode).next().is_none(),
         }
     }
 
     /// Holders that `xid` has to wait for if it wants the row in this mode, one branch after the
     /// other.
-    pub(super) fn in_the_way<'a>(
+    pub(super) fn conflicting_holders<'a>(
         &'a self,
         xid: Xid,
         mode: &'a LockMode,
     ) -> impl Iterator<Item = Xid> + 'a {
-        let crowded = self.crowded_columns(xid, mode);
+        let at_risk = self.columns_at_risk(xid, mode);
         let others = self.holds_of_others(xid);
-        let hinders = move |theirs: &LockMode| match (mode, theirs) {
+        let conflicts = move |theirs: &LockMode| match (mode, theirs) {
             (LockMode::Shared, LockMode::Shared) => false,
             #[cfg(feature = "planted-bugs")]
             (LockMode::Exclusive, LockMode::Shared) if planted::is(Bug::ReadersIgnored) => false,
-            (LockMode::Escrow(_), LockMode::Escrow(theirs)) => crowded
+            (LockMode::Escrow(_), LockMode::Escrow(theirs)) => at_risk
                 .iter()
                 .any(|column| of_column(theirs, column).is_some()),
             (LockMode::Exclusive | LockMode::Shared | LockMode::Escrow(_), _) => true,
         };
-        others.filter_map(move |(holder, theirs)| hinders(theirs).then_some(holder))
+        others.filter_map(move |(holder, theirs)| conflicts(theirs).then_some(holder))
     }
 
     /// The columns that could leave their bounds if `xid` had the row in this mode too.
-    fn crowded_columns<'a>(&self, xid: Xid, mode: &'a LockMode) -> Vec<&'a str> {
+    fn columns_at_risk<'a>(&self, xid: Xid, mode: &'a LockMode) -> Vec<&'a str> {
         let LockMode::Escrow(mine) = mode else {
             return Vec::new();
         };
@@ -130,15 +134,18 @@ impl Row {
         if planted::is(Bug::EscrowUnbounded) {
             return Vec::new();
         }
-        let crowded = |mine: &&ColumnDelta| {
-            let held = self.together().iter().filter_map(|hold| match &hold.mode {
-                LockMode::Escrow(theirs) => Some((hold.xid, of_column(theirs, &mine.column)?)),
-                LockMode::Exclusive | LockMode::Shared => None,
-            });
+        let at_risk = |mine: &&ColumnDelta| {
+            let held = self
+                .compatible_holds()
+                .iter()
+                .filter_map(|hold| match &hold.mode {
+                    LockMode::Escrow(theirs) => Some((hold.xid, of_column(theirs, &mine.column)?)),
+                    LockMode::Exclusive | LockMode::Shared => None,
+                });
             !escrow::stays_in_bounds(xid, mine, held)
         };
-        let crowded = mine.iter().filter(crowded);
-        crowded.map(|mine| &*mine.column).collect()
+        let at_risk = mine.iter().filter(at_risk);
+        at_risk.map(|mine| &*mine.column).collect()
     }
 
     /// True if a hold of another transaction can never stand beside one of `xid` in this mode.
@@ -165,10 +172,11 @@ impl Row {
             }
             return first;
         }
-        let together = self.together.get_or_insert_default();
-        let place = together.partition_point(|hold| (hold.xid, hold.branch) < (xid, branch));
+        let compatible_holds = self.compatible_holds.get_or_insert_default();
+        let position =
+            compatible_holds.partition_point(|hold| (hold.xid, hold.branch) < (xid, branch));
         let mode = mode.clone();
-        together.insert(place, Hold { xid, branch, mode });
+        compatible_holds.insert(position, Hold { xid, branch, mode });
         first
     }
 
@@ -184,13 +192,16 @@ impl Row {
             }
             return true;
         }
-        let Some(together) = &mut self.together else {
+        let Some(compatible_holds) = &mut self.compatible_holds else {
             return false;
         };
-        let place = together.binary_search_by_key(&(xid, branch), |hold| (hold.xid, hold.branch));
-        let held = place.map(|place| together.remove(place)).is_ok();
-        if together.is_empty() {
-            self.together = None;
+        let position =
+            compatible_holds.binary_search_by_key(&(xid, branch), |hold| (hold.xid, hold.branch));
+        let held = position
+            .map(|position| compatible_holds.remove(position))
+            .is_ok();
+        if compatible_holds.is_empty() {
+            self.compatible_holds = None;
         }
         held
     }
@@ -199,30 +210,30 @@ impl Row {
     /// leave.
     pub(super) fn leave(&mut self, ticket: TicketId) -> Option<usize> {
         let mut queue = self.queue.iter();
-        let place = queue.position(|queued| queued.ticket == ticket)?;
-        self.queue.remove(place);
-        Some(place)
+        let position = queue.position(|queued| queued.ticket == ticket)?;
+        self.queue.remove(position);
+        Some(position)
     }
 
     /// The shared requests that stand together with the one at a place in the queue, if that is
     /// shared: each of them may get the row before the others.
-    pub(super) fn readers_around(&self, place: usize) -> impl Iterator<Item = &Queued> {
-        let before = self.queue.iter().take(place + 1).rev();
+    pub(super) fn readers_around(&self, position: usize) -> impl Iterator<Item = &Queued> {
+        let before = self.queue.iter().take(position + 1).rev();
         let before = before.take_while(|queued| queued.shared);
-        let is_shared = self.queue.get(place).is_some_and(|queued| queued.shared);
-        let after = self.queue.iter().skip(place + 1);
+        let is_shared = self.queue.get(position).is_some_and(|queued| queued.shared);
+        let after = self.queue.iter().skip(position + 1);
         before.chain(after.take_while(move |queued| is_shared && queued.shared))
     }
 
     /// Those in the queue behind shared requests that stand together since the one between them
     /// left this place.
-    pub(super) fn behind_the_gap(&self, place: usize) -> impl Iterator<Item = &Queued> {
+    pub(super) fn behind_merged_readers(&self, position: usize) -> impl Iterator<Item = &Queued> {
         let shared = |at: Option<usize>| {
             at.and_then(|at| self.queue.get(at))
                 .is_some_and(|q| q.shared)
         };
-        let gap = shared(place.checked_sub(1)) && shared(Some(place));
-        self.queue.iter().skip(place + 1).filter(move |_| gap)
+        let gap = shared(position.checked_sub(1)) && shared(Some(position));
+        self.queue.iter().skip(position + 1).filter(move |_| gap)
     }
 
     /// True if the queue lets a request pass that has `ticket` in it, or none yet: shared ones pass
@@ -254,8 +265,8 @@ impl Row {
     }
 
     /// True if the row is held in a mode that allows others.
-    pub(super) fn is_held_together(&self) -> bool {
-        self.together.is_some()
+    pub(super) fn has_compatible_holds(&self) -> bool {
+        self.compatible_holds.is_some()
     }
 
     /// True if `xid` holds the row otherwise than by one branch.

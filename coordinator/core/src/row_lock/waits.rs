@@ -2,7 +2,7 @@
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-use super::{RowLocks, TicketId, Wanted, row::Row};
+use super::{LockRequest, RowLocks, TicketId, row::Row};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -12,11 +12,15 @@ use crate::{
 
 impl RowLocks {
     /// The transactions in the way of a request: holders, and those who queue before it.
-    pub(crate) fn blockers(&self, wanted: &Wanted, ticket: Option<TicketId>) -> BTreeSet<Xid> {
-        let xid = wanted.xid();
+    pub(crate) fn blockers(
+        &self,
+        lock_request: &LockRequest,
+        ticket: Option<TicketId>,
+    ) -> BTreeSet<Xid> {
+        let xid = lock_request.xid();
         let mut blockers = BTreeSet::new();
-        for (row, mode) in self.rows_of(wanted) {
-            blockers.extend(row.in_the_way(xid, mode));
+        for (row, mode) in self.rows_of(lock_request) {
+            blockers.extend(row.conflicting_holders(xid, mode));
             if row.is_held_by(xid) {
                 continue;
             }
@@ -31,7 +35,7 @@ impl RowLocks {
     /// Whether a request waits, and `xid` is in its way.
     pub(crate) fn waits_for(&self, id: TicketId, xid: Xid) -> bool {
         self.ticket(id)
-            .is_some_and(|ticket| self.blockers(&ticket.wanted, Some(id)).contains(&xid))
+            .is_some_and(|ticket| self.blockers(&ticket.lock_request, Some(id)).contains(&xid))
     }
 
     /// The requests in the queues of these rows.
@@ -46,21 +50,25 @@ impl RowLocks {
     }
 
     /// One of them, a holder if there is one.
-    pub(crate) fn first_blocker(&self, wanted: &Wanted, ticket: Option<TicketId>) -> Option<Xid> {
-        let xid = wanted.xid();
-        let rows = self.rows_of(wanted);
-        let mut holders = rows.flat_map(|(row, mode)| row.in_the_way(xid, mode));
-        let queued = || self.blockers(wanted, ticket).into_iter().next();
+    pub(crate) fn first_blocker(
+        &self,
+        lock_request: &LockRequest,
+        ticket: Option<TicketId>,
+    ) -> Option<Xid> {
+        let xid = lock_request.xid();
+        let rows = self.rows_of(lock_request);
+        let mut holders = rows.flat_map(|(row, mode)| row.conflicting_holders(xid, mode));
+        let queued = || self.blockers(lock_request, ticket).into_iter().next();
         holders.next().or_else(queued)
     }
 
     /// The transactions that a waiting or new request waits for, as few as tell all by
     /// transitivity: the holders in its way, and for each row the last ones queued before it.
-    fn direct_waits(&self, wanted: &Wanted, ticket: Option<TicketId>) -> Vec<Xid> {
-        let xid = wanted.xid();
+    fn direct_waits(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> Vec<Xid> {
+        let xid = lock_request.xid();
         let mut waits = Vec::new();
-        for (row, mode) in self.rows_of(wanted) {
-            waits.extend(row.in_the_way(xid, mode));
+        for (row, mode) in self.rows_of(lock_request) {
+            waits.extend(row.conflicting_holders(xid, mode));
             if !row.is_held_by(xid) {
                 self.last_before(row, xid, mode, ticket, &mut waits);
             }
@@ -77,9 +85,9 @@ impl RowLocks {
         ticket: Option<TicketId>,
         waits: &mut Vec<Xid>,
     ) {
-        let place = row.queue.iter().position(|q| Some(q.ticket) == ticket);
-        let place = place.unwrap_or(row.queue.len());
-        let mut earlier = row.queue.iter().take(place);
+        let position = row.queue.iter().position(|q| Some(q.ticket) == ticket);
+        let position = position.unwrap_or(row.queue.len());
+        let mut earlier = row.queue.iter().take(position);
         // Behind a register of its own it will overtake: its transaction holds the row by then,
         // with nobody beside it but those who may read when that one may.
         if let Some(first) = earlier.position(|q| q.xid == xid && self.will_hold(q.ticket)) {
@@ -89,14 +97,14 @@ impl RowLocks {
             }
             return;
         }
-        for queued in row.queue.iter().take(place).rev() {
+        for queued in row.queue.iter().take(position).rev() {
             if queued.shared && is_shared(mode) || queued.xid == xid {
                 continue;
             }
             waits.push(queued.xid);
             // These do not wait for all before them: shared ones, and those who overtake because
             // their transaction holds the row or will by an earlier request.
-            let overtakes = self.waits_often(queued.xid) || row.is_held_by(queued.xid);
+            let overtakes = self.has_multiple_requests(queued.xid) || row.is_held_by(queued.xid);
             #[cfg(feature = "planted-bugs")]
             let overtakes = overtakes && !planted::is(Bug::OvertakersMisjudged);
             if !queued.shared && !overtakes {
@@ -106,15 +114,18 @@ impl RowLocks {
     }
 
     /// Whether a transaction has more than one request in the queues.
-    pub(super) fn waits_often(&self, xid: Xid) -> bool {
+    pub(super) fn has_multiple_requests(&self, xid: Xid) -> bool {
         self.waiting_of.get(&xid).is_some_and(|all| all.len() > 1)
     }
 
     fn will_hold(&self, ticket: TicketId) -> bool {
-        matches!(self.tickets[&ticket].wanted, Wanted::Register(..))
+        matches!(
+            self.tickets[&ticket].lock_request,
+            LockRequest::Register(..)
+        )
     }
 
-    /// The cycle that `wanted` would close by waiting: begins with its own transaction, each
+    /// The cycle that `lock_request` would close by waiting: begins with its own transaction, each
     /// waits for the next and the last for the first. `nested` names the open transactions for
     /// whose end a transaction's own code waits. `ticket` is its place, if it waits already.
     ///
@@ -122,14 +133,14 @@ impl RowLocks {
     /// all of them, so some cycles are refused that would have resolved themselves.
     pub(crate) fn cycle(
         &self,
-        wanted: &Wanted,
+        lock_request: &LockRequest,
         ticket: Option<TicketId>,
         nested: impl Fn(Xid) -> Vec<Xid>,
     ) -> Option<Vec<Xid>> {
-        let start = wanted.xid();
+        let start = lock_request.xid();
         // Depth first; `path[i]` waits for what is left in `open[i]`.
         let mut path = alloc::vec![start];
-        let mut open = alloc::vec![self.direct_waits(wanted, ticket)];
+        let mut open = alloc::vec![self.direct_waits(lock_request, ticket)];
         let mut seen = BTreeSet::new();
         while let Some(waits) = open.last_mut() {
             let Some(next) = waits.pop() else {
@@ -145,7 +156,7 @@ impl RowLocks {
             }
             let mut waits = nested(next);
             for id in self.tickets_of(next) {
-                waits.extend(self.direct_waits(&self.tickets[&id].wanted, Some(id)));
+                waits.extend(self.direct_waits(&self.tickets[&id].lock_request, Some(id)));
             }
             path.push(next);
             open.push(waits);
@@ -165,7 +176,7 @@ impl RowLocks {
         let rows = self.rows.get(resource);
         let rows = locks.iter().filter_map(|lock| rows?.get(&lock.key));
         let mut suspects = BTreeSet::new();
-        for row in rows.filter(|row| row.is_held_together() && !row.queue.is_empty()) {
+        for row in rows.filter(|row| row.has_compatible_holds() && !row.queue.is_empty()) {
             if row.is_held_again_by(xid) {
                 suspects.extend(row.queue.iter().map(|queued| queued.xid));
             } else {

@@ -21,7 +21,7 @@ use crate::{
     lock_mode::RowLock,
     payload::Payload,
     reply::{Decision, RollBackReason},
-    row_lock::{Ticket, TicketId, Wanted},
+    row_lock::{LockRequest, Ticket, TicketId},
     saga::{Saga, Step},
     state::Parked,
     status::{BranchStatus, Status},
@@ -124,7 +124,7 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
     }
     if !transaction
         .saga()
-        .is_none_or(|saga| is_sound(saga, &transaction))
+        .is_none_or(|saga| is_valid_saga(saga, &transaction))
     {
         return Err(DecodeError::OutOfRange { what: "saga" });
     }
@@ -132,7 +132,7 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
 }
 
 /// Its steps wait for earlier ones, and each branch that one became is a branch, and its own.
-fn is_sound(saga: &Saga, transaction: &Transaction) -> bool {
+fn is_valid_saga(saga: &Saga, transaction: &Transaction) -> bool {
     let mut started: Vec<_> = saga.steps.iter().filter_map(|step| step.branch).collect();
     let known = started.iter().all(|id| transaction.branch(*id).is_some());
     let steps = started.len();
@@ -393,16 +393,16 @@ pub(super) fn put_ticket(w: &mut Writer, id: TicketId, ticket: &Ticket) {
     w.varint(id.0);
     w.varint(ticket.since.0);
     w.varint(ticket.until.0);
-    put_command(w, &ticket.wanted.clone().into());
+    put_command(w, &ticket.lock_request.clone().into());
 }
 
 pub(super) fn get_ticket(r: &mut Reader<'_>) -> Get<(TicketId, Ticket)> {
     let id = TicketId(r.varint()?);
     let (since, until) = (Timestamp(r.varint()?), Timestamp(r.varint()?));
-    let wanted = match get_command(r)? {
-        Command::RegisterBranch(c) => Wanted::Register(c, None),
-        Command::RegisterOwned(c) => Wanted::Register(c.register, Some(c.application)),
-        Command::CheckLocks(c) => Wanted::Check(c),
+    let lock_request = match get_command(r)? {
+        Command::RegisterBranch(c) => LockRequest::Register(c, None),
+        Command::RegisterOwned(c) => LockRequest::Register(c.register, Some(c.application)),
+        Command::CheckLocks(c) => LockRequest::Check(c),
         _ => {
             return Err(DecodeError::OutOfRange {
                 what: "waiting request",
@@ -412,7 +412,7 @@ pub(super) fn get_ticket(r: &mut Reader<'_>) -> Get<(TicketId, Ticket)> {
     Ok((
         id,
         Ticket {
-            wanted,
+            lock_request,
             since,
             until,
         },

@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, sync::Arc};
 
-use super::sound;
+use super::ensure_valid;
 use crate::{
     codec::{DecodeError, Reader, Writer, get_xid, put_xid},
     named_lock::NamedLock,
@@ -51,13 +51,13 @@ pub(super) fn get(r: &mut Reader<'_>, transaction: &mut Transaction) -> Result<(
 
 /// Rebuilds which work is under which lock, and who has which key.
 pub(super) fn derive(state: &mut State) -> Result<(), DecodeError> {
-    for transaction in state.transactions.glance() {
+    for transaction in state.transactions.iter_uncached() {
         if let Some(lock) = transaction.under {
             let is_lock = state
                 .transactions
                 .get(lock)
                 .is_some_and(|lock| lock.token().is_some());
-            sound(is_lock && transaction.ended_at.is_none(), "lock")?;
+            ensure_valid(is_lock && transaction.ended_at.is_none(), "lock")?;
             state
                 .under_locks
                 .entry(lock)
@@ -68,7 +68,7 @@ pub(super) fn derive(state: &mut State) -> Result<(), DecodeError> {
             let other = state
                 .once_keys
                 .insert(Arc::clone(&once.key), transaction.xid);
-            sound(other.is_none(), "claimed key")?;
+            ensure_valid(other.is_none(), "claimed key")?;
             state.payload_bytes += once.result.len() as u64;
         }
     }

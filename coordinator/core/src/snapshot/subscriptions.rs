@@ -1,6 +1,6 @@
 //! Encodes and decodes subscriptions. Their backlogs are rebuilt from the transactions.
 
-use super::{WITH_DELIVERY_SETTINGS, WITH_URLS, sound};
+use super::{WITH_DELIVERY_SETTINGS, WITH_URLS, ensure_valid};
 use crate::{
     codec::{
         DecodeError, Reader, Writer, get_delivery_settings, get_worker, put_delivery_settings,
@@ -55,7 +55,7 @@ pub(super) fn get_subscriptions(
     })?;
     for (topic, name, subscription) in all {
         let fresh = subscriptions.topic_of(&name).is_none();
-        sound(fresh && subscriptions.worker.is_some(), "subscription")?;
+        ensure_valid(fresh && subscriptions.worker.is_some(), "subscription")?;
         let of_topic = subscriptions.topics.entry(topic).or_default();
         of_topic.insert(name, subscription);
     }
@@ -64,21 +64,21 @@ pub(super) fn get_subscriptions(
 
 impl State {
     /// The worker id of messages is known, and no client's.
-    pub(super) fn reserve_again(&mut self) -> Result<(), DecodeError> {
+    pub(super) fn restore_message_worker(&mut self) -> Result<(), DecodeError> {
         let Some(id) = self.subscriptions.worker else {
             return Ok(());
         };
-        sound(self.free_workers.remove(&id), "worker id")
+        ensure_valid(self.free_workers.remove(&id), "worker id")
     }
 
     /// The next XIDs of messages must be above all that are known.
-    pub(super) fn is_below_next(&self, xid: Xid) -> Result<(), DecodeError> {
+    pub(super) fn check_message_xid(&self, xid: Xid) -> Result<(), DecodeError> {
         if self.subscriptions.worker != Some(xid.worker()) {
             return Ok(());
         }
         let worker = self.workers.get(&xid.worker());
         let begun = worker.is_some_and(|worker| worker.begun_through >= Some(xid));
-        sound(begun, "transaction id")
+        ensure_valid(begun, "transaction id")
     }
 
     /// A delivery that is not over waits again. Transactions come in the order of their XIDs.
@@ -98,6 +98,6 @@ impl State {
             .filter(|known| !known.waiting.contains(&xid))
             .map(|known| known.join(xid, transaction.message_key.as_ref(), bytes));
         let ordered = branch.status != BranchStatus::Done;
-        sound(made_here && commits && its_turn == Some(ordered), "message")
+        ensure_valid(made_here && commits && its_turn == Some(ordered), "message")
     }
 }

@@ -3,11 +3,11 @@
 use super::*;
 
 fn blocked(w: &mut World, xid: Xid) -> Vec<(Waiter, Reply)> {
-    let held_up = w.state.holds_up(xid);
+    let blocking = w.state.holds_up(xid);
     assert_eq!(w.apply(Command::Blocked(Blocked { xid })), Reply::Ok);
     assert!(!w.state.holds_up(xid), "nobody is held up any more");
     let answers = w.answers();
-    assert_eq!(held_up, !answers.is_empty(), "the API can tell in advance");
+    assert_eq!(blocking, !answers.is_empty(), "the API can tell in advance");
     answers
 }
 
@@ -17,7 +17,7 @@ fn refused(registration: &RegisterBranch, holder: Xid) -> (Waiter, Reply) {
 }
 
 #[test]
-fn whoever_waits_for_it_with_local_locks_is_refused_and_hears_the_same_again() {
+fn waiter_with_local_locks_is_refused_when_its_holder_is_blocked() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -33,7 +33,7 @@ fn whoever_waits_for_it_with_local_locks_is_refused_and_hears_the_same_again() {
 }
 
 #[test]
-fn a_place_before_others_in_a_queue_is_in_the_way_too() {
+fn request_queued_behind_a_blocked_transaction_is_refused() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -45,7 +45,7 @@ fn a_place_before_others_in_a_queue_is_in_the_way_too() {
 }
 
 #[test]
-fn a_check_lets_go_like_a_register() {
+fn lock_check_is_refused_when_its_holder_is_blocked() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -65,7 +65,7 @@ fn a_check_lets_go_like_a_register() {
 }
 
 #[test]
-fn who_passes_a_shared_holder_does_not_wait_for_it() {
+fn writer_is_refused_when_one_shared_holder_is_blocked() {
     let mut w = World::new();
     let (reader, second, writer) = (w.begin(), w.begin(), w.begin());
     let shared = |registration: &mut RegisterBranch| {
@@ -83,7 +83,7 @@ fn who_passes_a_shared_holder_does_not_wait_for_it() {
 }
 
 #[test]
-fn a_request_without_local_locks_is_in_nobodys_way() {
+fn waiter_without_local_locks_stays_queued() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -95,7 +95,7 @@ fn a_request_without_local_locks_is_in_nobodys_way() {
 }
 
 #[test]
-fn who_waits_for_another_stays() {
+fn waiter_for_another_holder_stays_queued() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -107,7 +107,7 @@ fn who_waits_for_another_stays() {
 }
 
 #[test]
-fn who_waits_for_the_transaction_around_it_is_refused() {
+fn waiter_for_the_parent_of_a_blocked_transaction_is_refused() {
     let mut w = World::new();
     let (parent, waiting) = (w.begin(), w.begin());
     w.branch(parent, "a", &["1"]);
@@ -119,7 +119,7 @@ fn who_waits_for_the_transaction_around_it_is_refused() {
 }
 
 #[test]
-fn the_code_of_a_decided_transaction_waits_for_nobody() {
+fn blocked_report_does_not_propagate_through_a_decided_parent() {
     let mut w = World::new();
     let (outer, waiting) = (w.begin(), w.begin());
     w.branch(outer, "a", &["1"]);
@@ -133,7 +133,7 @@ fn the_code_of_a_decided_transaction_waits_for_nobody() {
 }
 
 #[test]
-fn who_waits_for_two_of_them_is_refused_though_one_lets_go() {
+fn waiter_for_two_blocked_transactions_is_refused_after_one_leaves_the_queue() {
     let mut w = World::new();
     let (outer, other, waiting) = (w.begin(), w.begin(), w.begin());
     let (middle, inner) = (w.next_xid(), w.next_xid());
@@ -150,7 +150,7 @@ fn who_waits_for_two_of_them_is_refused_though_one_lets_go() {
 }
 
 #[test]
-fn parents_in_a_circle_are_walked_once() {
+fn cyclic_parent_chain_does_not_loop_forever() {
     let mut w = World::new();
     let (first, second) = (w.next_xid(), w.next_xid());
     assert_eq!(w.begin_reply(first, 60_000, Some(second)), Reply::Ok);
@@ -159,7 +159,7 @@ fn parents_in_a_circle_are_walked_once() {
 }
 
 #[test]
-fn too_late_or_too_early_it_changes_nothing() {
+fn blocked_report_for_an_unknown_or_decided_transaction_is_ignored() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);

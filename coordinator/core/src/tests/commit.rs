@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn commits_everywhere() {
+fn commit_orders_every_branch_and_releases_locks() {
     let mut w = World::new();
     let xid = w.begin();
     let a = w.branch(xid, "a", &["1"]);
@@ -49,7 +49,7 @@ fn a_transaction_without_branches_ends_with_its_decision() {
 }
 
 #[test]
-fn commit_waits_for_done_that_is_under_way() {
+fn commit_waits_for_a_pending_done_report() {
     let mut w = World::new();
     let xid = w.begin();
     let branch = w.register(xid, "a", &["1"]);
@@ -68,7 +68,7 @@ fn commit_waits_for_done_that_is_under_way() {
 }
 
 #[test]
-fn a_branch_that_never_reports_done_rolls_everything_back() {
+fn commit_rolls_back_if_a_branch_never_reports_done() {
     let mut w = World::new();
     let xid = w.begin();
     w.branch(xid, "a", &["1"]);
@@ -89,7 +89,7 @@ fn a_branch_that_never_reports_done_rolls_everything_back() {
 }
 
 #[test]
-fn a_withdrawn_branch_does_not_count() {
+fn commit_ignores_a_withdrawn_branch() {
     let mut w = World::new();
     let xid = w.begin();
     w.branch(xid, "a", &["1"]);
@@ -113,7 +113,7 @@ fn a_withdrawn_branch_does_not_count() {
 }
 
 #[test]
-fn a_request_withdrawn_before_the_begin_is_refused_when_it_comes() {
+fn request_withdrawn_before_the_begin_is_refused_on_arrival() {
     let mut w = World::new();
     let xid = w.next_xid();
     let registration = w.registration(xid, "a", &["1"]);
@@ -130,7 +130,7 @@ fn a_request_withdrawn_before_the_begin_is_refused_when_it_comes() {
 }
 
 #[test]
-fn repeats_get_the_same_answer_and_other_content_is_refused() {
+fn retry_gets_the_same_reply_and_different_content_is_refused() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
@@ -176,7 +176,7 @@ fn repeats_get_the_same_answer_and_other_content_is_refused() {
 }
 
 #[test]
-fn nothing_joins_a_decided_transaction() {
+fn decided_transaction_refuses_new_branches() {
     let mut w = World::new();
     let xid = w.begin();
     w.branch(xid, "a", &["1"]);
@@ -189,7 +189,7 @@ fn nothing_joins_a_decided_transaction() {
 }
 
 #[test]
-fn unknown_and_forgotten_are_told_apart() {
+fn not_begun_and_forgotten_xids_get_different_refusals() {
     let mut w = World::new();
     let never = w.next_xid();
     assert_eq!(w.commit(never), Reply::Refused(Rejection::NotBegun));
@@ -217,7 +217,7 @@ fn unknown_and_forgotten_are_told_apart() {
 }
 
 #[test]
-fn ended_transactions_are_bounded() {
+fn oldest_ended_transaction_is_forgotten_at_the_retention_limit() {
     let mut w = World::new();
     // Checking everything after each of so many entries would take minutes.
     let mut effects = Effects::new();
@@ -258,7 +258,7 @@ fn ended_transactions_are_bounded() {
 }
 
 #[test]
-fn requests_wait_for_a_begin_that_is_under_way() {
+fn requests_that_arrive_before_the_begin_are_parked() {
     let mut w = World::new();
     let xid = w.next_xid();
     let early = w.queue(xid, "a", &["1"]);
@@ -280,15 +280,15 @@ fn requests_wait_for_a_begin_that_is_under_way() {
 }
 
 #[test]
-fn a_begin_that_never_comes_is_not_waited_for_long() {
+fn parked_request_is_refused_if_the_begin_never_arrives() {
     let mut w = World::new();
     let xid = w.next_xid();
     let early = w.queue(xid, "a", &["1"]);
-    let less_patient = RegisterBranch {
+    let shorter_wait = RegisterBranch {
         wait_limit_ms: early.wait_limit_ms / 2,
         ..early.clone()
     };
-    let repeated = w.apply(Command::RegisterBranch(less_patient));
+    let repeated = w.apply(Command::RegisterBranch(shorter_wait));
     assert_eq!(repeated, Reply::Waiting(waiter(&early)), "kept once");
     w.pass(limits::PARK_MS);
     w.expire_now();
@@ -299,7 +299,7 @@ fn a_begin_that_never_comes_is_not_waited_for_long() {
 }
 
 #[test]
-fn sizes_are_limited() {
+fn oversized_or_malformed_requests_are_refused() {
     let mut w = World::new();
     let xid = w.begin();
     let long = "x".repeat(limits::MAX_LOCK_KEY_BYTES + 1);
@@ -336,7 +336,7 @@ fn sizes_are_limited() {
 }
 
 #[test]
-fn branches_and_requests_are_bounded() {
+fn registration_beyond_the_branch_limit_is_refused() {
     let mut w = World::new();
     let xid = w.begin();
     for i in 0..limits::MAX_BRANCHES {
@@ -358,7 +358,7 @@ fn branches_and_requests_are_bounded() {
 }
 
 #[test]
-fn a_name_and_a_database_belong_together() {
+fn resource_names_bind_to_databases_one_to_one() {
     let mut w = World::new();
     let mut bind = |resource: &str, id: u8| {
         w.apply(Command::BindResource(BindResource {

@@ -20,7 +20,7 @@ impl World {
 }
 
 #[test]
-fn nobody_is_asked_about_one_that_is_finished_in_time() {
+fn half_message_finished_in_time_gets_no_status_check() {
     let mut w = shop();
     let xid = w.prepare_message(SHOP);
     assert_eq!((w.orders(), w.state.resume()), (Vec::new(), Vec::new()));
@@ -31,7 +31,7 @@ fn nobody_is_asked_about_one_that_is_finished_in_time() {
 }
 
 #[test]
-fn one_that_gets_no_answer_is_stuck_and_kept() {
+fn half_message_whose_checks_fail_becomes_stuck_and_is_kept() {
     let mut w = shop();
     let xid = w.prepare_message(SHOP);
     w.pass(7_000);

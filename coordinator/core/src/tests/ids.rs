@@ -13,7 +13,7 @@ impl World {
 }
 
 #[test]
-fn a_sequence_only_grows() {
+fn sequence_numbers_only_increase() {
     let mut w = World::new();
     for (name, count, above, last) in [
         ("a", 10, 0, 10),
@@ -36,7 +36,7 @@ fn a_sequence_only_grows() {
 }
 
 #[test]
-fn ids_begin_at_the_present_however_often_their_process_restarts() {
+fn id_leases_start_at_the_current_time_despite_frequent_restarts() {
     let mut w = World::new();
     let mut workers = Vec::new();
     for life in 0..6 {

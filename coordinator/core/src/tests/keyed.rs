@@ -13,8 +13,8 @@ pub(crate) fn called(name: &str) -> CalledBranch {
 }
 
 /// Two branches that commit in turn when a question, branch 3, is answered.
-pub(crate) fn whole(xid: Xid, process: ProcessId, key: &str) -> BeginKeyed {
-    let question = StepPlan {
+pub(crate) fn sample_begin(xid: Xid, process: ProcessId, key: &str) -> BeginKeyed {
+    let status_check = StepPlan {
         name: "q".into(),
         resource: "u".into(),
         callback: true,
@@ -35,13 +35,13 @@ pub(crate) fn whole(xid: Xid, process: ProcessId, key: &str) -> BeginKeyed {
             in_turn: true,
         },
         branches: vec![called("a"), called("b")],
-        plan: Some(vec![question]),
+        plan: Some(vec![status_check]),
     }
 }
 
 impl World {
     pub(super) fn begin_keyed(&mut self, key: &str, change: impl FnOnce(&mut BeginKeyed)) -> Reply {
-        let mut begin = whole(self.next_xid(), CLIENT, key);
+        let mut begin = sample_begin(self.next_xid(), CLIENT, key);
         change(&mut begin);
         self.apply(Command::BeginKeyed(begin.into()))
     }
@@ -56,7 +56,7 @@ impl World {
 }
 
 #[test]
-fn neither_time_nor_the_lease_decides_and_branches_commit_in_turn() {
+fn keyed_transaction_outlives_its_lease_and_commits_branches_in_order() {
     let mut w = World::new();
     let xid = w.prepared("k");
     w.pass(400 * u64::from(limits::MAX_TIMEOUT_MS));
@@ -79,7 +79,7 @@ fn neither_time_nor_the_lease_decides_and_branches_commit_in_turn() {
 }
 
 #[test]
-fn a_key_names_one_transaction_until_that_is_forgotten() {
+fn key_identifies_one_transaction_until_it_is_forgotten() {
     let mut w = World::new();
     w.begin_keyed("k", |begin| {
         (begin.branches, begin.plan) = (vec![], Some(vec![]))
@@ -95,7 +95,7 @@ fn a_key_names_one_transaction_until_that_is_forgotten() {
 }
 
 #[test]
-fn nothing_stays_of_a_transaction_that_is_refused_in_part() {
+fn partly_invalid_keyed_begin_leaves_the_state_unchanged() {
     let changes: [fn(&mut BeginKeyed); 4] = [
         |begin| begin.branches[1].mode = Mode::Message,
         |begin| begin.branches[1].payload = vec![0; limits::MAX_PAYLOAD_BYTES + 1][..].into(),
@@ -144,7 +144,7 @@ fn a_branch_is_added_once_and_only_before_the_decision() {
 }
 
 #[test]
-fn options_change_until_the_end_and_the_order_until_the_decision() {
+fn options_can_change_until_the_end_and_ordering_until_the_decision() {
     let mut w = World::new();
     let xid = w.prepared("k");
     let amend = |w: &mut World, options: &[u8], in_turn| {

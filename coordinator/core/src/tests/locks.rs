@@ -23,7 +23,7 @@ fn waiters_are_served_in_order() {
 }
 
 #[test]
-fn a_later_request_does_not_overtake_on_a_shared_row() {
+fn later_request_does_not_overtake_a_waiter_on_a_free_row() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -39,7 +39,7 @@ fn a_later_request_does_not_overtake_on_a_shared_row() {
 }
 
 #[test]
-fn resources_do_not_share_rows() {
+fn same_key_in_different_resources_does_not_conflict() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -47,7 +47,7 @@ fn resources_do_not_share_rows() {
 }
 
 #[test]
-fn a_holder_asks_again_and_overtakes() {
+fn holder_locks_its_row_again_ahead_of_waiters() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -57,7 +57,7 @@ fn a_holder_asks_again_and_overtakes() {
 }
 
 #[test]
-fn each_row_is_listed_once_with_who_waits_for_it() {
+fn each_row_is_listed_once_with_its_waiters() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -91,7 +91,7 @@ fn each_row_is_listed_once_with_who_waits_for_it() {
 }
 
 #[test]
-fn all_or_none() {
+fn refused_request_acquires_none_of_its_rows() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["2"]);
@@ -107,7 +107,7 @@ fn all_or_none() {
 
 /// The first transaction holds row 1, and queues for it behind one that in the end waits for it.
 /// As long as it holds row 1 it will overtake that one.
-fn a_circle_but_for_one_hold(w: &mut World) -> (RegisterBranch, RegisterBranch, [Xid; 4]) {
+fn cycle_avoided_by_one_hold(w: &mut World) -> (RegisterBranch, RegisterBranch, [Xid; 4]) {
     let (t1, t2, t3, t4) = (w.begin(), w.begin(), w.begin(), w.begin());
     let hold = w.registration(t1, "a", &["1"]);
     assert!(registered(&w.apply(Command::RegisterBranch(hold.clone()))));
@@ -121,9 +121,9 @@ fn a_circle_but_for_one_hold(w: &mut World) -> (RegisterBranch, RegisterBranch, 
 }
 
 #[test]
-fn a_circle_that_a_withdrawal_closes_is_refused() {
+fn deadlock_caused_by_withdrawing_a_hold_is_refused() {
     let mut w = World::new();
-    let (hold, again, [t1, t2, t3, _]) = a_circle_but_for_one_hold(&mut w);
+    let (hold, again, [t1, t2, t3, _]) = cycle_avoided_by_one_hold(&mut w);
     w.apply(Command::WithdrawBranch(WithdrawBranch {
         xid: t1,
         request: hold.request,
@@ -134,7 +134,7 @@ fn a_circle_that_a_withdrawal_closes_is_refused() {
 }
 
 #[test]
-fn a_circle_that_the_end_of_a_wait_closes_is_refused() {
+fn deadlock_caused_by_withdrawing_a_queued_request_is_refused() {
     let mut w = World::new();
     let (t1, t2, t3, t4) = (w.begin(), w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["3"]);
@@ -154,7 +154,7 @@ fn a_circle_that_the_end_of_a_wait_closes_is_refused() {
 }
 
 #[test]
-fn waiting_ends_at_its_limit() {
+fn lock_wait_times_out_at_its_limit() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -199,7 +199,7 @@ fn a_withdrawn_request_leaves_the_queue() {
 }
 
 #[test]
-fn a_withdrawal_that_overtakes_its_request_kills_it() {
+fn request_that_arrives_after_its_withdrawal_is_refused() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
@@ -214,7 +214,7 @@ fn a_withdrawal_that_overtakes_its_request_kills_it() {
 }
 
 #[test]
-fn whoever_holds_local_locks_makes_way_for_a_rollback() {
+fn rollback_refuses_waiters_that_hold_local_locks() {
     let mut w = World::new();
     let (t1, t2, t3, t4) = (w.begin(), w.begin(), w.begin(), w.begin());
     let branch = w.branch(t1, "a", &["1"]);
@@ -253,7 +253,7 @@ fn the_request_that_closes_a_cycle_is_refused() {
 }
 
 #[test]
-fn a_cycle_through_a_queue_is_seen() {
+fn deadlock_through_a_queue_position_is_detected() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -269,7 +269,7 @@ fn a_cycle_through_a_queue_is_seen() {
 }
 
 #[test]
-fn a_cycle_through_one_who_queues_before_a_holder_is_seen() {
+fn deadlock_through_a_request_queued_ahead_of_a_holder_is_detected() {
     let mut w = World::new();
     let (t1, t2, t3, t4) = (w.begin(), w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -286,7 +286,7 @@ fn a_cycle_through_one_who_queues_before_a_holder_is_seen() {
 }
 
 #[test]
-fn a_nested_transaction_that_waits_for_its_parent_is_a_cycle() {
+fn nested_transaction_waiting_for_its_parent_is_a_deadlock() {
     let mut w = World::new();
     let parent = w.begin();
     w.branch(parent, "a", &["1"]);
@@ -300,7 +300,7 @@ fn a_nested_transaction_that_waits_for_its_parent_is_a_cycle() {
 }
 
 #[test]
-fn a_check_waits_without_taking() {
+fn lock_check_waits_but_acquires_nothing() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
@@ -331,7 +331,7 @@ fn a_check_waits_without_taking() {
 }
 
 #[test]
-fn a_request_of_the_holder_behind_a_stranger_is_served_when_it_holds() {
+fn second_request_of_a_new_holder_overtakes_the_queue() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     let t3 = w.begin();
@@ -370,7 +370,7 @@ fn end(w: &mut World, xid: Xid) -> Vec<Waiter> {
 }
 
 #[test]
-fn each_mode_beside_each_other() {
+fn only_shared_pairs_and_escrow_pairs_are_compatible() {
     let escrow = escrow(1, 5);
     for (held, wanted, together) in [
         (&Exclusive, &Exclusive, false),
@@ -399,7 +399,7 @@ fn each_mode_beside_each_other() {
 }
 
 #[test]
-fn shared_requests_pass_each_other_but_nobody_else() {
+fn shared_requests_do_not_overtake_a_queued_writer() {
     let mut w = World::new();
     let [t1, t2, t3, t4] = [w.begin(), w.begin(), w.begin(), w.begin()];
     take(&mut w, t1, "1", &Shared);
@@ -417,7 +417,7 @@ fn shared_requests_pass_each_other_but_nobody_else() {
 }
 
 #[test]
-fn a_reader_that_writes_waits_for_the_other_readers_only() {
+fn lock_upgrade_waits_only_for_other_readers() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     take(&mut w, t1, "1", &Shared);
@@ -430,7 +430,7 @@ fn a_reader_that_writes_waits_for_the_other_readers_only() {
 }
 
 #[test]
-fn two_readers_that_want_to_write_are_a_deadlock() {
+fn two_concurrent_lock_upgrades_deadlock() {
     let mut w = World::new();
     let (t1, t2) = (w.begin(), w.begin());
     take(&mut w, t1, "1", &Shared);
@@ -443,7 +443,7 @@ fn two_readers_that_want_to_write_are_a_deadlock() {
 }
 
 #[test]
-fn escrow_waits_for_those_whose_rollback_would_break_a_bound() {
+fn escrow_request_waits_for_holders_whose_rollback_would_break_a_bound() {
     let mut w = World::new();
     let [t1, t2, t3, t4] = [w.begin(), w.begin(), w.begin(), w.begin()];
     take(&mut w, t1, "1", &escrow(5, 5));
@@ -493,20 +493,20 @@ fn at_level_5_a_writer_waits_for_a_reader_that_rolls_back() {
 }
 
 #[test]
-fn no_request_waits_with_local_locks_for_a_reader_that_rolls_back() {
+fn requests_with_local_locks_are_refused_when_a_reader_rolls_back() {
     let mut w = World::new();
     let [t1, t2, t3, t4, t5] = [(); 5].map(|()| w.begin());
     take(&mut w, t1, "1", &Shared);
     let writer = wait(&mut w, t2, "1", &Exclusive);
-    let mut patient = w.in_mode(t3, "1", &Exclusive);
-    patient.holds_local_locks = false;
-    w.apply(Command::RegisterBranch(patient));
-    let behind_patient = wait(&mut w, t4, "1", &Shared);
+    let mut no_local_locks = w.in_mode(t3, "1", &Exclusive);
+    no_local_locks.holds_local_locks = false;
+    w.apply(Command::RegisterBranch(no_local_locks));
+    let queued_reader = wait(&mut w, t4, "1", &Shared);
     w.roll_back(t1);
     let refused = Reply::Refused(Rejection::HolderRollingBack { holder: t1 });
     assert_eq!(
         w.answers(),
-        [writer, behind_patient].map(|waiter| (waiter, refused.clone()))
+        [writer, queued_reader].map(|waiter| (waiter, refused.clone()))
     );
     for mode in [Exclusive, escrow(1, 5), Shared] {
         let late = w.in_mode(t5, "1", &mode);
@@ -515,7 +515,7 @@ fn no_request_waits_with_local_locks_for_a_reader_that_rolls_back() {
 }
 
 #[test]
-fn a_reader_that_rolls_back_fails_no_request_that_waits_for_others() {
+fn reader_rollback_does_not_refuse_requests_waiting_for_others() {
     let mut w = World::new();
     let [t1, t2, t3, t4] = [(); 4].map(|()| w.begin());
     take(&mut w, t1, "1", &Shared);
@@ -532,7 +532,7 @@ fn a_reader_that_rolls_back_fails_no_request_that_waits_for_others() {
 }
 
 #[test]
-fn a_check_that_only_reads_passes_readers() {
+fn shared_lock_check_does_not_conflict_with_shared_holders() {
     let mut w = World::new();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     take(&mut w, t1, "1", &Shared);
@@ -553,7 +553,7 @@ fn a_check_that_only_reads_passes_readers() {
 }
 
 #[test]
-fn an_escrow_without_sense_is_refused() {
+fn invalid_escrow_lock_is_refused() {
     let mut w = World::new();
     let xid = w.begin();
     let column = |name: &str, delta, value| ColumnDelta {
@@ -592,7 +592,7 @@ fn an_escrow_without_sense_is_refused() {
 }
 
 #[test]
-fn who_came_in_beside_a_waiting_reader_may_close_a_cycle() {
+fn deadlock_caused_by_granting_a_reader_during_an_upgrade_is_refused() {
     let mut w = World::new();
     let [t1, t2, t3, t4] = [w.begin(), w.begin(), w.begin(), w.begin()];
     take(&mut w, t1, "1", &Shared);
@@ -618,7 +618,7 @@ fn who_came_in_beside_a_waiting_reader_may_close_a_cycle() {
 }
 
 #[test]
-fn who_holds_more_than_before_may_close_a_cycle() {
+fn deadlock_caused_by_a_granted_upgrade_is_refused() {
     let mut w = World::new();
     let [t1, t2, t3] = [w.begin(), w.begin(), w.begin()];
     take(&mut w, t1, "1", &Shared);
@@ -638,7 +638,7 @@ fn who_holds_more_than_before_may_close_a_cycle() {
 }
 
 /// The first transaction holds row 3, the second nothing; rows 1 and 2 are others'.
-fn one_that_holds(w: &mut World) -> (Xid, Xid) {
+fn holder_and_newcomer(w: &mut World) -> (Xid, Xid) {
     let [t1, t2, t3, t4] = [w.begin(), w.begin(), w.begin(), w.begin()];
     take(w, t3, "1", &Exclusive);
     take(w, t4, "2", &Exclusive);
@@ -647,8 +647,8 @@ fn one_that_holds(w: &mut World) -> (Xid, Xid) {
 }
 
 /// The same, and the first queues to read row 1 together with row 2.
-fn a_reader_that_waits(w: &mut World) -> (Xid, Xid) {
-    let (t1, t2) = one_that_holds(w);
+fn queued_reader_and_newcomer(w: &mut World) -> (Xid, Xid) {
+    let (t1, t2) = holder_and_newcomer(w);
     let mut both = w.registration(t1, "a", &["1", "2"]);
     both.locks[0].mode = Shared;
     w.apply(Command::RegisterBranch(both));
@@ -656,9 +656,9 @@ fn a_reader_that_waits(w: &mut World) -> (Xid, Xid) {
 }
 
 #[test]
-fn a_reader_that_will_write_waits_for_those_who_may_read_before_it() {
+fn deadlock_between_a_queued_upgrade_and_a_later_reader_is_detected() {
     let mut w = World::new();
-    let (t1, t2) = a_reader_that_waits(&mut w);
+    let (t1, t2) = queued_reader_and_newcomer(&mut w);
     wait(&mut w, t2, "1", &Shared);
     wait(&mut w, t1, "1", &Exclusive);
     let cycle = alloc::vec![t2, t1];
@@ -669,9 +669,9 @@ fn a_reader_that_will_write_waits_for_those_who_may_read_before_it() {
 }
 
 #[test]
-fn a_reader_that_will_write_waits_for_those_who_read_with_it() {
+fn deadlock_between_a_queued_upgrade_and_an_earlier_reader_is_detected() {
     let mut w = World::new();
-    let (t1, t2) = one_that_holds(&mut w);
+    let (t1, t2) = holder_and_newcomer(&mut w);
     wait(&mut w, t2, "1", &Shared);
     wait(&mut w, t1, "1", &Shared);
     wait(&mut w, t1, "1", &Exclusive);
@@ -683,9 +683,9 @@ fn a_reader_that_will_write_waits_for_those_who_read_with_it() {
 }
 
 #[test]
-fn who_may_read_first_since_a_writer_left_may_close_a_cycle() {
+fn deadlock_caused_by_a_writer_leaving_between_readers_is_refused() {
     let mut w = World::new();
-    let (t1, t2) = a_reader_that_waits(&mut w);
+    let (t1, t2) = queued_reader_and_newcomer(&mut w);
     let t5 = w.begin();
     let between = w.queue(t5, "a", &["1"]);
     wait(&mut w, t2, "1", &Shared);

@@ -179,7 +179,7 @@ impl History {
     fn restore(&mut self, backup: &[u8]) {
         self.state = State::from_snapshot(backup).expect("its own bytes");
         self.state.skip_lost_xids(self.wall());
-        check_always(&self.state);
+        check_invariants(&self.state);
         self.lost_below = self.unused_from.clone();
         self.clock_ms += PAUSE_AFTER_LOSS_MS;
         self.at = self.state.now();
@@ -250,7 +250,7 @@ fn after_each_prelude(check: fn(&mut History, &[u8])) {
 }
 
 #[test]
-fn a_restore_repeats_nothing() {
+fn restore_reissues_no_xid_or_token() {
     after_each_prelude(|h, backup| {
         h.restart_from(backup);
         h.work();
@@ -258,7 +258,7 @@ fn a_restore_repeats_nothing() {
 }
 
 #[test]
-fn restoring_the_same_backup_again_repeats_nothing() {
+fn restoring_the_same_backup_again_reissues_no_xid_or_token() {
     after_each_prelude(|h, backup| {
         for rounds in [1, 8, 1] {
             h.restart_from(backup);
@@ -268,7 +268,7 @@ fn restoring_the_same_backup_again_repeats_nothing() {
 }
 
 #[test]
-fn a_recovery_after_a_restore_repeats_nothing() {
+fn recovery_after_a_restore_reissues_no_xid_or_token() {
     after_each_prelude(|h, backup| {
         h.restore(backup);
         let never_started = h.backup();
@@ -284,7 +284,7 @@ fn a_recovery_after_a_restore_repeats_nothing() {
 }
 
 #[test]
-fn random_histories_repeat_nothing() {
+fn random_histories_reissue_no_xid_or_token() {
     for seed in 1..=100_u64 {
         std::println!("seed {seed}");
         let mut random = seed;
@@ -339,7 +339,7 @@ fn open_transactions_survive_a_restore_but_lost_xids_cannot_begin() {
 }
 
 #[test]
-fn a_clock_behind_the_backup_starts_above_the_backup() {
+fn restore_with_a_clock_behind_the_backup_reissues_no_xid_or_token() {
     let mut h = History::at_level(codec::LEVEL);
     h.work();
     let backup = h.backup();

@@ -86,7 +86,7 @@ fn every_subscription_of_the_topic_gets_a_message() {
 }
 
 #[test]
-fn a_delivered_message_is_forgotten_at_once_and_stays_known_as_such() {
+fn delivered_message_is_forgotten_immediately() {
     let mut w = shop();
     let first = w.send(None);
     assert_eq!(w.status(first), Status::Committing);
@@ -110,7 +110,7 @@ fn a_delivered_message_is_forgotten_at_once_and_stays_known_as_such() {
 }
 
 #[test]
-fn a_message_is_refused_alone() {
+fn refused_message_does_not_affect_the_rest_of_its_batch() {
     let mut w = shop();
     let unheard = Message {
         may_go_unheard: true,
@@ -140,7 +140,7 @@ fn a_message_is_refused_alone() {
 }
 
 #[test]
-fn a_refused_message_holds_back_the_later_ones_of_its_key() {
+fn refused_message_holds_back_later_messages_with_its_key() {
     let mut w = shop();
     let large = |key| Message {
         payload: Payload::from(&vec![0; limits::MAX_MESSAGE_BYTES + 1][..]),
@@ -160,7 +160,7 @@ fn a_refused_message_holds_back_the_later_ones_of_its_key() {
 }
 
 #[test]
-fn messages_of_one_key_wait_for_each_other() {
+fn messages_with_the_same_key_are_delivered_one_at_a_time() {
     let mut w = shop();
     w.subscribe(SHOP, "mail.send");
     let (mail, stock) = (BranchId(1), BranchId(2));
@@ -201,7 +201,7 @@ fn messages_of_one_key_wait_for_each_other() {
 }
 
 #[test]
-fn a_new_leader_owes_what_is_on_order_and_no_more() {
+fn new_leader_resends_only_deliveries_in_flight() {
     let mut w = shop();
     let first = w.send(Some("17"));
     w.send(Some("17"));
@@ -212,7 +212,7 @@ fn a_new_leader_owes_what_is_on_order_and_no_more() {
 }
 
 #[test]
-fn a_name_subscribes_to_one_topic() {
+fn name_can_subscribe_to_only_one_topic() {
     let mut w = shop();
     assert_eq!(w.subscribe(SHOP, "stock.reserve"), Reply::Ok);
     let topic = SHOP.into();
@@ -247,7 +247,7 @@ fn a_name_subscribes_to_one_topic() {
 }
 
 #[test]
-fn a_removed_subscription_drops_what_waits_for_it() {
+fn removing_a_subscription_drops_its_pending_messages() {
     let mut w = shop();
     w.subscribe(SHOP, "mail.send");
     let (first, second) = (w.send(Some("17")), w.send(Some("17")));
@@ -281,7 +281,7 @@ fn a_removed_subscription_drops_what_waits_for_it() {
 }
 
 #[test]
-fn of_many_dropped_messages_the_first_ones_stay_known() {
+fn removing_a_subscription_retains_a_bounded_number_of_dropped_messages() {
     let mut w = shop();
     let more = limits::MAX_DROPPED_KNOWN + 10;
     let messages = vec![message(SHOP, None); more];
@@ -294,7 +294,7 @@ fn of_many_dropped_messages_the_first_ones_stay_known() {
 }
 
 #[test]
-fn a_full_subscription_refuses_until_there_is_room() {
+fn full_subscription_refuses_messages_until_one_is_delivered() {
     let mut w = shop();
     let messages = vec![message(SHOP, None); limits::MAX_WAITING_MESSAGES];
     w.apply_unchecked(Command::Publish(Publish { messages }));
@@ -320,7 +320,7 @@ fn a_full_subscription_refuses_until_there_is_room() {
 }
 
 #[test]
-fn the_bytes_that_wait_are_bounded_too() {
+fn subscription_backlog_is_limited_in_bytes() {
     let mut w = shop();
     let large = Message {
         payload: Payload::from(&vec![0; limits::MAX_MESSAGE_BYTES][..]),
@@ -340,7 +340,7 @@ fn the_bytes_that_wait_are_bounded_too() {
 }
 
 #[test]
-fn no_client_gets_the_worker_id_of_messages() {
+fn worker_id_reserved_for_messages_is_never_leased() {
     let mut w = shop();
     let message = w.send(None).worker();
     for client in 0..u64::from(WorkerId::MAX.0) + 10 {
@@ -354,11 +354,11 @@ fn no_client_gets_the_worker_id_of_messages() {
             reply => assert_eq!(reply, Reply::Refused(Rejection::NoWorkerLeft)),
         }
     }
-    check_always(&w.state);
+    check_invariants(&w.state);
 }
 
 #[test]
-fn where_clients_have_all_worker_ids_a_subscription_waits_for_one_to_end() {
+fn first_subscription_is_refused_until_a_worker_id_is_free() {
     let mut w = World::new();
     for client in 0..u64::from(WorkerId::MAX.0) {
         let lease = Command::LeaseWorker(LeaseWorker {
@@ -392,7 +392,7 @@ fn where_clients_have_all_worker_ids_a_subscription_waits_for_one_to_end() {
 }
 
 #[test]
-fn xids_grow_whatever_the_clock_says() {
+fn message_xids_increase_when_the_clock_is_set_back() {
     let mut w = shop();
     w.pass(100_000);
     let mut last = w.send(None);
@@ -409,7 +409,7 @@ fn xids_grow_whatever_the_clock_says() {
 }
 
 #[test]
-fn messages_leave_room_for_other_transactions() {
+fn full_message_backlog_does_not_block_new_transactions() {
     let mut w = World::new();
     for at in 0..6 {
         w.subscribe(SHOP, &alloc::format!("stock.{at}"));

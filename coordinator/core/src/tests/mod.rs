@@ -39,7 +39,7 @@ use alloc::{
 };
 
 use crate::{
-    row_lock::{RowLocks, Wanted},
+    row_lock::{LockRequest, RowLocks},
     *,
 };
 
@@ -115,7 +115,7 @@ impl World {
     /// Applies one command; its effects replace those of the one before.
     pub(super) fn apply(&mut self, command: Command) -> Reply {
         let reply = self.apply_unchecked(command);
-        check_always(&self.state);
+        check_invariants(&self.state);
         reply
     }
 
@@ -358,11 +358,11 @@ pub(super) fn problem(reason: &str) -> Problem {
 }
 
 /// What holds after every entry.
-pub(super) fn check_always(state: &State) {
+pub(super) fn check_invariants(state: &State) {
     let mut read_back = State::from_snapshot(&state.to_snapshot()).expect("its own bytes");
     let mut original = state.clone();
-    original.locks = original.locks.tidied();
-    read_back.locks = read_back.locks.tidied();
+    original.locks = original.locks.without_empty_resources();
+    read_back.locks = read_back.locks.without_empty_resources();
     assert_eq!(original, read_back, "a snapshot keeps everything");
 
     let mut expected = Vec::new();
@@ -410,22 +410,22 @@ pub(super) fn check_always(state: &State) {
             .iter()
             .any(|b| b.status() == BranchStatus::Stuck);
         assert_eq!(matches!(transaction.status(), Status::Stuck(_)), stuck);
-        three_phases_in_order(transaction);
-        kept_open_before_decisions(transaction);
+        check_pre_commit(transaction);
+        check_kept_open(transaction);
     }
     assert_eq!(state.counts().payload_bytes, payloads);
     let mut held = state.locks.holds();
     held.sort();
     expected.sort();
     assert_eq!(held, expected, "the lock table and the branches agree");
-    holds_are_compatible(&held);
-    nobody_waits_in_a_circle(state);
+    check_holds_compatible(&held);
+    check_no_deadlock(state);
     for (id, ticket) in state.locks.tickets() {
         assert!(
-            !state.locks.is_free(&ticket.wanted, Some(id)),
+            !state.locks.is_free(&ticket.lock_request, Some(id)),
             "nobody waits for nothing"
         );
-        let xid = ticket.wanted.xid();
+        let xid = ticket.lock_request.xid();
         if xid.is_outside() {
             continue;
         }
@@ -439,27 +439,27 @@ pub(super) fn check_always(state: &State) {
 }
 
 /// Branches of 3PC hear of a commit while their transaction is pre-committed, and only then.
-fn three_phases_in_order(transaction: &Transaction) {
+fn check_pre_commit(transaction: &Transaction) {
     let early = transaction.status() == Status::PreCommitted;
     assert_eq!(transaction.pre_commit_until.is_some(), early);
-    let mut hears = false;
+    let mut awaits_ack = false;
     for branch in transaction.branches() {
-        let told = branch.status() == BranchStatus::PreCommitted
+        let notified = branch.status() == BranchStatus::PreCommitted
             || (branch.status() == BranchStatus::Finishing && branch.action == Action::PreCommit);
-        assert!(!told || branch.mode() == Mode::ThreePhase);
-        assert!(!told || early, "the orders to commit are out");
+        assert!(!notified || branch.mode() == Mode::ThreePhase);
+        assert!(!notified || early, "the orders to commit are out");
         let open = branch.mode() == Mode::ThreePhase && !branch.status().is_over();
         assert!(
-            !early || !open || told,
+            !early || !open || notified,
             "told before it is ordered to commit"
         );
-        hears |= told && branch.status() == BranchStatus::Finishing;
+        awaits_ack |= notified && branch.status() == BranchStatus::Finishing;
     }
-    assert_eq!(early, hears, "nobody waits for nothing");
+    assert_eq!(early, awaits_ack, "nobody waits for nothing");
 }
 
 /// At most one branch is kept open, before any decision; one that decides does so alone.
-fn kept_open_before_decisions(transaction: &Transaction) {
+fn check_kept_open(transaction: &Transaction) {
     let branches = transaction.branches();
     let open: Vec<_> = branches
         .iter()
@@ -482,7 +482,7 @@ fn kept_open_before_decisions(transaction: &Transaction) {
     }
 }
 
-fn holds_are_compatible(held: &[(Resource, LockKey, Xid, LockMode)]) {
+fn check_holds_compatible(held: &[(Resource, LockKey, Xid, LockMode)]) {
     for (i, one) in held.iter().enumerate() {
         let same_row = held[i + 1..]
             .iter()
@@ -500,7 +500,7 @@ fn holds_are_compatible(held: &[(Resource, LockKey, Xid, LockMode)]) {
 
 /// If everyone who waits for nothing ends, one after the other, at last nobody waits: what the
 /// search for cycles must see to, found by trying.
-fn nobody_waits_in_a_circle(state: &State) {
+fn check_no_deadlock(state: &State) {
     let mut locks = state.locks.clone();
     let mut holds: BTreeMap<Xid, Vec<(BranchId, Resource, Vec<RowLock>)>> = BTreeMap::new();
     for transaction in state.transactions_after(None) {
@@ -518,12 +518,12 @@ fn nobody_waits_in_a_circle(state: &State) {
         }
         let free = |locks: &RowLocks| {
             let mut tickets = locks.tickets();
-            let free = tickets.find(|(id, ticket)| locks.is_free(&ticket.wanted, Some(*id)));
+            let free = tickets.find(|(id, ticket)| locks.is_free(&ticket.lock_request, Some(*id)));
             free.map(|(id, _)| id)
         };
         while let Some(granted) = free(&locks) {
             let left = locks.dequeue(granted).expect("it waits");
-            let Wanted::Register(register, _) = left.ticket.wanted else {
+            let LockRequest::Register(register, _) = left.ticket.lock_request else {
                 continue;
             };
             let of = holds.get_mut(&register.xid).expect("waiters are known");

@@ -4,7 +4,7 @@ use std::vec;
 
 use super::*;
 
-fn act(w: &mut World, xid: Xid, mode: Mode, action: &str) -> BranchId {
+fn done_branch(w: &mut World, xid: Xid, mode: Mode, action: &str) -> BranchId {
     let registration = w.action(xid, mode, action);
     let Reply::Registered { branch, .. } = w.apply(Command::RegisterBranch(registration)) else {
         panic!("it is registered");
@@ -28,7 +28,7 @@ fn ordered(w: &World) -> Vec<u32> {
 }
 
 #[test]
-fn the_payload_comes_back_with_every_order_and_ends_with_the_branch() {
+fn payload_is_sent_with_every_order_and_freed_when_the_branch_ends() {
     let mut w = World::new();
     let xid = w.begin();
     let mut registration = w.action(xid, Mode::Tcc, "freeze");
@@ -64,7 +64,7 @@ fn the_payload_comes_back_with_every_order_and_ends_with_the_branch() {
 }
 
 #[test]
-fn a_mode_takes_what_belongs_to_it() {
+fn row_locks_and_payloads_are_accepted_only_in_modes_that_use_them() {
     let mut w = World::new();
     let xid = w.begin();
     for mode in Mode::ALL.into_iter().filter(|mode| mode.is_registered()) {
@@ -99,7 +99,7 @@ fn a_mode_takes_what_belongs_to_it() {
 }
 
 #[test]
-fn nothing_joins_for_a_message() {
+fn message_branch_cannot_be_registered() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.action(xid, Mode::Message, "freeze");
@@ -108,7 +108,7 @@ fn nothing_joins_for_a_message() {
 }
 
 #[test]
-fn a_name_is_a_database_or_an_action_whichever_came_first() {
+fn name_cannot_be_both_a_database_and_an_action() {
     let mut w = World::new();
     let xid = w.begin();
     for (mode, resource, why) in [
@@ -150,13 +150,13 @@ fn a_name_is_a_database_or_an_action_whichever_came_first() {
         resource: "freeze".into(),
         ..w.check_outside(&["1"])
     };
-    let looked = w.apply(Command::CheckLocks(check));
-    assert_eq!(looked, Reply::Refused(Rejection::ResourceIsAction));
+    let checked = w.apply(Command::CheckLocks(check));
+    assert_eq!(checked, Reply::Refused(Rejection::ResourceIsAction));
     assert_eq!(w.state.actions().count(), 2);
 }
 
 #[test]
-fn names_and_payloads_are_bounded() {
+fn action_count_and_payload_sizes_are_limited() {
     let mut w = World::new();
     let xid = w.begin();
     let large = vec![7; limits::MAX_PAYLOAD_BYTES + 1];
@@ -222,10 +222,11 @@ fn each_mode_is_undone_in_its_own_order() {
         w.done(xid, branch);
         branch
     });
-    let tcc = [0, 1].map(|_| act(&mut w, xid, Mode::Tcc, "freeze"));
+    let tcc = [0, 1].map(|_| done_branch(&mut w, xid, Mode::Tcc, "freeze"));
     // Different actions, and yet one after the other.
-    let saga = ["ship", "freeze", "ship"].map(|action| act(&mut w, xid, Mode::Saga, action));
-    let asked = [0, 1].map(|_| act(&mut w, xid, Mode::ThreePhase, "ship"));
+    let saga =
+        ["ship", "freeze", "ship"].map(|action| done_branch(&mut w, xid, Mode::Saga, action));
+    let asked = [0, 1].map(|_| done_branch(&mut w, xid, Mode::ThreePhase, "ship"));
     w.roll_back(xid);
     let mut at_once = ordered(&w);
     at_once.sort_unstable();
@@ -260,11 +261,11 @@ fn each_mode_is_undone_in_its_own_order() {
 }
 
 #[test]
-fn a_commit_finishes_all_at_once() {
+fn commit_orders_branches_of_all_modes_concurrently() {
     let mut w = World::new();
     let xid = w.begin();
     for mode in [Mode::Saga, Mode::Saga, Mode::Tcc, Mode::ThreePhase] {
-        act(&mut w, xid, mode, "freeze");
+        done_branch(&mut w, xid, mode, "freeze");
     }
     w.branch(xid, "a", &["1"]);
     w.commit(xid);
@@ -272,7 +273,7 @@ fn a_commit_finishes_all_at_once() {
 }
 
 #[test]
-fn parked_payloads_are_counted_until_the_begin_comes_or_does_not() {
+fn parked_payloads_count_toward_memory_until_they_expire() {
     let mut w = World::new();
     let [comes, never] = [0, 1].map(|_| w.next_xid());
     for xid in [comes, never] {

@@ -65,7 +65,7 @@ impl World {
 }
 
 #[test]
-fn a_name_passes_on_in_order_with_growing_tokens_whatever_the_clock_does() {
+fn lock_is_granted_in_order_with_increasing_tokens_despite_clock_changes() {
     let mut w = World::new();
     let first = w.held("job", Sharing::Exclusive);
     let [second, third] = [(); 2].map(|()| w.queued("job", Sharing::Exclusive));
@@ -97,7 +97,7 @@ fn a_name_passes_on_in_order_with_growing_tokens_whatever_the_clock_does() {
 }
 
 #[test]
-fn readers_share_and_the_lowest_number_of_permits_counts() {
+fn readers_share_a_lock_and_the_lowest_permit_count_applies() {
     let mut w = World::new();
     let readers = [(); 2].map(|()| w.held("book", Sharing::Shared));
     let (writer, late_reader) = (
@@ -121,7 +121,7 @@ fn readers_share_and_the_lowest_number_of_permits_counts() {
 }
 
 #[test]
-fn a_lost_lock_passes_on_when_its_work_is_undone() {
+fn lost_lock_is_handed_over_only_after_its_work_is_undone() {
     let mut w = World::new();
     let (lock, _) = w.lock("job", Sharing::Exclusive, 1_000, None);
     let (work, next) = (w.under(lock), w.queued("job", Sharing::Exclusive));
@@ -146,7 +146,7 @@ fn a_lost_lock_passes_on_when_its_work_is_undone() {
 }
 
 #[test]
-fn no_work_commits_after_the_lease_although_it_expires_in_portions() {
+fn work_cannot_commit_after_the_lease_ends_even_before_it_is_expired() {
     let mut w = World::new();
     let lock = w.held("job", Sharing::Exclusive);
     let work: Vec<Xid> = (0..EXPIRE_BATCH + 2).map(|_| w.under(lock)).collect();
@@ -157,7 +157,7 @@ fn no_work_commits_after_the_lease_although_it_expires_in_portions() {
 }
 
 #[test]
-fn work_does_not_commit_after_a_release_in_any_way() {
+fn work_cannot_commit_after_its_lock_is_released() {
     let mut w = World::new();
     let lock = w.held("job", Sharing::Exclusive);
     let (plain, alone, nested) = (w.under(lock), w.under(lock), w.next_xid());
@@ -179,7 +179,7 @@ fn work_does_not_commit_after_a_release_in_any_way() {
 }
 
 #[test]
-fn a_holder_takes_its_lock_again_and_deadlocks_are_refused() {
+fn lock_is_reentrant_and_deadlocks_are_refused() {
     let mut w = World::new();
     let (a, b) = (
         w.held("a", Sharing::Exclusive),
@@ -206,7 +206,7 @@ fn a_holder_takes_its_lock_again_and_deadlocks_are_refused() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_lock_requests_are_refused() {
     let mut w = World::new();
     let is_refused = |reply| {
         matches!(

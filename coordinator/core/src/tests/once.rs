@@ -20,7 +20,7 @@ impl World {
 }
 
 #[test]
-fn repeats_get_the_result_of_the_commit_until_it_is_forgotten() {
+fn duplicate_claims_get_the_committed_result_until_it_is_forgotten() {
     let mut w = World::new();
     let (first, second) = (w.begin(), w.begin());
     for (xid, content, claim) in [
@@ -51,7 +51,7 @@ fn repeats_get_the_result_of_the_commit_until_it_is_forgotten() {
 }
 
 #[test]
-fn a_key_is_free_when_the_undo_has_ended() {
+fn key_is_released_only_when_the_rollback_has_finished() {
     let mut w = World::new();
     let (first, second) = (w.begin(), w.begin());
     w.claim(first, "k", 1);

@@ -46,7 +46,7 @@ fn failed(branch: u32, why: &str) -> RollBackReason {
 }
 
 #[test]
-fn the_only_branch_decides_and_whoever_asked_hears_it() {
+fn one_phase_commit_decides_the_transaction_and_answers_the_caller() {
     let (mut w, xid, branch) = delegated();
     assert_eq!(w.state.counts().delegated, 1);
     assert_eq!(w.commit(xid), Reply::Waiting(Waiter::Commit(xid)));
@@ -66,7 +66,7 @@ fn the_only_branch_decides_and_whoever_asked_hears_it() {
 }
 
 #[test]
-fn a_branch_that_cannot_commit_decides_too() {
+fn refused_one_phase_commit_rolls_the_transaction_back() {
     let (mut w, xid, branch) = delegated();
     w.finish(xid, branch, Outcome::Refused(problem("a check failed")));
     let reply = Reply::Decided(Decision::RollBack, Some(failed(1, "a check failed")));
@@ -76,7 +76,7 @@ fn a_branch_that_cannot_commit_decides_too() {
 }
 
 #[test]
-fn nothing_else_decides_what_is_delegated() {
+fn only_its_branch_can_decide_a_delegated_transaction() {
     let (mut w, xid, branch) = delegated();
     w.pass(3_600_000);
     w.expire_now();
@@ -111,7 +111,7 @@ fn nothing_else_decides_what_is_delegated() {
 }
 
 #[test]
-fn failures_are_tried_again_for_ever_and_never_stuck() {
+fn failed_one_phase_commit_is_retried_forever_and_never_stuck() {
     let (mut w, xid, branch) = delegated();
     for attempt in 1..40 {
         let outcome = match attempt % 3 {
@@ -148,7 +148,7 @@ fn failures_are_tried_again_for_ever_and_never_stuck() {
 }
 
 #[test]
-fn a_new_leader_orders_again_and_any_attempt_counts() {
+fn new_leader_resends_the_order_and_accepts_an_old_success() {
     let (mut w, xid, branch) = delegated();
     let bytes = w.state.to_snapshot();
     w.state = State::from_snapshot(&bytes).expect("its own bytes");
@@ -167,7 +167,7 @@ fn a_new_leader_orders_again_and_any_attempt_counts() {
 }
 
 #[test]
-fn a_withdrawn_request_is_a_no() {
+fn withdrawing_the_delegated_branch_rolls_the_transaction_back() {
     let mut w = World::new();
     let xid = w.begin();
     let (registration, _) = open(&mut w, xid);
@@ -179,7 +179,7 @@ fn a_withdrawn_request_is_a_no() {
 }
 
 #[test]
-fn withdrawn_before_the_commit_it_no_longer_counts() {
+fn kept_open_branch_withdrawn_before_the_commit_is_ignored() {
     let mut w = World::new();
     let xid = w.begin();
     let (registration, _) = open(&mut w, xid);
@@ -194,7 +194,7 @@ fn withdrawn_before_the_commit_it_no_longer_counts() {
 }
 
 #[test]
-fn another_branch_makes_it_prepare_and_its_vote_is_awaited() {
+fn second_branch_makes_the_first_prepare_and_commit_awaits_its_vote() {
     let (mut w, xid, branch) = alone();
     let (_, reply) = open(&mut w, xid);
     assert!(!kept(&reply), "only the first is kept open");
@@ -219,7 +219,7 @@ fn another_branch_makes_it_prepare_and_its_vote_is_awaited() {
 }
 
 #[test]
-fn any_other_branch_makes_it_prepare() {
+fn branch_of_any_mode_makes_the_kept_open_branch_prepare() {
     for mode in [Mode::At, Mode::Tcc, Mode::Saga, Mode::ThreePhase] {
         let (mut w, xid, _) = alone();
         let place = if mode == Mode::At { "a" } else { "freeze" };
@@ -243,7 +243,7 @@ fn any_other_branch_makes_it_prepare() {
 }
 
 #[test]
-fn a_no_rolls_the_others_back_and_the_deadline_ends_a_wait() {
+fn refused_or_timed_out_prepare_rolls_the_transaction_back() {
     let (mut w, xid, branch) = alone();
     open(&mut w, xid);
     w.done(xid, BranchId(2));
@@ -274,7 +274,7 @@ fn a_no_rolls_the_others_back_and_the_deadline_ends_a_wait() {
 }
 
 #[test]
-fn a_vote_that_fails_is_asked_for_again() {
+fn failed_prepare_is_retried() {
     let (mut w, xid, branch) = alone();
     open(&mut w, xid);
     w.finish(xid, branch, Outcome::Failed(problem("busy")));
@@ -290,7 +290,7 @@ fn a_vote_that_fails_is_asked_for_again() {
 }
 
 #[test]
-fn a_rollback_reaches_what_is_kept_open_or_preparing() {
+fn rollback_orders_kept_open_and_preparing_branches() {
     let (mut w, xid, branch) = alone();
     w.roll_back(xid);
     assert_eq!(w.orders(), [(xid, 1, Action::RollBack, 1)]);
@@ -306,7 +306,7 @@ fn a_rollback_reaches_what_is_kept_open_or_preparing() {
 }
 
 #[test]
-fn one_that_prepared_by_itself_is_done() {
+fn kept_open_branch_can_report_done_or_failure_without_an_order() {
     let (mut w, xid, branch) = alone();
     assert_eq!(w.done(xid, branch), Reply::Ok);
     assert_eq!(w.commit(xid), Reply::Decided(Decision::Commit, None));
@@ -350,7 +350,7 @@ fn a_repeated_request_gets_the_same_answer() {
 }
 
 #[test]
-fn row_locks_stay_until_the_end() {
+fn row_locks_are_held_until_the_one_phase_commit_finishes() {
     let mut w = World::new();
     let xid = w.begin();
     let mut registration = w.registration(xid, "a", &["1"]);
@@ -365,7 +365,7 @@ fn row_locks_stay_until_the_end() {
 }
 
 #[test]
-fn a_lease_that_ends_decides_nothing_that_is_delegated() {
+fn lease_end_does_not_roll_back_a_delegated_transaction() {
     let (mut w, xid, branch) = delegated();
     let worker = w.lease.worker;
     let process = CLIENT;
@@ -380,7 +380,7 @@ fn a_lease_that_ends_decides_nothing_that_is_delegated() {
 }
 
 #[test]
-fn what_was_not_ordered_cannot_be_answered() {
+fn outcome_that_does_not_match_an_order_is_refused() {
     let (mut w, xid, branch) = alone();
     for outcome in [
         Outcome::Prepared,

@@ -33,7 +33,7 @@ impl World {
 }
 
 #[test]
-fn while_all_messages_fail_none_gets_stuck() {
+fn no_message_gets_stuck_while_all_deliveries_fail() {
     let mut w = shop();
     w.deliver_another();
     let all = [w.send(None), w.send(Some("a")), w.send(Some("b"))];
@@ -48,7 +48,7 @@ fn while_all_messages_fail_none_gets_stuck() {
 }
 
 #[test]
-fn a_message_that_fails_beside_others_that_work_uses_up_its_attempts() {
+fn failing_message_uses_up_its_attempts_while_others_succeed() {
     for (attempts, budget) in [(0, limits::RETRY_BUDGET), (2, 2), (40, 40)] {
         let mut w = shop();
         assert_eq!(w.configure(0, 0, attempts), Reply::Ok);
@@ -64,7 +64,7 @@ fn a_message_that_fails_beside_others_that_work_uses_up_its_attempts() {
 }
 
 #[test]
-fn an_outage_stops_the_count_of_a_message_that_failed_before() {
+fn outage_stops_counting_failures_of_an_already_failing_message() {
     let mut w = shop();
     let early = w.send(None);
     w.fail(early);
@@ -77,7 +77,7 @@ fn an_outage_stops_the_count_of_a_message_that_failed_before() {
 }
 
 #[test]
-fn an_older_log_replays_as_it_was_applied() {
+fn outage_uses_up_attempts_at_level_6() {
     let mut w = World::at_level_5();
     w.apply(Command::RaiseLevel(6));
     w.subscribe(SHOP, "stock.reserve");
@@ -116,7 +116,7 @@ fn a_failing_message_is_compensated_only_between_attempts() {
 }
 
 #[test]
-fn a_full_subscription_stops_the_others_only_after_a_while() {
+fn full_subscription_blocks_its_topic_only_after_the_overfill_period() {
     let mut w = shop();
     let publish = |w: &mut World, count| {
         let messages = vec![message(SHOP, None); count];
@@ -136,7 +136,7 @@ fn a_full_subscription_stops_the_others_only_after_a_while() {
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused() {
+fn invalid_delivery_settings_are_refused() {
     let mut w = shop();
     for (concurrency, timeout_ms, attempts) in [(1_025, 0, 0), (0, u32::MAX, 0), (0, 0, 1)] {
         let reply = w.configure(concurrency, timeout_ms, attempts);

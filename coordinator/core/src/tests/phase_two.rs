@@ -10,7 +10,7 @@ fn committing(w: &mut World) -> (Xid, BranchId) {
 }
 
 #[test]
-fn failures_are_retried_with_growing_pauses_until_the_budget_is_spent() {
+fn failures_are_retried_with_backoff_until_the_budget_is_spent() {
     let mut w = World::new();
     let (xid, branch) = committing(&mut w);
     for attempt in 1..limits::RETRY_BUDGET {
@@ -35,7 +35,7 @@ fn failures_are_retried_with_growing_pauses_until_the_budget_is_spent() {
 }
 
 #[test]
-fn an_outage_spends_nothing() {
+fn outage_does_not_use_up_the_retry_budget() {
     let mut w = World::new();
     let (xid, branch) = committing(&mut w);
     for _ in 0..3 * limits::RETRY_BUDGET {
@@ -146,7 +146,7 @@ fn a_failing_branch_holds_back_only_its_own_resource() {
 }
 
 #[test]
-fn a_new_leader_repeats_what_is_owed() {
+fn new_leader_resends_outstanding_orders() {
     let mut w = World::new();
     let (ordered, _) = committing(&mut w);
     let (waits, branch) = {

@@ -352,7 +352,7 @@ impl Run {
 
     /// With one of eight keys: as TCC, as a message, or as a prepared one.
     fn begin_keyed(&mut self, shape: u8, timeout: u32) {
-        let mut begin = keyed::whole(
+        let mut begin = keyed::sample_begin(
             self.world.next_xid(),
             CLIENT,
             &std::format!("{}", shape & 7),
@@ -461,7 +461,7 @@ proptest! {
     ))]
 
     #[test]
-    fn any_order_of_anything(steps in proptest::collection::vec(step(), 1..120), cut in 0..120_usize) {
+    fn random_commands_preserve_invariants_and_terminate(steps in proptest::collection::vec(step(), 1..120), cut in 0..120_usize) {
         let mut run = Run { world: World::new(), xids: Vec::new() };
         for (i, step) in steps.iter().enumerate() {
             if i == cut {

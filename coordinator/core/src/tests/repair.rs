@@ -29,7 +29,7 @@ fn repair(w: &mut World, xid: Xid, branch: Option<BranchId>, verb: RepairVerb) -
 }
 
 #[test]
-fn each_verb_goes_its_way() {
+fn retry_apply_and_accept_send_their_orders_and_are_recorded() {
     for (verb, action, end) in [
         (RepairVerb::Retry, Action::RollBack, BranchStatus::Finished),
         (
@@ -98,7 +98,7 @@ fn a_branch_whose_database_is_gone_is_skipped_by_its_number() {
 }
 
 #[test]
-fn the_earlier_branches_of_a_resource_go_on_after_a_skip() {
+fn skip_lets_earlier_branches_of_the_resource_roll_back() {
     let mut w = World::new();
     let xid = w.begin();
     let first = w.branch(xid, "a", &["1"]);
@@ -110,7 +110,7 @@ fn the_earlier_branches_of_a_resource_go_on_after_a_skip() {
 }
 
 #[test]
-fn a_repair_that_gets_stuck_again_is_stuck_again() {
+fn failed_repair_leaves_the_branch_stuck() {
     let mut w = World::new();
     let (xid, branch) = stuck(&mut w, Decision::RollBack);
     repair(&mut w, xid, None, RepairVerb::Accept);
@@ -144,7 +144,7 @@ fn retry_brings_a_waiting_attempt_forward() {
 }
 
 #[test]
-fn refusals_name_what_is_wrong() {
+fn invalid_repairs_are_refused_with_a_specific_reason() {
     let mut w = World::new();
     let (xid, branch) = stuck(&mut w, Decision::Commit);
     let apply = repair(&mut w, xid, None, RepairVerb::Apply);

@@ -23,7 +23,7 @@ fn needed(by: Xid) -> Reply {
 }
 
 #[test]
-fn a_name_that_nothing_needs_is_free_for_anything() {
+fn unused_name_can_be_forgotten_and_reused() {
     let mut w = World::new();
     assert!(matches!(
         bind(&mut w, "a", 9),
@@ -40,7 +40,7 @@ fn a_name_that_nothing_needs_is_free_for_anything() {
 }
 
 #[test]
-fn a_name_is_kept_until_every_branch_there_is_over() {
+fn name_cannot_be_forgotten_while_it_has_unfinished_branches() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
@@ -61,7 +61,7 @@ fn a_name_is_kept_until_every_branch_there_is_over() {
 }
 
 #[test]
-fn a_withdrawn_branch_needs_nothing() {
+fn withdrawn_branch_does_not_prevent_forgetting_its_resource() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
@@ -75,7 +75,7 @@ fn a_withdrawn_branch_needs_nothing() {
 }
 
 #[test]
-fn a_request_before_its_begin_keeps_the_name() {
+fn parked_request_prevents_forgetting_its_resource() {
     let mut w = World::new();
     let early = w.next_xid();
     let registration = w.registration(early, "a", &["1"]);
@@ -86,7 +86,7 @@ fn a_request_before_its_begin_keeps_the_name() {
 }
 
 #[test]
-fn steps_that_are_not_started_keep_their_action() {
+fn unstarted_step_prevents_forgetting_its_action() {
     let mut w = World::new();
     let xid = w.begin();
     let step = |name: &str, place: &str, after: &[u16]| StepPlan {
@@ -113,7 +113,7 @@ fn steps_that_are_not_started_keep_their_action() {
 }
 
 #[test]
-fn who_forgets_what_and_why_must_be_told() {
+fn forgetting_requires_a_known_name_an_operator_and_a_reason() {
     let mut w = World::new();
     let unknown = forget(&mut w, "unheard-of");
     assert_eq!(unknown, Reply::Refused(Rejection::ResourceUnknown));

@@ -18,7 +18,7 @@ fn take_office(w: &mut World, ms: u64, transactions: u64) {
 }
 
 #[test]
-fn a_new_leaders_settings_count_from_its_first_entry() {
+fn new_leaders_retention_applies_from_its_first_entry() {
     let mut w = World::new();
     assert_eq!(w.state.retention(), Retention::default());
     let first = ended(&mut w, 1)[0];
@@ -32,7 +32,7 @@ fn a_new_leaders_settings_count_from_its_first_entry() {
 }
 
 #[test]
-fn a_longer_retention_holds_for_those_that_ended_before() {
+fn longer_retention_applies_to_already_ended_transactions() {
     let mut w = World::new();
     let first = ended(&mut w, 1)[0];
     take_office(&mut w, 2 * limits::RETENTION_MS, 1_000);
@@ -45,7 +45,7 @@ fn a_longer_retention_holds_for_those_that_ended_before() {
 }
 
 #[test]
-fn when_fewer_may_be_known_the_oldest_go_in_portions() {
+fn lower_retention_limit_forgets_the_oldest_transactions_in_batches() {
     let mut w = World::new();
     let more = limits::EXPIRE_BATCH + 10;
     let known = limits::MIN_RETENTION_TRANSACTIONS as usize;
@@ -91,7 +91,7 @@ fn when_fewer_may_be_known_the_oldest_go_in_portions() {
 }
 
 #[test]
-fn what_is_out_of_bounds_becomes_the_nearest_bound() {
+fn out_of_range_retention_is_clamped() {
     let mut w = World::new();
     take_office(&mut w, 0, 0);
     let least = Retention {
@@ -108,7 +108,7 @@ fn what_is_out_of_bounds_becomes_the_nearest_bound() {
 }
 
 #[test]
-fn what_was_written_before_it_was_a_setting_means_what_it_meant() {
+fn entry_without_retention_settings_decodes_to_the_legacy_values() {
     let batch = codec::decode_batch(&[1, 0, 0, 1, 1]).expect("an old entry");
     let retention = Retention {
         ms: 600_000,
@@ -124,7 +124,7 @@ fn what_was_written_before_it_was_a_setting_means_what_it_meant() {
 }
 
 /// What was going on when the snapshots of versions 1 and 2 were taken.
-fn as_then() -> World {
+fn as_in_version_2() -> World {
     let mut w = World::without_actions();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1", "2"]);
@@ -137,8 +137,8 @@ fn as_then() -> World {
 }
 
 /// The same with what only the present version has.
-fn as_now() -> World {
-    let mut w = as_then();
+fn as_in_version_3() -> World {
+    let mut w = as_in_version_2();
     assert_eq!(w.name_action("freeze"), Reply::Ok);
     let xid = w.begin();
     let freeze = w.action(xid, Mode::Tcc, "freeze");
@@ -150,19 +150,25 @@ fn as_now() -> World {
 fn a_snapshot_of_version_2_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v2.bin");
     assert_eq!(old[0], 2);
-    assert_eq!(State::from_snapshot(old), Ok(without_times(as_then())));
+    assert_eq!(
+        State::from_snapshot(old),
+        Ok(without_times(as_in_version_2()))
+    );
 }
 
 #[test]
 fn a_snapshot_of_version_3_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v3.bin");
     assert_eq!(old[0], 3);
-    assert_eq!(State::from_snapshot(old), Ok(without_times(as_now())));
+    assert_eq!(
+        State::from_snapshot(old),
+        Ok(without_times(as_in_version_3()))
+    );
 }
 
 /// The same with what version 4 brought.
 fn as_in_version_4() -> World {
-    let mut w = as_now();
+    let mut w = as_in_version_3();
     let xid = w.begin();
     let freeze = w.action(xid, Mode::ThreePhase, "freeze");
     assert!(registered(&w.apply(Command::RegisterBranch(freeze))));
@@ -243,7 +249,7 @@ fn a_snapshot_of_version_6_is_read() {
 #[test]
 fn a_snapshot_of_version_7_is_read() {
     let mut w = as_in_version_6();
-    super::timeline::eventful(&mut w);
+    super::timeline::run_traced_transaction(&mut w);
     let old = include_bytes!("../../tests/golden/snapshot-v7.bin");
     assert_eq!(old[0], 7);
     assert_eq!(State::from_snapshot(old), Ok(w.state));
@@ -321,5 +327,8 @@ fn a_snapshot_of_version_12_is_read() {
 fn a_snapshot_of_version_1_is_read() {
     let old = include_bytes!("../../tests/golden/snapshot-v1.bin");
     assert_eq!(old[0], 1);
-    assert_eq!(State::from_snapshot(old), Ok(without_times(as_then())));
+    assert_eq!(
+        State::from_snapshot(old),
+        Ok(without_times(as_in_version_2()))
+    );
 }

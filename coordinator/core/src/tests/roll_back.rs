@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn undoes_each_resource_backwards_and_resources_in_parallel() {
+fn rollback_undoes_each_resource_in_reverse_and_resources_in_parallel() {
     let mut w = World::new();
     let xid = w.begin();
     let a1 = w.branch(xid, "a", &["1"]);
@@ -64,7 +64,7 @@ fn branches_that_are_not_done_are_undone_too() {
 }
 
 #[test]
-fn a_withdrawal_that_the_rollback_overtook_ends_the_branch() {
+fn withdrawal_after_the_rollback_decision_finishes_the_branch() {
     let mut w = World::new();
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
@@ -98,7 +98,7 @@ fn a_branch_that_is_done_cannot_be_withdrawn() {
 }
 
 #[test]
-fn the_deadline_rolls_back() {
+fn transaction_rolls_back_at_its_deadline() {
     let mut w = World::new();
     let xid = w.next_xid();
     w.begin_reply(xid, 500, None);
@@ -115,7 +115,7 @@ fn the_deadline_rolls_back() {
 }
 
 #[test]
-fn nothing_expires_in_a_new_leaders_grace() {
+fn nothing_expires_during_a_new_leaders_grace_period() {
     let mut w = World::new();
     let xid = w.next_xid();
     w.begin_reply(xid, 500, None);
@@ -132,7 +132,7 @@ fn nothing_expires_in_a_new_leaders_grace() {
 }
 
 #[test]
-fn doubt_about_a_local_commit_dooms_the_transaction() {
+fn unknown_local_commit_outcome_rolls_the_transaction_back() {
     let mut w = World::new();
     let xid = w.begin();
     let branch = w.register(xid, "a", &["1"]);

@@ -84,7 +84,7 @@ fn results(of: &[(&str, &str)]) -> Vec<StepResult> {
 }
 
 #[test]
-fn steps_follow_each_other_and_the_transaction_commits_by_itself() {
+fn steps_run_in_sequence_and_the_saga_commits_automatically() {
     let mut w = World::new();
     let xid = w.begin();
     let plan = w.start(xid, chain(), true);
@@ -115,7 +115,7 @@ fn steps_follow_each_other_and_the_transaction_commits_by_itself() {
 }
 
 #[test]
-fn steps_that_wait_for_no_other_are_done_side_by_side() {
+fn independent_steps_run_concurrently() {
     let mut w = World::new();
     let xid = w.begin();
     let steps = vec![
@@ -148,7 +148,7 @@ fn steps_that_wait_for_no_other_are_done_side_by_side() {
 }
 
 #[test]
-fn a_step_that_cannot_be_done_rolls_back_what_was_done() {
+fn refused_step_compensates_the_completed_steps() {
     let mut w = World::new();
     let xid = w.begin();
     let plan = w.start(xid, chain(), true);
@@ -179,13 +179,13 @@ fn a_step_that_cannot_be_done_rolls_back_what_was_done() {
 }
 
 #[test]
-fn backward_steps_have_so_many_attempts_and_forward_ones_until_the_deadline() {
+fn backward_steps_have_limited_attempts_and_forward_steps_retry_until_the_deadline() {
     let mut w = World::new();
     let [backward, forward] = [w.begin(), w.begin()];
     w.start(backward, chain(), true);
-    let mut tireless = step("a", &[]);
-    tireless.on_trouble = OnTrouble::Forward;
-    w.start(forward, vec![tireless], true);
+    let mut retries_forever = step("a", &[]);
+    retries_forever.on_trouble = OnTrouble::Forward;
+    w.start(forward, vec![retries_forever], true);
     for attempt in 1..=3 {
         assert_eq!(
             w.branch_of(backward, BranchId(1)).attempt(),
@@ -221,7 +221,7 @@ fn orders_of(effects: &Effects, action: Action) -> usize {
 }
 
 #[test]
-fn a_database_that_is_down_costs_no_attempt_and_a_participant_may_put_off_the_next() {
+fn outage_costs_no_attempt_and_a_participant_can_delay_the_retry() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, chain(), true);
@@ -246,7 +246,7 @@ fn a_database_that_is_down_costs_no_attempt_and_a_participant_may_put_off_the_ne
 }
 
 #[test]
-fn an_attempt_without_an_answer_fails_and_its_late_success_still_counts() {
+fn timed_out_attempt_fails_but_its_late_success_is_accepted() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, chain(), true);
@@ -277,7 +277,7 @@ fn an_attempt_without_an_answer_fails_and_its_late_success_still_counts() {
 }
 
 #[test]
-fn a_step_under_way_is_compensated_and_its_late_success_ends_nothing() {
+fn late_success_of_a_step_does_not_end_its_compensation() {
     let mut w = World::new();
     let xid = w.begin();
     let steps = vec![step("a", &[]), step("b", &[])];
@@ -308,7 +308,7 @@ fn a_step_under_way_is_compensated_and_its_late_success_ends_nothing() {
 }
 
 #[test]
-fn a_new_leader_repeats_what_is_out_and_nothing_that_is_over() {
+fn new_leader_resends_only_unfinished_steps() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, vec![step("a", &[]), step("b", &[])], false);
@@ -323,7 +323,7 @@ fn a_new_leader_repeats_what_is_out_and_nothing_that_is_over() {
 }
 
 #[test]
-fn the_orchestrator_may_die_only_if_the_saga_commits_by_itself() {
+fn only_an_auto_committing_saga_survives_the_end_of_its_lease() {
     let mut w = World::new();
     let [alone, led, planless] = [w.begin(), w.begin(), w.begin()];
     w.start(alone, chain(), true);
@@ -344,13 +344,13 @@ fn the_orchestrator_may_die_only_if_the_saga_commits_by_itself() {
 }
 
 #[test]
-fn a_commit_waits_for_the_steps_as_long_as_the_deadline_allows() {
+fn commit_waits_for_steps_until_the_deadline() {
     let mut w = World::new();
     let [xid, late] = [w.begin(), w.begin()];
     for xid in [xid, late] {
-        let mut tireless = step("a", &[]);
-        tireless.on_trouble = OnTrouble::Forward;
-        w.start(xid, vec![tireless], false);
+        let mut retries_forever = step("a", &[]);
+        retries_forever.on_trouble = OnTrouble::Forward;
+        w.start(xid, vec![retries_forever], false);
         assert_eq!(w.commit(xid), Reply::Waiting(Waiter::Commit(xid)));
     }
     w.ran(xid, 1, "one");
@@ -372,7 +372,7 @@ fn a_commit_waits_for_the_steps_as_long_as_the_deadline_allows() {
 }
 
 #[test]
-fn a_saga_shares_its_transaction_with_other_branches() {
+fn saga_commits_only_after_the_other_branches_are_done() {
     let mut w = World::new();
     let xid = w.begin();
     let plan = w.start(xid, vec![step("a", &[])], true);
@@ -393,7 +393,7 @@ fn a_saga_shares_its_transaction_with_other_branches() {
 }
 
 #[test]
-fn a_result_that_is_too_large_is_compensated() {
+fn step_with_an_oversized_result_is_compensated() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, chain(), true);
@@ -410,7 +410,7 @@ fn a_result_that_is_too_large_is_compensated() {
 }
 
 #[test]
-fn a_person_can_bring_an_attempt_forward() {
+fn operator_can_retry_a_failed_step_immediately() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, chain(), true);
@@ -430,7 +430,7 @@ fn a_person_can_bring_an_attempt_forward() {
 }
 
 #[test]
-fn outcomes_that_are_no_answer_are_refused() {
+fn outcome_of_the_wrong_kind_for_a_branch_is_refused() {
     let mut w = World::new();
     let xid = w.begin();
     let row = w.branch(xid, "a", &["1"]);
@@ -449,7 +449,7 @@ fn outcomes_that_are_no_answer_are_refused() {
 }
 
 #[test]
-fn plans_are_refused_by_name_in_order_of_precedence() {
+fn invalid_plans_are_refused_with_a_specific_reason() {
     let mut w = World::new();
     let xid = w.begin();
     let refused = |w: &mut World, plan: StartSaga| match w.apply(Command::StartSaga(plan)) {
@@ -586,7 +586,7 @@ fn plans_are_refused_by_name_in_order_of_precedence() {
 }
 
 #[test]
-fn a_second_plan_is_refused_as_such_and_the_first_keeps_its_answer() {
+fn second_plan_is_refused_and_the_first_is_unaffected() {
     let mut w = World::new();
     let xid = w.begin();
     let first = w.start(xid, chain(), false);
@@ -609,7 +609,7 @@ fn a_second_plan_is_refused_as_such_and_the_first_keeps_its_answer() {
 }
 
 #[test]
-fn a_plan_keeps_room_for_its_steps_and_counts_in_memory() {
+fn plan_counts_against_the_branch_and_payload_limits() {
     let mut w = World::new();
     let xid = w.begin();
     w.start(xid, chain(), false);
@@ -634,7 +634,7 @@ fn a_plan_keeps_room_for_its_steps_and_counts_in_memory() {
 }
 
 #[test]
-fn a_plan_that_overtakes_its_begin_waits_for_it() {
+fn plan_that_arrives_before_the_begin_is_parked() {
     let mut w = World::new();
     let [comes, never] = [w.next_xid(), w.next_xid()];
     let plans = [comes, never].map(|xid| {

@@ -19,7 +19,7 @@ impl World {
 }
 
 #[test]
-fn a_subscription_is_served_by_agents_or_at_a_url() {
+fn subscription_is_served_by_agents_or_a_url_but_not_both() {
     let mut w = shop();
     for url in ["http://old/", "http://new/"] {
         assert_eq!(w.subscribe_url(SHOP, "partner", url), Reply::Ok);
@@ -40,7 +40,7 @@ fn a_subscription_is_served_by_agents_or_at_a_url() {
 }
 
 #[test]
-fn a_message_is_dropped_together_with_its_notice_or_not_at_all() {
+fn dropping_a_message_and_notifying_its_sender_are_atomic() {
     let mut w = shop();
     let xid = w.send(None);
     let drop = Command::DropMessage(DropMessage {

@@ -4,7 +4,7 @@ use std::vec;
 
 use super::*;
 
-fn promise(w: &mut World, xid: Xid) -> BranchId {
+fn prepared_branch(w: &mut World, xid: Xid) -> BranchId {
     let registration = w.action(xid, Mode::ThreePhase, "freeze");
     let Reply::Registered { branch, .. } = w.apply(Command::RegisterBranch(registration)) else {
         panic!("it is registered");
@@ -22,15 +22,15 @@ fn statuses(w: &World, xid: Xid) -> Vec<BranchStatus> {
 fn decided() -> (World, Xid) {
     let mut w = World::new();
     let xid = w.begin();
-    promise(&mut w, xid);
-    promise(&mut w, xid);
+    prepared_branch(&mut w, xid);
+    prepared_branch(&mut w, xid);
     assert_eq!(w.commit(xid), Reply::Decided(Decision::Commit, None));
     assert_eq!(w.status(xid), Status::PreCommitted);
     (w, xid)
 }
 
 #[test]
-fn all_hear_of_the_commit_before_the_first_commits() {
+fn all_branches_pre_commit_before_any_commits() {
     let (mut w, xid) = decided();
     let early = [
         (xid, 1, Action::PreCommit, 1),
@@ -63,7 +63,7 @@ fn all_hear_of_the_commit_before_the_first_commits() {
 }
 
 #[test]
-fn one_that_is_away_holds_up_the_others_for_a_while_only() {
+fn unreachable_branch_delays_the_others_only_until_the_timeout() {
     let (mut w, xid) = decided();
     w.finish(xid, BranchId(1), Outcome::PreCommitted);
     w.pass(limits::PRE_COMMIT_WAIT_MS - 1);
@@ -88,7 +88,7 @@ fn one_that_is_away_holds_up_the_others_for_a_while_only() {
 }
 
 #[test]
-fn whoever_has_committed_alone_need_not_hear_of_it() {
+fn branch_that_committed_on_its_own_needs_no_pre_commit() {
     let (mut w, xid) = decided();
     w.finish(xid, BranchId(1), Outcome::Finished);
     w.finish(xid, BranchId(2), Outcome::PreCommitted);
@@ -98,12 +98,12 @@ fn whoever_has_committed_alone_need_not_hear_of_it() {
 }
 
 #[test]
-fn other_modes_commit_at_once_and_rows_are_free() {
+fn other_modes_commit_and_release_rows_during_pre_commit() {
     let mut w = World::new();
     let xid = w.begin();
     let at = w.branch(xid, "a", &["1"]);
     w.done(xid, at);
-    promise(&mut w, xid);
+    prepared_branch(&mut w, xid);
     w.commit(xid);
     assert_eq!(
         w.orders(),
@@ -120,10 +120,10 @@ fn other_modes_commit_at_once_and_rows_are_free() {
 }
 
 #[test]
-fn a_commit_without_promises_has_two_phases() {
+fn only_done_3pc_branches_are_pre_committed() {
     let mut w = World::new();
     let xid = w.begin();
-    promise(&mut w, xid);
+    prepared_branch(&mut w, xid);
     let withdrawn = w.action(xid, Mode::ThreePhase, "ship");
     let request = withdrawn.request;
     w.apply(Command::RegisterBranch(withdrawn));
@@ -138,7 +138,7 @@ fn a_commit_without_promises_has_two_phases() {
 }
 
 #[test]
-fn a_new_leader_tells_those_who_have_not_said_that_they_heard() {
+fn new_leader_resends_unacknowledged_pre_commits() {
     let (mut w, xid) = decided();
     w.finish(xid, BranchId(1), Outcome::PreCommitted);
     w.apply(Command::TakeOffice(TakeOffice::default()));
@@ -149,7 +149,7 @@ fn a_new_leader_tells_those_who_have_not_said_that_they_heard() {
 }
 
 #[test]
-fn a_failed_attempt_is_made_again_and_counts_for_nothing_later() {
+fn failed_pre_commit_is_retried_and_its_failures_reset_for_the_commit() {
     let (mut w, xid) = decided();
     w.finish(xid, BranchId(1), Outcome::Failed(problem("busy")));
     let branch = w.branch_of(xid, BranchId(1));
@@ -167,7 +167,7 @@ fn a_failed_attempt_is_made_again_and_counts_for_nothing_later() {
 }
 
 #[test]
-fn an_operator_brings_an_attempt_forward() {
+fn operator_can_retry_a_failed_pre_commit_immediately() {
     let (mut w, xid) = decided();
     w.finish(xid, BranchId(1), Outcome::Failed(problem("busy")));
     let (by, reason) = ("ada".into(), "it is idle".into());
@@ -187,7 +187,7 @@ fn an_operator_brings_an_attempt_forward() {
 }
 
 #[test]
-fn what_can_never_pre_commit_is_ordered_to_commit_and_stuck_by_that() {
+fn branch_that_cannot_pre_commit_is_ordered_to_commit() {
     let (mut w, xid) = decided();
     w.finish(xid, BranchId(1), Outcome::Stuck(problem("gone")));
     assert_eq!(w.status(xid), Status::Committing);
@@ -200,16 +200,16 @@ fn what_can_never_pre_commit_is_ordered_to_commit_and_stuck_by_that() {
 }
 
 #[test]
-fn a_stuck_branch_of_another_mode_lets_the_promises_commit() {
+fn stuck_branch_of_another_mode_lets_3pc_branches_commit() {
     let mut w = World::new();
     let xid = w.begin();
     let at = w.branch(xid, "a", &["1"]);
     w.done(xid, at);
-    let promised = promise(&mut w, xid);
+    let prepared = prepared_branch(&mut w, xid);
     w.commit(xid);
     w.finish(xid, at, Outcome::Stuck(problem("no record")));
     assert_eq!(w.status(xid), Status::Stuck(Decision::Commit));
-    assert_eq!(w.orders(), [(xid, promised.0, Action::Commit, 2)]);
+    assert_eq!(w.orders(), [(xid, prepared.0, Action::Commit, 2)]);
     let (by, reason) = ("ada".into(), "it is gone".into());
     let verb = RepairVerb::Skip;
     w.apply(Command::Repair(Repair {
@@ -220,15 +220,15 @@ fn a_stuck_branch_of_another_mode_lets_the_promises_commit() {
         reason,
     }));
     assert_eq!(w.status(xid), Status::Committing);
-    w.finish(xid, promised, Outcome::Finished);
+    w.finish(xid, prepared, Outcome::Finished);
     assert_eq!(w.status(xid), Status::Committed);
 }
 
 #[test]
-fn a_rollback_has_no_phase_between() {
+fn rollback_has_no_pre_commit_phase() {
     let mut w = World::new();
     let xid = w.begin();
-    promise(&mut w, xid);
+    prepared_branch(&mut w, xid);
     w.roll_back(xid);
     assert_eq!(w.orders(), [(xid, 1, Action::RollBack, 1)]);
     // What was never ordered does not come true.

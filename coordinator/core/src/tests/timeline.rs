@@ -3,7 +3,7 @@
 use super::*;
 
 /// A traced transaction that waits for a row, fails once in phase two, and ends: a step each 10 ms.
-pub(super) fn eventful(w: &mut World) -> Xid {
+pub(super) fn run_traced_transaction(w: &mut World) -> Xid {
     let (holder, xid, branch) = (w.begin(), w.begin(), BranchId(1));
     let parent = TraceParent {
         trace: [7; 16],
@@ -27,9 +27,9 @@ pub(super) fn eventful(w: &mut World) -> Xid {
 }
 
 #[test]
-fn every_step_has_its_time() {
+fn timeline_records_the_time_of_every_event() {
     let mut w = World::new();
-    let xid = eventful(&mut w);
+    let xid = run_traced_transaction(&mut w);
     let transaction = w.state.transaction(xid).unwrap();
     let times = transaction.branches()[0].times();
     let failed = times.failed.as_ref().unwrap();
@@ -47,7 +47,7 @@ fn every_step_has_its_time() {
 }
 
 #[test]
-fn lists_of_several_statuses_are_in_order_both_ways() {
+fn listing_by_several_statuses_is_sorted_in_both_directions() {
     let mut w = World::new();
     let [a, b, c, d] = [(); 4].map(|()| w.begin());
     w.commit(b);

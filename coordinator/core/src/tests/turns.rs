@@ -32,7 +32,7 @@ impl World {
     }
 
     /// TCC, AT, XA and a saga's step of an application, then TCC of a plain agent.
-    fn of_all_modes(&mut self) -> Xid {
+    fn begin_with_all_modes(&mut self) -> Xid {
         let xid = self.begin();
         for (mode, resource) in [
             (Mode::Tcc, "freeze"),
@@ -56,14 +56,14 @@ impl World {
 }
 
 #[test]
-fn branches_of_applications_form_one_line_whatever_their_modes() {
+fn seata_branches_finish_in_sequence_across_modes() {
     let mut w = World::new();
-    let xid = w.of_all_modes();
+    let xid = w.begin_with_all_modes();
     assert_eq!(
         w.rounds(xid, Decision::Commit),
         [vec![1, 2, 5], vec![3], vec![4]]
     );
-    let xid = w.of_all_modes();
+    let xid = w.begin_with_all_modes();
     assert_eq!(
         w.rounds(xid, Decision::RollBack),
         [vec![3, 4, 5], vec![2], vec![1]]
@@ -74,7 +74,7 @@ fn branches_of_applications_form_one_line_whatever_their_modes() {
 fn level_9_orders_the_xa_rollbacks_that_were_waiting_for_their_turn() {
     let mut w = World::at_level_5();
     w.apply(Command::RaiseLevel(8));
-    let xid = w.of_all_modes();
+    let xid = w.begin_with_all_modes();
     w.roll_back(xid);
     let ordered = |w: &World| Vec::from_iter(orders(&w.state.resume()).iter().map(|o| o.1));
     assert_eq!(ordered(&w), [4, 5]);
@@ -83,9 +83,9 @@ fn level_9_orders_the_xa_rollbacks_that_were_waiting_for_their_turn() {
 }
 
 #[test]
-fn a_stuck_branch_holds_back_the_line_until_it_is_repaired() {
+fn stuck_branch_holds_back_later_branches_until_it_is_repaired() {
     let mut w = World::new();
-    let xid = w.of_all_modes();
+    let xid = w.begin_with_all_modes();
     w.commit(xid);
     w.finish(xid, BranchId(1), Outcome::Stuck(Problem::default()));
     w.finish(xid, BranchId(2), Outcome::Finished);
@@ -101,7 +101,7 @@ fn a_stuck_branch_holds_back_the_line_until_it_is_repaired() {
 }
 
 #[test]
-fn the_application_outlasts_a_wait_for_the_begin_and_for_rows() {
+fn branch_keeps_its_application_while_parked_and_queued() {
     let mut w = World::new();
     let holder = w.begin();
     w.branch(holder, "a", &["1"]);
@@ -117,7 +117,7 @@ fn the_application_outlasts_a_wait_for_the_begin_and_for_rows() {
 }
 
 #[test]
-fn called_branches_take_turns_from_level_6_on() {
+fn callback_branches_finish_in_sequence_from_level_6() {
     for (mode, in_turn) in [(Mode::Tcc, [[3], [2], [1]]), (Mode::Xa, [[1], [2], [3]])] {
         for decision in [Decision::Commit, Decision::RollBack] {
             let rounds = |mut w: World| {

@@ -30,7 +30,7 @@ fn take_all_unused(w: &mut World) {
 }
 
 #[test]
-fn entries_of_level_7_reuse_the_lowest_id_at_once() {
+fn level_7_reuses_the_lowest_worker_id_immediately() {
     let mut w = World::at_level_5();
     w.apply(Command::RaiseLevel(7));
     let first = granted(lease(&mut w, 10, None));
@@ -47,7 +47,7 @@ fn entries_of_level_7_reuse_the_lowest_id_at_once() {
 }
 
 #[test]
-fn the_last_free_id_is_leased_once_a_range_fits_within_reach() {
+fn last_free_worker_id_is_leased_only_when_a_new_range_fits() {
     let mut w = World::new();
     let first = granted(lease(&mut w, 10, None));
     end(&mut w, 10, first.worker);
@@ -67,13 +67,13 @@ fn the_last_free_id_is_leased_once_a_range_fits_within_reach() {
 }
 
 #[test]
-fn a_spoilt_id_is_taken_from_its_holder_and_never_leased_again() {
+fn exhausted_worker_id_is_revoked_and_never_leased_again() {
     let mut w = World::new();
     w.pass(1 << 41);
-    let spoilt = granted(lease(&mut w, 10, None));
+    let exhausted = granted(lease(&mut w, 10, None));
     w.clock_set_back = 1 << 41;
     let commands = w.state.set_spoilt_workers_aside();
-    let (process, worker) = (ProcessId(10), spoilt.worker);
+    let (process, worker) = (ProcessId(10), exhausted.worker);
     assert_eq!(commands, [Command::EndLease(EndLease { process, worker })]);
     end(&mut w, 10, worker);
     take_all_unused(&mut w);
@@ -82,7 +82,7 @@ fn a_spoilt_id_is_taken_from_its_holder_and_never_leased_again() {
 }
 
 #[test]
-fn ids_and_ranges_are_disjoint() {
+fn leases_get_disjoint_worker_ids_or_ranges() {
     let mut w = World::new();
     let first = granted(lease(&mut w, 10, None));
     assert_eq!(
@@ -110,7 +110,7 @@ fn ids_and_ranges_are_disjoint() {
 }
 
 #[test]
-fn a_renewal_reaches_further() {
+fn renewal_extends_the_range_and_the_lease() {
     let mut w = World::new();
     let first = granted(lease(&mut w, 10, None));
     w.pass(10_000);
@@ -128,7 +128,7 @@ fn a_renewal_reaches_further() {
 }
 
 #[test]
-fn a_clock_that_is_set_back_neither_repeats_ids_nor_runs_out_of_them() {
+fn ranges_keep_growing_without_overlap_when_the_clock_is_set_back() {
     let mut w = World::new();
     w.pass(100_000);
     let first = granted(lease(&mut w, 10, None));
@@ -144,7 +144,7 @@ fn a_clock_that_is_set_back_neither_repeats_ids_nor_runs_out_of_them() {
 }
 
 #[test]
-fn the_end_of_a_lease_rolls_back_what_is_undecided() {
+fn lease_end_rolls_back_undecided_transactions() {
     let mut w = World::new();
     let open = w.begin();
     w.branch(open, "a", &["1"]);
@@ -171,7 +171,7 @@ fn the_end_of_a_lease_rolls_back_what_is_undecided() {
 }
 
 #[test]
-fn begins_must_be_in_the_lease_and_grow() {
+fn xids_must_be_within_the_lease_and_increase() {
     let mut w = World::new();
     let lease = granted(lease(&mut w, 10, None));
     let xid = |time: u64, sequence: u64| {
@@ -200,7 +200,7 @@ fn begins_must_be_in_the_lease_and_grow() {
 }
 
 #[test]
-fn worker_ids_run_out_politely() {
+fn lease_is_refused_when_all_worker_ids_are_taken() {
     let mut w = World::new();
     for process in 0..u64::from(WorkerId::MAX.0) {
         let command = Command::LeaseWorker(LeaseWorker {

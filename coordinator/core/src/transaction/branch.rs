@@ -149,7 +149,7 @@ impl Branch {
     }
 
     /// Changes the status; panics where the transition does not exist, which is a bug.
-    pub(crate) fn turn(&mut self, event: BranchEvent) {
+    pub(crate) fn transition(&mut self, event: BranchEvent) {
         let Some(next) = self.status.next(event) else {
             panic!(
                 "branch {:?} of {}: {event:?} cannot follow {:?}",

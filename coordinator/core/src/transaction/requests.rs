@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
-use super::make_room;
+use super::reserve_one;
 use crate::{
     id::{BranchId, RequestId},
     reply::Rejection,
@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Up to this many, a scan is faster than an index and needs no memory.
-const SCANNED: usize = 64;
+const MAX_SCANNED: usize = 64;
 
 /// What became of a register or check.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(crate) enum Answer {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     list: Vec<Request>,
-    /// The positions of those after the first [`SCANNED`]. Boxed, because few transactions have any.
+    /// The positions of those after the first [`MAX_SCANNED`]. Boxed, because few transactions have any.
     later: Option<Box<Positions>>,
 }
 
@@ -49,11 +49,11 @@ struct Positions(BTreeMap<RequestId, usize>);
 
 impl Requests {
     pub(crate) fn push(&mut self, request: Request) {
-        if self.list.len() >= SCANNED {
+        if self.list.len() >= MAX_SCANNED {
             let later = self.later.get_or_insert_default();
             later.0.entry(request.id).or_insert(self.list.len());
         }
-        make_room(&mut self.list);
+        reserve_one(&mut self.list);
         self.list.push(request);
     }
 
@@ -67,7 +67,7 @@ impl Requests {
     }
 
     fn position(&self, id: RequestId) -> Option<usize> {
-        let mut first = self.list.iter().take(SCANNED);
+        let mut first = self.list.iter().take(MAX_SCANNED);
         first
             .position(|request| request.id == id)
             .or_else(|| self.later.as_ref()?.0.get(&id).copied())

@@ -12,7 +12,7 @@ use std::{
 use crate::story::World;
 
 #[test]
-fn every_scenario_goes_as_recorded() {
+fn every_scenario_matches_its_recorded_output() {
     let mut paths = scenarios();
     paths.sort();
     assert!(!paths.is_empty(), "there are no scenarios");
@@ -22,11 +22,11 @@ fn every_scenario_goes_as_recorded() {
         let recorded = fs::read_to_string(path).expect("a scenario is a text");
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let blocks = blocks(&recorded);
-        let told = tell(&blocks);
-        for failure in told
+        let actuals = run_blocks(&blocks);
+        for failure in actuals
             .iter()
             .zip(&blocks)
-            .filter_map(|(now, block)| now.differs(block))
+            .filter_map(|(actual, block)| actual.differs(block))
         {
             let bless_cannot_help = failure.is_error;
             if !bless || bless_cannot_help {
@@ -37,8 +37,8 @@ fn every_scenario_goes_as_recorded() {
                 );
             }
         }
-        if bless && told.iter().all(|now| now.error.is_none()) {
-            let text = recorded_anew(&blocks, &told);
+        if bless && actuals.iter().all(|actual| actual.error.is_none()) {
+            let text = rerecord(&blocks, &actuals);
             if text != recorded {
                 fs::write(path, text).expect("a scenario can be written");
             }
@@ -69,7 +69,7 @@ struct Block<'a> {
 
 /// What a line brought this time.
 #[derive(Default)]
-struct Now {
+struct Actual {
     recorded: Vec<String>,
     error: Option<String>,
 }
@@ -96,38 +96,38 @@ fn blocks(text: &str) -> Vec<Block<'_>> {
 
 /// Tells the story up to its first error. After every step the state goes through its bytes and
 /// is read from the log again: a restart would change nothing.
-fn tell(blocks: &[Block<'_>]) -> Vec<Now> {
+fn run_blocks(blocks: &[Block<'_>]) -> Vec<Actual> {
     let mut world = World::new();
-    let mut told = Vec::new();
+    let mut actuals = Vec::new();
     for block in blocks {
-        let mut now = Now::default();
+        let mut actual = Actual::default();
         if !block.line.is_empty() && !block.line.starts_with('#') {
             match step(&mut world, block.line) {
-                Ok(recorded) => now.recorded = recorded,
-                Err(error) => now.error = Some(error),
+                Ok(recorded) => actual.recorded = recorded,
+                Err(error) => actual.error = Some(error),
             }
         }
-        let stop = now.error.is_some();
-        told.push(now);
+        let stop = actual.error.is_some();
+        actuals.push(actual);
         if stop {
             break;
         }
     }
-    told
+    actuals
 }
 
 fn step(world: &mut World, line: &str) -> Result<Vec<String>, String> {
-    let news = world.tell(line)?;
+    let output = world.execute(line)?;
     if world.restored()?.to_snapshot() != world.state.to_snapshot() {
         return Err("the snapshot holds something else than the state".into());
     }
     if world.replayed().to_snapshot() != world.state.to_snapshot() {
         return Err("the log read again makes another state".into());
     }
-    Ok(world.recorded(&news))
+    Ok(world.recorded(&output))
 }
 
-impl Now {
+impl Actual {
     fn differs(&self, block: &Block<'_>) -> Option<Failure> {
         let mut text = format!("{}: {}\n", block.number, block.line);
         if let Some(error) = &self.error {
@@ -141,7 +141,7 @@ impl Now {
             return None;
         }
         for line in &block.recorded {
-            let mark = if self.recorded.iter().any(|now| now == line) {
+            let mark = if self.recorded.iter().any(|actual| actual == line) {
                 ' '
             } else {
                 '-'
@@ -151,7 +151,7 @@ impl Now {
         for line in self
             .recorded
             .iter()
-            .filter(|now| !block.recorded.contains(&now.as_str()))
+            .filter(|actual| !block.recorded.contains(&actual.as_str()))
         {
             let _ = writeln!(text, "+ {line}");
         }
@@ -162,11 +162,11 @@ impl Now {
     }
 }
 
-fn recorded_anew(blocks: &[Block<'_>], told: &[Now]) -> String {
+fn rerecord(blocks: &[Block<'_>], actuals: &[Actual]) -> String {
     let mut text = String::new();
-    for (block, now) in blocks.iter().zip(told) {
+    for (block, actual) in blocks.iter().zip(actuals) {
         let _ = writeln!(text, "{}", block.line);
-        for line in &now.recorded {
+        for line in &actual.recorded {
             let _ = writeln!(text, "  {line}");
         }
     }
@@ -174,14 +174,14 @@ fn recorded_anew(blocks: &[Block<'_>], told: &[Now]) -> String {
 }
 
 #[test]
-fn a_difference_names_its_line() {
+fn mismatch_report_includes_the_line_number() {
     let recorded = "# why\nbegin A\n  ok\ncommit A\n  decided to roll back\n  A has committed\n";
     let blocks = blocks(recorded);
-    let told = tell(&blocks);
-    let differs = told
+    let actuals = run_blocks(&blocks);
+    let differs = actuals
         .iter()
         .zip(&blocks)
-        .filter_map(|(now, block)| now.differs(block));
+        .filter_map(|(actual, block)| actual.differs(block));
     let failures: Vec<String> = differs.map(|failure| failure.text).collect();
     assert_eq!(
         failures,
@@ -193,7 +193,7 @@ fn a_difference_names_its_line() {
 }
 
 #[test]
-fn a_step_that_cannot_be_told_says_why() {
+fn invalid_step_returns_a_descriptive_error() {
     let mut world = World::new();
     for (line, why) in [
         ("dance", "\"dance\" is no verb"),
@@ -210,6 +210,6 @@ fn a_step_that_cannot_be_told_says_why() {
         ),
         ("show Z", "nobody spoke of Z yet"),
     ] {
-        assert_eq!(world.tell(line).expect_err(line), why);
+        assert_eq!(world.execute(line).expect_err(line), why);
     }
 }

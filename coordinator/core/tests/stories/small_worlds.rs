@@ -15,10 +15,10 @@ use plot::PLOTS;
 
 #[cfg(not(feature = "planted-bugs"))]
 #[test]
-fn nothing_breaks_in_any_order() {
+fn invariants_hold_in_every_interleaving() {
     let (mut states, mut runs) = (0, 0);
     for plot in PLOTS {
-        match search::all_orders(plot) {
+        match search::explore(plot) {
             Ok(seen) => {
                 println!(
                     "{:>7} states {:>22} runs: {}",
@@ -69,7 +69,7 @@ fn planted_bugs_are_found() {
     for (bug, finding) in FINDINGS {
         plant(Some(bug));
         let mut stories = PLOTS.iter().filter_map(|plot| {
-            let story = search::all_orders(plot).err()?;
+            let story = search::explore(plot).err()?;
             Some(format!("{}\n{story}", plot.name))
         });
         let story = stories.next().unwrap_or_default();

@@ -383,7 +383,7 @@ fn golden() -> Vec<(Command, &'static str)> {
             "1cefcdab896745230102027b7d",
         ),
         (
-            Command::BeginKeyed(crate::tests::keyed::whole(xid, ProcessId(1), "k").into()),
+            Command::BeginKeyed(crate::tests::keyed::sample_begin(xid, ProcessId(1), "k").into()),
             "1d0100000000000000efcdab8967452301016e80e0d489e45b016b0700000000000000016f010201610301610162030162010103017101750000e807",
         ),
         (
@@ -530,7 +530,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_bytes_of_version_1_stay_readable() {
+fn commands_match_their_golden_bytes() {
     // at 1000, wall 1_767_225_600_000, one command.
     let head = "01e80780d0eab6b73301";
     for (command, expected) in [

@@ -4,8 +4,8 @@ use super::Get;
 use super::{get_decision, put_decision};
 use crate::{
     codec::{
-        DecodeError, Reader, Writer, get_asker, get_branch_id, get_request, get_xid, put_request,
-        put_xid,
+        DecodeError, Reader, Writer, get_branch_id, get_request, get_requester_xid, get_xid,
+        put_request, put_xid,
     },
     reply::Rejection,
     row_lock::TicketId,
@@ -127,10 +127,10 @@ fn get_rejection(r: &mut Reader<'_>) -> Get<Rejection> {
             holder: get_xid(r)?,
         },
         4 => Rejection::Deadlock {
-            cycle: r.list(get_asker)?,
+            cycle: r.list(get_requester_xid)?,
         },
         5 => Rejection::LockWaitTimedOut {
-            holder: get_asker(r)?,
+            holder: get_requester_xid(r)?,
         },
         6 => Rejection::AlreadyDecided(get_decision(r)?),
         7 => Rejection::HolderBlocked {

@@ -32,7 +32,7 @@ pub(crate) enum Ends {
     /// At any point after its begin.
     RollsBack,
     /// It leaves it to its saga.
-    Leaves,
+    LeavesToSaga,
 }
 
 /// How the line of a saga begins, whose plan follows.
@@ -43,9 +43,9 @@ pub(crate) const SAGA: &str = "saga ";
 pub(crate) enum Exception {
     None,
     /// It takes the request of this branch back, at any point.
-    GivesUp(usize),
+    Withdraws(usize),
     /// It cannot tell whether this branch has committed.
-    Doubts(usize),
+    OutcomeUnknown(usize),
 }
 
 const COMMITS: Part = Part {
@@ -55,11 +55,11 @@ const COMMITS: Part = Part {
     ends: Ends::Commits,
     exception: Exception::None,
 };
-const CROSSES: Part = Part {
+const REVERSE_LOCK_ORDER: Part = Part {
     branches: ["orders: o1 wait 8s local", "stock: apple wait 8s local"],
     ..COMMITS
 };
-const AT_ONCE: Part = Part {
+const CONCURRENT: Part = Part {
     in_turn: false,
     ..COMMITS
 };
@@ -68,7 +68,7 @@ const ROLLS_BACK: Part = Part {
     ..COMMITS
 };
 /// Two branches of one resource that share a row.
-const TWICE: Part = Part {
+const SAME_ROW_TWICE: Part = Part {
     branches: [
         "stock: apple, pear wait 8s local",
         "stock: apple wait 8s local",
@@ -85,14 +85,14 @@ const READS_FIRST: Part = Part {
     ..COMMITS
 };
 /// Puts two in, then takes one, of which there were none.
-const PUTS: Part = Part {
+const INCREMENTS: Part = Part {
     branches: [
         "stock: apple +2 to 2 wait 8s local",
         "orders: o1 wait 8s local",
     ],
     ..COMMITS
 };
-const TAKES: Part = Part {
+const DECREMENTS: Part = Part {
     branches: [
         "stock: apple -1 to 1 wait 8s local",
         "orders: o1 shared wait 8s local",
@@ -101,34 +101,34 @@ const TAKES: Part = Part {
 };
 
 /// Two promises, and one with a branch of AT.
-const PROMISES: Part = Part {
+const THREE_PHASE: Part = Part {
     branches: ["pay in 3PC with \"five\"", "pay in 3PC with \"six\""],
     ..COMMITS
 };
-const PROMISES_TOO: Part = Part {
+const AT_AND_THREE_PHASE: Part = Part {
     branches: ["stock: apple wait 8s local", "pay in 3PC with \"nine\""],
     ..COMMITS
 };
 
 /// One step after the other.
-const LINE: Part = Part {
+const SEQUENTIAL_SAGA: Part = Part {
     branches: [
         "saga commits: flight on ship, hotel on ship after flight",
         "",
     ],
-    ends: Ends::Leaves,
+    ends: Ends::LeavesToSaga,
     ..COMMITS
 };
 /// Two side by side, and one when both are done.
-const SIDE_BY_SIDE: Part = Part {
+const PARALLEL_SAGA: Part = Part {
     branches: [
         "saga commits: flight on ship, hotel on ship, car on ship after flight after hotel",
         "",
     ],
-    ..LINE
+    ..SEQUENTIAL_SAGA
 };
 /// A saga beside a branch of AT, in a transaction that its client ends.
-const BESIDE: Part = Part {
+const AT_AND_SAGA: Part = Part {
     branches: [
         "stock: apple wait 8s local",
         "saga : flight on ship attempts 1",
@@ -136,7 +136,7 @@ const BESIDE: Part = Part {
     ..COMMITS
 };
 /// Nothing to wait for.
-const ALONE: Part = Part {
+const UNCONTENDED: Part = Part {
     branches: ["stock: pear wait 8s local", ""],
     ..COMMITS
 };
@@ -155,8 +155,14 @@ const fn plot(name: &'static str, parts: [Part; 2]) -> Plot {
 /// Every one of them is looked at whole.
 pub(crate) const PLOTS: &[Plot] = &[
     plot("both commit, locks in the same order", [COMMITS, COMMITS]),
-    plot("both commit, locks in crossing order", [COMMITS, CROSSES]),
-    plot("both commit, their branches at once", [AT_ONCE, AT_ONCE]),
+    plot(
+        "both commit, locks in crossing order",
+        [COMMITS, REVERSE_LOCK_ORDER],
+    ),
+    plot(
+        "both commit, their branches at once",
+        [CONCURRENT, CONCURRENT],
+    ),
     plot("one rolls back at any point", [COMMITS, ROLLS_BACK]),
     plot("both read a row and then write it", [READS_FIRST; 2]),
     plot(
@@ -164,9 +170,9 @@ pub(crate) const PLOTS: &[Plot] = &[
         [
             Part {
                 ends: Ends::RollsBack,
-                ..PUTS
+                ..INCREMENTS
             },
-            TAKES,
+            DECREMENTS,
         ],
     ),
     plot(
@@ -174,9 +180,9 @@ pub(crate) const PLOTS: &[Plot] = &[
         [
             Part {
                 ends: Ends::RollsBack,
-                ..TWICE
+                ..SAME_ROW_TWICE
             },
-            TWICE,
+            SAME_ROW_TWICE,
         ],
     ),
     plot(
@@ -186,25 +192,25 @@ pub(crate) const PLOTS: &[Plot] = &[
                 branches: ["stock: apple wait 8s local", "stock: pear wait 8s local"],
                 ..COMMITS
             },
-            TWICE,
+            SAME_ROW_TWICE,
         ],
     ),
     plot(
         "an agent gives up its first branch",
         [
             Part {
-                exception: Exception::GivesUp(0),
+                exception: Exception::Withdraws(0),
                 ..COMMITS
             },
-            CROSSES,
+            REVERSE_LOCK_ORDER,
         ],
     ),
     plot(
         "an agent gives up its second branch on a row",
         [
             Part {
-                exception: Exception::GivesUp(1),
-                ..TWICE
+                exception: Exception::Withdraws(1),
+                ..SAME_ROW_TWICE
             },
             COMMITS,
         ],
@@ -213,7 +219,7 @@ pub(crate) const PLOTS: &[Plot] = &[
         "an agent does not know whether it has committed",
         [
             Part {
-                exception: Exception::Doubts(1),
+                exception: Exception::OutcomeUnknown(1),
                 ..COMMITS
             },
             COMMITS,
@@ -227,7 +233,7 @@ pub(crate) const PLOTS: &[Plot] = &[
         passes: 1,
         ..plot(
             "promises, one of which may not hear of the commit in time",
-            [PROMISES, PROMISES_TOO],
+            [THREE_PHASE, AT_AND_THREE_PHASE],
         )
     },
     Plot {
@@ -237,9 +243,9 @@ pub(crate) const PLOTS: &[Plot] = &[
             [
                 Part {
                     ends: Ends::RollsBack,
-                    ..PROMISES
+                    ..THREE_PHASE
                 },
-                PROMISES_TOO,
+                AT_AND_THREE_PHASE,
             ],
         )
     },
@@ -261,16 +267,16 @@ pub(crate) const PLOTS: &[Plot] = &[
         [
             Part {
                 ends: Ends::RollsBack,
-                ..LINE
+                ..SEQUENTIAL_SAGA
             },
-            LINE,
+            SEQUENTIAL_SAGA,
         ],
     ),
     Plot {
         refuses: true,
         ..plot(
             "steps side by side, one cannot be done",
-            [SIDE_BY_SIDE, ALONE],
+            [PARALLEL_SAGA, UNCONTENDED],
         )
     },
     plot(
@@ -278,16 +284,16 @@ pub(crate) const PLOTS: &[Plot] = &[
         [
             Part {
                 ends: Ends::RollsBack,
-                ..SIDE_BY_SIDE
+                ..PARALLEL_SAGA
             },
-            ALONE,
+            UNCONTENDED,
         ],
     ),
     Plot {
         fails: true,
         ..plot(
             "a step or its compensation fails, beside a branch of AT",
-            [BESIDE, ALONE],
+            [AT_AND_SAGA, UNCONTENDED],
         )
     },
     Plot {
@@ -297,14 +303,14 @@ pub(crate) const PLOTS: &[Plot] = &[
             [
                 Part {
                     ends: Ends::RollsBack,
-                    ..LINE
+                    ..SEQUENTIAL_SAGA
                 },
-                ALONE,
+                UNCONTENDED,
             ],
         )
     },
     Plot {
         passes: 2,
-        ..plot("time passes for steps", [LINE, ALONE])
+        ..plot("time passes for steps", [SEQUENTIAL_SAGA, UNCONTENDED])
     },
 ];

@@ -10,7 +10,7 @@ use accede_core::*;
 use crate::{
     small_worlds::plot::Plot,
     small_worlds::stage::{Move, Stage},
-    story::{Told, World},
+    story::{ScenarioResult, World},
 };
 
 /// How much was seen.
@@ -39,7 +39,7 @@ type Layer = HashMap<(Vec<u8>, Stage), Node>;
 ///
 /// # Errors
 /// The shortest story that breaks what must hold.
-pub(crate) fn all_orders(plot: &Plot) -> Told<Seen> {
+pub(crate) fn explore(plot: &Plot) -> ScenarioResult<Seen> {
     let mut traces = Traces::new();
     let mut seen = Seen { states: 0, runs: 0 };
     let (world, stage) = Stage::new();
@@ -56,13 +56,14 @@ pub(crate) fn all_orders(plot: &Plot) -> Told<Seen> {
             let moves = node.stage.moves(plot, &node.world);
             if moves.is_empty() {
                 seen.runs += node.runs;
-                everything_ends(plot, &node).map_err(|e| story(plot, &traces, node.trace, &e))?;
+                check_termination(plot, &node)
+                    .map_err(|e| counterexample(plot, &traces, node.trace, &e))?;
             }
             for step in moves {
                 traces.push((node.trace, step));
                 let trace = Some(traces.len() - 1);
-                go(plot, &node, step, trace, &mut next)
-                    .map_err(|e| story(plot, &traces, trace, &e))?;
+                explore_move(plot, &node, step, trace, &mut next)
+                    .map_err(|e| counterexample(plot, &traces, trace, &e))?;
             }
         }
         nodes = next.into_values().collect();
@@ -70,10 +71,16 @@ pub(crate) fn all_orders(plot: &Plot) -> Told<Seen> {
     Ok(seen)
 }
 
-fn go(plot: &Plot, from: &Node, step: Move, trace: Option<usize>, next: &mut Layer) -> Told<()> {
+fn explore_move(
+    plot: &Plot,
+    from: &Node,
+    step: Move,
+    trace: Option<usize>,
+    next: &mut Layer,
+) -> ScenarioResult<()> {
     let (mut world, mut stage) = (from.world.clone(), from.stage.clone());
-    let news = world.tell(&Stage::line(plot, step))?;
-    stage.take(step, &news, &mut world);
+    let output = world.execute(&Stage::line(plot, step))?;
+    stage.take(step, &output, &mut world);
     let key = (world.state.fingerprint(), stage.clone());
     match next.entry(key) {
         hash_map::Entry::Occupied(mut known) => known.get_mut().runs += from.runs,
@@ -82,7 +89,7 @@ fn go(plot: &Plot, from: &Node, step: Move, trace: Option<usize>, next: &mut Lay
             if step == Move::Restart && world.replayed().to_snapshot() != snapshot {
                 return Err("a restart from the log makes another state".into());
             }
-            look(&mut world, &stage, &snapshot)?;
+            check_state(&mut world, &stage, &snapshot)?;
             new.insert(Node {
                 world,
                 stage,
@@ -95,7 +102,7 @@ fn go(plot: &Plot, from: &Node, step: Move, trace: Option<usize>, next: &mut Lay
 }
 
 /// What must hold in every state, besides what the ledger sees.
-fn look(world: &mut World, stage: &Stage, bytes: &[u8]) -> Told<()> {
+fn check_state(world: &mut World, stage: &Stage, bytes: &[u8]) -> ScenarioResult<()> {
     let owed = world.state.resume();
     let mut orders = 0;
     for effect in &owed {
@@ -117,11 +124,11 @@ fn look(world: &mut World, stage: &Stage, bytes: &[u8]) -> Told<()> {
     if branches.filter(out).count() != orders {
         return Err("a new leader would forget an order".into());
     }
-    nothing_comes_of_repeats(world, bytes)
+    check_duplicates_are_harmless(world, bytes)
 }
 
 /// Every message that was sent so far comes once more: same answer, no effect.
-fn nothing_comes_of_repeats(world: &World, bytes: &[u8]) -> Told<()> {
+fn check_duplicates_are_harmless(world: &World, bytes: &[u8]) -> ScenarioResult<()> {
     let mut state = world.state.clone();
     let mut effects = Effects::new();
     let (last, _) = world.log.last().expect("a world begins with entries");
@@ -156,7 +163,7 @@ fn nothing_comes_of_repeats(world: &World, bytes: &[u8]) -> Told<()> {
 }
 
 /// When nobody has anything to do but to answer orders, everything comes to its end.
-fn everything_ends(plot: &Plot, node: &Node) -> Told<()> {
+fn check_termination(plot: &Plot, node: &Node) -> ScenarioResult<()> {
     let (mut world, mut stage) = (node.world.clone(), node.stage.clone());
     let open = |world: &World| {
         let counts = world.state.counts();
@@ -174,8 +181,8 @@ fn everything_ends(plot: &Plot, node: &Node) -> Told<()> {
         let mut moves = vec![Move::Pass];
         moves.extend(stage.answer_all());
         for step in moves {
-            let news = world.tell(&Stage::line(plot, step))?;
-            stage.take(step, &news, &mut world);
+            let output = world.execute(&Stage::line(plot, step))?;
+            stage.take(step, &output, &mut world);
         }
     }
     let counts = world.state.counts();
@@ -192,9 +199,9 @@ fn everything_ends(plot: &Plot, node: &Node) -> Told<()> {
             ));
         }
     }
-    steps_are_compensated(&stage, &mut world)?;
+    check_compensations(&stage, &mut world)?;
     for line in ["kill front", "kill back", "pass 10min"] {
-        world.tell(line)?;
+        world.execute(line)?;
     }
     match world.state.transactions_after(None).next() {
         None => Ok(()),
@@ -203,12 +210,12 @@ fn everything_ends(plot: &Plot, node: &Node) -> Told<()> {
 }
 
 /// Whatever a step's agent did or still does, its compensation finds out.
-fn steps_are_compensated(stage: &Stage, world: &mut World) -> Told<()> {
+fn check_compensations(stage: &Stage, world: &mut World) -> ScenarioResult<()> {
     let back = |t: &&Transaction| t.decision() == Some(Decision::RollBack);
     let ended = world.state.transactions_after(None).filter(back);
     let ended: Vec<Xid> = ended.map(Transaction::xid).collect();
     for xid in ended {
-        if let Some(branch) = stage.left_done(xid, world) {
+        if let Some(branch) = stage.uncompensated_step(xid, world) {
             return Err(format!("step {branch} of {xid} is never compensated"));
         }
     }
@@ -216,7 +223,7 @@ fn steps_are_compensated(stage: &Stage, world: &mut World) -> Told<()> {
 }
 
 /// The story up to a move, as a scenario would tell it.
-fn story(plot: &Plot, traces: &Traces, mut trace: Option<usize>, error: &str) -> String {
+fn counterexample(plot: &Plot, traces: &Traces, mut trace: Option<usize>, error: &str) -> String {
     let mut moves = Vec::new();
     while let Some((before, step)) = trace.map(|at| traces[at]) {
         moves.push(step);
@@ -227,7 +234,7 @@ fn story(plot: &Plot, traces: &Traces, mut trace: Option<usize>, error: &str) ->
     for step in moves.into_iter().rev() {
         let line = Stage::line(plot, step);
         let _ = writeln!(text, "{line}");
-        let recorded = world.tell(&line).map(|news| world.recorded(&news));
+        let recorded = world.execute(&line).map(|output| world.recorded(&output));
         for line in recorded.unwrap_or_default() {
             let _ = writeln!(text, "  {line}");
         }

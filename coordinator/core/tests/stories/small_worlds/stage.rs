@@ -6,7 +6,7 @@ use accede_core::*;
 
 use crate::{
     small_worlds::plot::{Ends, Exception, Plot, SAGA},
-    story::{News, World},
+    story::{StepOutput, World},
 };
 
 /// Transactions and the clients that begin them.
@@ -36,15 +36,15 @@ pub(crate) struct Delivery {
     branch: u32,
     attempt: u32,
     epoch: u64,
-    asks: Ask,
+    kind: OrderKind,
 }
 
 /// What an order asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Ask {
-    End,
+enum OrderKind {
+    Finish,
     /// To pre-commit.
-    Early,
+    PreCommit,
     /// To do a step.
     Run,
 }
@@ -123,10 +123,10 @@ impl Stage {
     /// The world before the first move.
     pub(crate) fn new() -> (World, Self) {
         let mut world = World::new();
-        world.tell("lease back").expect("there are ids for two");
+        world.execute("lease back").expect("there are ids for two");
         for action in ["pay", "ship"] {
             let line = format!("name action {action}");
-            world.tell(&line).expect("a new name");
+            world.execute(&line).expect("a new name");
         }
         for (name, client) in PARTS {
             world.xid(name, client).expect("it has a lease");
@@ -164,7 +164,7 @@ impl Stage {
                 moves.push(Move::Failed(now));
                 moves.extend(late.map(|_| Move::Failed(*order)));
             }
-            if plot.refuses && !self.refused && order.asks == Ask::Run {
+            if plot.refuses && !self.refused && order.kind == OrderKind::Run {
                 moves.push(Move::Refused(now));
             }
         }
@@ -193,15 +193,15 @@ impl Stage {
             let called = called && !plan.branches[i].is_empty();
             match phase {
                 Phase::Working if called => moves.push(Move::Register(p, i)),
-                Phase::Registered(branch) if exception == Exception::Doubts(i) => {
+                Phase::Registered(branch) if exception == Exception::OutcomeUnknown(i) => {
                     moves.push(Move::Doom(p, *branch));
                 }
-                Phase::Registered(branch) if exception != Exception::GivesUp(i) => {
+                Phase::Registered(branch) if exception != Exception::Withdraws(i) => {
                     moves.push(Move::Done(p, *branch));
                 }
                 _ => {}
             }
-            if called && exception == Exception::GivesUp(i) && !part.withdrawn[i] {
+            if called && exception == Exception::Withdraws(i) && !part.withdrawn[i] {
                 moves.push(Move::Withdraw(p, i));
             }
         }
@@ -221,7 +221,7 @@ impl Stage {
             Ends::RollsBack => moves.push(Move::RollBack(p)),
             Ends::Commits if failed(0) || failed(1) => moves.push(Move::RollBack(p)),
             Ends::Commits if answered(0) && answered(1) => moves.push(Move::Commit(p)),
-            Ends::Commits | Ends::Leaves => {}
+            Ends::Commits | Ends::LeavesToSaga => {}
         }
     }
 
@@ -254,10 +254,10 @@ impl Stage {
             Move::Commit(p) => format!("commit {}", name(p)),
             Move::RollBack(p) => format!("roll back {}", name(p)),
             Move::Finished(order) => {
-                let verb = match order.asks {
-                    Ask::End => "finished",
-                    Ask::Early => "pre-committed",
-                    Ask::Run => "ran",
+                let verb = match order.kind {
+                    OrderKind::Finish => "finished",
+                    OrderKind::PreCommit => "pre-committed",
+                    OrderKind::Run => "ran",
                 };
                 format!("{verb} {order}")
             }
@@ -279,12 +279,12 @@ impl Stage {
     }
 
     /// What everybody knows after a move.
-    pub(crate) fn take(&mut self, step: Move, news: &News, world: &mut World) {
+    pub(crate) fn take(&mut self, step: Move, output: &StepOutput, world: &mut World) {
         match step {
             Move::Begin(p) => self.parts[p].begun = true,
             Move::Register(p, i) => {
                 self.parts[p].branches[i] = Phase::Asked;
-                self.answered(p, i, news.reply.as_ref());
+                self.answered(p, i, output.reply.as_ref());
             }
             Move::Done(p, branch) => self.parts[p].becomes(branch, Phase::Done),
             Move::Doom(p, branch) => self.parts[p].becomes(branch, Phase::Doomed),
@@ -299,7 +299,7 @@ impl Stage {
             Move::Finished(order) => {
                 self.orders.retain(|o| !o.is_same(&order));
                 let step = (order.part, order.branch);
-                if order.asks == Ask::End && self.steps.contains(&step) {
+                if order.kind == OrderKind::Finish && self.steps.contains(&step) {
                     self.compensated.insert(step);
                 }
             }
@@ -322,16 +322,16 @@ impl Stage {
             Move::Restart => self.restarted = true,
             Move::Pass => self.passed += 1,
         }
-        for (_, effect) in &news.effects {
-            self.hear(effect, world);
+        for (_, effect) in &output.effects {
+            self.on_effect(effect, world);
         }
     }
 
-    fn hear(&mut self, effect: &Effect, world: &mut World) {
+    fn on_effect(&mut self, effect: &Effect, world: &mut World) {
         match effect {
             Effect::Order(order) => {
                 let order = delivery(order, world);
-                if order.asks == Ask::Run {
+                if order.kind == OrderKind::Run {
                     self.steps.insert((order.part, order.branch));
                 }
                 if !self.orders.iter().any(|o| o.is_same(&order)) {
@@ -368,7 +368,7 @@ impl Stage {
     }
 
     /// A step that was ordered and not compensated, of the transaction of this name.
-    pub(crate) fn left_done(&self, xid: Xid, world: &mut World) -> Option<u32> {
+    pub(crate) fn uncompensated_step(&self, xid: Xid, world: &mut World) -> Option<u32> {
         let part = part_of(world, xid);
         let mut steps = self.steps.difference(&self.compensated);
         steps.find_map(|(of, branch)| (*of == part).then_some(*branch))
@@ -387,10 +387,10 @@ fn delivery(order: &Order, world: &mut World) -> Delivery {
         branch: order.branch.0,
         attempt: order.attempt.0,
         epoch: order.epoch.0,
-        asks: match order.action {
-            Action::Run => Ask::Run,
-            Action::PreCommit => Ask::Early,
-            _ => Ask::End,
+        kind: match order.action {
+            Action::Run => OrderKind::Run,
+            Action::PreCommit => OrderKind::PreCommit,
+            _ => OrderKind::Finish,
         },
     }
 }

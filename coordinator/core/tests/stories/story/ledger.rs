@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use accede_core::*;
 
-use super::{Told, name_of};
+use super::{ScenarioResult, name_of};
 
 /// The books.
 #[derive(Clone, Debug, Default)]
@@ -13,9 +13,9 @@ pub(super) struct Ledger {
     decisions: BTreeMap<Xid, Decision>,
     holds: Vec<Hold>,
     /// Those who wait for rows, in the order in which they came.
-    queue: Vec<Wish>,
+    queue: Vec<LockRequest>,
     /// Those who wait for their transaction to begin.
-    parked: Vec<Wish>,
+    parked: Vec<LockRequest>,
     answered: BTreeSet<(Xid, RequestId)>,
     /// Those who wait for a saga's end.
     plans: BTreeSet<(Xid, RequestId)>,
@@ -29,7 +29,7 @@ struct Hold {
 }
 
 #[derive(Clone, Debug)]
-struct Wish {
+struct LockRequest {
     xid: Xid,
     request: RequestId,
     rows: Rows,
@@ -55,7 +55,7 @@ impl Rows {
     }
 }
 
-impl Wish {
+impl LockRequest {
     /// Whether who comes later and wants this lock must wait for this one.
     fn is_before(&self, resource: &Resource, lock: &RowLock) -> bool {
         let mode = self.rows.mode(resource, &lock.key);
@@ -65,13 +65,13 @@ impl Wish {
 
 impl Ledger {
     /// Enters what one command did; refuses what must never happen.
-    pub(super) fn look(
+    pub(super) fn check_entry(
         &mut self,
         state: &State,
         command: &Command,
         reply: &Reply,
         effects: &[Effect],
-    ) -> Told<()> {
+    ) -> ScenarioResult<()> {
         self.forget_released(state)?;
         self.enter(state, command, reply)?;
         for effect in effects {
@@ -79,17 +79,17 @@ impl Ledger {
         }
         // What was granted and taken back by the same entry.
         self.forget_released(state)?;
-        for wish in &self.queue {
-            self.must_be_blocked(wish)?;
+        for lock_request in &self.queue {
+            self.must_be_blocked(lock_request)?;
         }
         for transaction in state.transactions_after(None) {
-            self.transaction_is_sound(transaction)?;
+            self.check_transaction(transaction)?;
         }
-        self.counts_agree(state)
+        self.check_counts(state)
     }
 
     /// A hold ends with the decision to commit, else when its branch is over.
-    fn forget_released(&mut self, state: &State) -> Told<()> {
+    fn forget_released(&mut self, state: &State) -> ScenarioResult<()> {
         let (held, released): (_, Vec<_>) = self.holds.drain(..).partition(|hold: &Hold| {
             let branch = branch_of(state, hold.xid, hold.branch);
             branch.is_some_and(|branch| branch.row_locks() > 0)
@@ -108,7 +108,7 @@ impl Ledger {
         Ok(())
     }
 
-    fn enter(&mut self, state: &State, command: &Command, reply: &Reply) -> Told<()> {
+    fn enter(&mut self, state: &State, command: &Command, reply: &Reply) -> ScenarioResult<()> {
         let (xid, request, resource, locks, local) = match command {
             Command::RegisterBranch(c) => {
                 let locks = c.locks.clone();
@@ -130,9 +130,12 @@ impl Ledger {
                 return Ok(());
             }
             Command::Begin(c) if *reply == Reply::Ok => {
-                let (begun, parked) = self.parked.drain(..).partition(|wish| wish.xid == c.xid);
+                let (begun, parked) = self
+                    .parked
+                    .drain(..)
+                    .partition(|lock_request| lock_request.xid == c.xid);
                 self.parked = parked;
-                self.queue.extend::<Vec<Wish>>(begun);
+                self.queue.extend::<Vec<LockRequest>>(begun);
                 return Ok(());
             }
             _ => return Ok(()),
@@ -141,29 +144,29 @@ impl Ledger {
             resource: resource.clone(),
             locks,
         };
-        let wish = Wish {
+        let lock_request = LockRequest {
             xid,
             request,
             rows,
             local,
         };
-        let known = |w: &Wish| w.xid == xid && w.request == request;
+        let known = |w: &LockRequest| w.xid == xid && w.request == request;
         match reply {
             Reply::Waiting(_) if self.queue.iter().chain(&self.parked).any(known) => {}
             Reply::Waiting(_) if state.whereabouts(xid) == Whereabouts::NotBegun => {
-                self.parked.push(wish);
+                self.parked.push(lock_request);
             }
-            Reply::Waiting(_) => self.queue.push(wish),
+            Reply::Waiting(_) => self.queue.push(lock_request),
             answer => {
                 if self.answered.insert((xid, request)) {
-                    self.grant(wish, answer, self.queue.len())?;
+                    self.grant(lock_request, answer, self.queue.len())?;
                 }
             }
         }
         Ok(())
     }
 
-    fn enter_effect(&mut self, state: &State, effect: &Effect) -> Told<()> {
+    fn enter_effect(&mut self, state: &State, effect: &Effect) -> ScenarioResult<()> {
         match effect {
             Effect::Answer {
                 waiter: Waiter::Request(xid, request),
@@ -173,7 +176,7 @@ impl Ledger {
                 None => Ok(()),
                 Some(_) => Err(format!("{xid} is decided twice")),
             },
-            Effect::Order(order) => self.order_is_sound(state, order),
+            Effect::Order(order) => self.check_order(state, order),
             Effect::Answer { .. }
             | Effect::StepOver { .. }
             | Effect::DropOrder { .. }
@@ -182,9 +185,9 @@ impl Ledger {
         }
     }
 
-    fn answer(&mut self, xid: Xid, request: RequestId, reply: &Reply) -> Told<()> {
+    fn answer(&mut self, xid: Xid, request: RequestId, reply: &Reply) -> ScenarioResult<()> {
         let name = name_of(request.sequence);
-        let known = |w: &Wish| w.xid == xid && w.request == request;
+        let known = |w: &LockRequest| w.xid == xid && w.request == request;
         if self.plans.remove(&(xid, request)) {
             return match reply {
                 Reply::SagaDone(..) | Reply::Decided(Decision::RollBack, _) | Reply::Refused(_) => {
@@ -201,11 +204,11 @@ impl Ledger {
         }
         self.answered.insert((xid, request));
         if let Some(place) = self.queue.iter().position(known) {
-            let wish = self.queue.remove(place);
-            return self.grant(wish, reply, place);
+            let lock_request = self.queue.remove(place);
+            return self.grant(lock_request, reply, place);
         }
         let parked = self.parked.len();
-        self.parked.retain(|wish| !known(wish));
+        self.parked.retain(|lock_request| !known(lock_request));
         if self.parked.len() == parked {
             return Err(format!("{name} is answered although nobody waits for it"));
         }
@@ -213,13 +216,18 @@ impl Ledger {
     }
 
     /// A wish that had `place` others before it in the queue.
-    fn grant(&mut self, wish: Wish, reply: &Reply, place: usize) -> Told<()> {
+    fn grant(
+        &mut self,
+        lock_request: LockRequest,
+        reply: &Reply,
+        place: usize,
+    ) -> ScenarioResult<()> {
         if !matches!(reply, Reply::Registered { .. } | Reply::LocksFree) {
             return Ok(());
         }
-        let (xid, name) = (wish.xid, name_of(wish.request.sequence));
-        for (resource, lock) in wish.rows.each() {
-            if let Some(holder) = self.in_the_way(xid, resource, lock).next() {
+        let (xid, name) = (lock_request.xid, name_of(lock_request.request.sequence));
+        for (resource, lock) in lock_request.rows.each() {
+            if let Some(holder) = self.conflicting_holders(xid, resource, lock).next() {
                 return Err(format!("{name} gets a row that {holder} holds"));
             }
             if self.holds(xid, resource, &lock.key) {
@@ -234,12 +242,12 @@ impl Ledger {
             }
         }
         if let Reply::Registered { branch, .. } = reply
-            && !wish.rows.locks.is_empty()
+            && !lock_request.rows.locks.is_empty()
         {
             self.holds.push(Hold {
                 xid,
                 branch: *branch,
-                rows: wish.rows,
+                rows: lock_request.rows,
             });
         }
         Ok(())
@@ -258,55 +266,63 @@ impl Ledger {
     }
 
     /// The holders because of whom `xid` may not have a row in this mode.
-    fn in_the_way(
+    fn conflicting_holders(
         &self,
         xid: Xid,
         resource: &Resource,
         lock: &RowLock,
     ) -> impl Iterator<Item = Xid> {
         let holds = self.holds_of(resource, &lock.key);
-        let crowded = is_crowded(xid, &lock.mode, &holds);
+        let at_risk = may_exceed_bounds(xid, &lock.mode, &holds);
         let others = holds.into_iter().filter(move |(holder, _)| *holder != xid);
-        let hindering = others.filter(move |(_, theirs)| match (&lock.mode, theirs) {
+        let conflicting = others.filter(move |(_, theirs)| match (&lock.mode, theirs) {
             (LockMode::Shared, LockMode::Shared) => false,
-            (LockMode::Escrow(_), LockMode::Escrow(_)) => crowded,
+            (LockMode::Escrow(_), LockMode::Escrow(_)) => at_risk,
             _ => true,
         });
-        let holders: Vec<Xid> = hindering.map(|(holder, _)| holder).collect();
+        let holders: Vec<Xid> = conflicting.map(|(holder, _)| holder).collect();
         holders.into_iter()
     }
 
-    fn must_be_blocked(&self, wish: &Wish) -> Told<()> {
-        let writers = wish.rows.each().flat_map(|(resource, lock)| {
+    fn must_be_blocked(&self, lock_request: &LockRequest) -> ScenarioResult<()> {
+        let writers = lock_request.rows.each().flat_map(|(resource, lock)| {
             let holds = self.holds_of(resource, &lock.key).into_iter();
             holds.filter(|(_, mode)| **mode != LockMode::Shared)
         });
         let mut writers = writers.map(|(writer, _)| writer);
-        let undoes = |writer: &Xid| self.decisions.contains_key(writer) && *writer != wish.xid;
-        if let Some(holder) = writers.find(undoes).filter(|_| wish.local) {
-            let name = name_of(wish.request.sequence);
+        let undoes =
+            |writer: &Xid| self.decisions.contains_key(writer) && *writer != lock_request.xid;
+        if let Some(holder) = writers.find(undoes).filter(|_| lock_request.local) {
+            let name = name_of(lock_request.request.sequence);
             return Err(format!(
                 "{name} waits with the local locks that {holder} needs"
             ));
         }
-        let blocked = wish.rows.each().any(|(resource, lock)| {
-            if self.in_the_way(wish.xid, resource, lock).next().is_some() {
+        let blocked = lock_request.rows.each().any(|(resource, lock)| {
+            if self
+                .conflicting_holders(lock_request.xid, resource, lock)
+                .next()
+                .is_some()
+            {
                 return true;
             }
-            let mut earlier = self.queue.iter().take_while(|w| w.request != wish.request);
-            !self.holds(wish.xid, resource, &lock.key)
+            let mut earlier = self
+                .queue
+                .iter()
+                .take_while(|w| w.request != lock_request.request);
+            !self.holds(lock_request.xid, resource, &lock.key)
                 && earlier.any(|w| w.is_before(resource, lock))
         });
         match blocked {
             true => Ok(()),
             false => Err(format!(
                 "{} waits for nothing",
-                name_of(wish.request.sequence)
+                name_of(lock_request.request.sequence)
             )),
         }
     }
 
-    fn transaction_is_sound(&self, transaction: &Transaction) -> Told<()> {
+    fn check_transaction(&self, transaction: &Transaction) -> ScenarioResult<()> {
         let (xid, decision) = (transaction.xid(), transaction.decision());
         if decision != self.decisions.get(&xid).copied() {
             return Err(format!(
@@ -339,7 +355,7 @@ impl Ledger {
 
     /// All branches go the same way, backwards when they are undone: those of AT on one resource,
     /// those of Saga everywhere.
-    pub(super) fn order_is_sound(&self, state: &State, order: &Order) -> Told<()> {
+    pub(super) fn check_order(&self, state: &State, order: &Order) -> ScenarioResult<()> {
         let (xid, branch) = (order.xid, order.branch.0);
         if order.epoch != state.epoch() {
             return Err(format!(
@@ -347,8 +363,10 @@ impl Ledger {
             ));
         }
         let asks = match order.action {
-            Action::Run => return self.run_is_sound(state, order),
-            Action::Prepare | Action::CommitOnePhase => return self.open_is_sound(state, order),
+            Action::Run => return self.check_step_order(state, order),
+            Action::Prepare | Action::CommitOnePhase => {
+                return self.check_kept_open_order(state, order);
+            }
             Action::Commit | Action::PreCommit => Decision::Commit,
             Action::RollBack | Action::RollBackForced | Action::Accept => Decision::RollBack,
         };
@@ -358,7 +376,7 @@ impl Ledger {
             ));
         }
         let transaction = state.transaction(xid);
-        self.hears_first(transaction, order)?;
+        self.check_pre_commit_order(transaction, order)?;
         let mut later = transaction
             .into_iter()
             .flat_map(|t| &t.branches()[branch as usize..]);
@@ -377,7 +395,11 @@ impl Ledger {
     }
 
     /// Branches of 3PC hear of a commit before any of them is ordered to commit.
-    fn hears_first(&self, transaction: Option<&Transaction>, order: &Order) -> Told<()> {
+    fn check_pre_commit_order(
+        &self,
+        transaction: Option<&Transaction>,
+        order: &Order,
+    ) -> ScenarioResult<()> {
         let pre_committed = transaction.is_some_and(|t| t.status() == Status::PreCommitted);
         let (xid, branch) = (order.xid, order.branch.0);
         match order.action {
@@ -393,7 +415,7 @@ impl Ledger {
 
     /// A branch that is kept open is told to prepare because of another one, or to commit because
     /// there is none; before any decision.
-    fn open_is_sound(&self, state: &State, order: &Order) -> Told<()> {
+    fn check_kept_open_order(&self, state: &State, order: &Order) -> ScenarioResult<()> {
         let (xid, branch) = (order.xid, order.branch.0);
         let transaction = state.transaction(xid);
         let status = transaction.map(Transaction::status);
@@ -413,7 +435,7 @@ impl Ledger {
     }
 
     /// A step is done before any decision, after all that it waits for, and once.
-    fn run_is_sound(&self, state: &State, order: &Order) -> Told<()> {
+    fn check_step_order(&self, state: &State, order: &Order) -> ScenarioResult<()> {
         let (xid, branch) = (order.xid, order.branch.0);
         if self.decisions.contains_key(&xid) {
             return Err(format!("the step {xid} {branch} is run after the decision"));
@@ -433,7 +455,7 @@ impl Ledger {
         }
     }
 
-    fn counts_agree(&self, state: &State) -> Told<()> {
+    fn check_counts(&self, state: &State) -> ScenarioResult<()> {
         let counts = state.counts();
         let held: BTreeSet<_> = self
             .holds
@@ -461,7 +483,7 @@ fn branch_of(state: &State, xid: Xid, branch: BranchId) -> Option<&Branch> {
 
 /// Whether a number could leave its bounds if each transaction undid any number of its last
 /// changes, or `xid` the one that it asks for.
-fn is_crowded(xid: Xid, wanted: &LockMode, holds: &[(Xid, &LockMode)]) -> bool {
+fn may_exceed_bounds(xid: Xid, wanted: &LockMode, holds: &[(Xid, &LockMode)]) -> bool {
     let LockMode::Escrow(mine) = wanted else {
         return false;
     };

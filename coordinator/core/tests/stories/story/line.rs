@@ -2,7 +2,7 @@
 
 use accede_core::{LockKey, LockMode, OnTrouble, Payload, RowLock, StepPlan};
 
-use super::Told;
+use super::ScenarioResult;
 
 /// What is left of a line.
 pub(super) struct Line<'a> {
@@ -34,7 +34,7 @@ impl<'a> Line<'a> {
     }
 
     /// The next word, whatever it is; `what` says what it should be.
-    pub(super) fn word(&mut self, what: &str) -> Told<&'a str> {
+    pub(super) fn word(&mut self, what: &str) -> ScenarioResult<&'a str> {
         let word = self.peek().ok_or_else(|| format!("{what} is missing"))?;
         self.at += 1;
         Ok(word)
@@ -49,7 +49,7 @@ impl<'a> Line<'a> {
         eaten
     }
 
-    pub(super) fn expect(&mut self, word: &str) -> Told<()> {
+    pub(super) fn expect(&mut self, word: &str) -> ScenarioResult<()> {
         match self.word(word)? {
             found if found == word => Ok(()),
             found => Err(format!("expected {word:?}, found {found:?}")),
@@ -63,13 +63,13 @@ impl<'a> Line<'a> {
         Some(text)
     }
 
-    pub(super) fn number(&mut self, what: &str) -> Told<u64> {
+    pub(super) fn number(&mut self, what: &str) -> ScenarioResult<u64> {
         let word = self.word(what)?;
         word.parse().map_err(|_| format!("{word:?} is no {what}"))
     }
 
     /// `2s`, `250ms` or `10min`, in milliseconds.
-    pub(super) fn duration(&mut self) -> Told<u64> {
+    pub(super) fn duration(&mut self) -> ScenarioResult<u64> {
         let word = self.word("a duration")?;
         let units = [("ms", 1), ("s", 1_000), ("min", 60_000)];
         let ms = units.into_iter().find_map(|(unit, ms)| {
@@ -80,7 +80,7 @@ impl<'a> Line<'a> {
     }
 
     /// `apple, pear shared, plum -3 to 7`
-    pub(super) fn row_locks(&mut self) -> Told<Vec<RowLock>> {
+    pub(super) fn row_locks(&mut self) -> ScenarioResult<Vec<RowLock>> {
         let mut locks = vec![self.row_lock()?];
         while self.eat(",") {
             locks.push(self.row_lock()?);
@@ -88,7 +88,7 @@ impl<'a> Line<'a> {
         Ok(locks)
     }
 
-    fn row_lock(&mut self) -> Told<RowLock> {
+    fn row_lock(&mut self) -> ScenarioResult<RowLock> {
         let key = LockKey::from(self.word("a row")?.as_bytes());
         if self.eat("shared") {
             let mode = LockMode::Shared;
@@ -106,7 +106,7 @@ impl<'a> Line<'a> {
     }
 
     /// `hotel on ship after flight after car attempts 2 within 5s with "LIS"`, or `… forward`
-    pub(super) fn step(&mut self, earlier: &[StepPlan]) -> Told<StepPlan> {
+    pub(super) fn step(&mut self, earlier: &[StepPlan]) -> ScenarioResult<StepPlan> {
         let name = self.word("a step")?;
         self.expect("on")?;
         let mut step = StepPlan {
@@ -140,7 +140,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    pub(super) fn end(&self) -> Told<()> {
+    pub(super) fn end(&self) -> ScenarioResult<()> {
         match self.peek() {
             None => Ok(()),
             Some(word) => Err(format!("{word:?} has no sense here")),

@@ -1,12 +1,12 @@
 //! Interprets scenarios for the state machine, one step per line.
 //!
-//! [`World::tell`] executes a line and returns its output; `docs/internals/testing.md` describes
+//! [`World::execute`] executes a line and returns its output; `docs/internals/testing.md` describes
 //! scenarios. The [`Ledger`] checks the invariants after every log entry.
 
 mod ledger;
 mod line;
+mod output;
 mod verbs;
-mod words;
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use accede_core::*;
 use self::ledger::Ledger;
 
 /// Why a step cannot be told or must not have happened, in one sentence.
-pub(crate) type Told<T> = Result<T, String>;
+pub(crate) type ScenarioResult<T> = Result<T, String>;
 
 /// The client that begins transactions unless a story names another.
 pub(crate) const FRONT: &str = "front";
@@ -28,7 +28,7 @@ pub(crate) const AGENT: &str = "agent";
 
 /// What came of a step.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct StepOutput {
     /// The answer, for steps that are one entry.
     pub(crate) reply: Option<Reply>,
     /// What must happen outside, each with the milliseconds that had passed.
@@ -87,13 +87,13 @@ impl World {
             "bind orders to database 2",
             "bind account to database 3",
         ] {
-            world.tell(line).expect("a world begins soundly");
+            world.execute(line).expect("a world begins soundly");
         }
         world
     }
 
     /// Applies one command and looks at what that did.
-    fn apply(&mut self, command: Command) -> Told<(Reply, Effects)> {
+    fn apply(&mut self, command: Command) -> ScenarioResult<(Reply, Effects)> {
         let entry = Entry {
             index: self.index,
             at: Timestamp(self.at),
@@ -107,11 +107,11 @@ impl World {
             panic::catch_unwind(apply).map_err(|_| "the state machine panics, see above")?;
         let seen = self
             .ledger
-            .look(&self.state, &entry.command, &reply, &effects);
+            .check_entry(&self.state, &entry.command, &reply, &effects);
         self.log.push((Arc::new(entry), reply.clone()));
         for effect in &effects {
             if let Effect::Answer { waiter, reply } = effect {
-                self.correct(*waiter, reply);
+                self.resolve_waiters(*waiter, reply);
             }
         }
         seen.map_err(|broken| self.named(&broken))?;
@@ -119,7 +119,7 @@ impl World {
     }
 
     /// Those who were told to wait have their answer now.
-    fn correct(&mut self, answered: Waiter, answer: &Reply) {
+    fn resolve_waiters(&mut self, answered: Waiter, answer: &Reply) {
         for (_, reply) in &mut self.log {
             if *reply == Reply::Waiting(answered) {
                 *reply = answer.clone();
@@ -137,7 +137,7 @@ impl World {
     }
 
     /// The state that a process has which starts from the snapshot.
-    pub(crate) fn restored(&self) -> Told<State> {
+    pub(crate) fn restored(&self) -> ScenarioResult<State> {
         let bytes = self.state.to_snapshot();
         let state = State::from_snapshot(&bytes).map_err(|e| e.to_string())?;
         if state.to_snapshot() != bytes {
@@ -147,7 +147,7 @@ impl World {
     }
 
     /// The XID of a name, made by `client` when it is new.
-    pub(crate) fn xid(&mut self, name: &str, client: &str) -> Told<Xid> {
+    pub(crate) fn xid(&mut self, name: &str, client: &str) -> ScenarioResult<Xid> {
         if let Some(xid) = self.names.get(name) {
             return Ok(*xid);
         }
@@ -173,7 +173,7 @@ impl World {
 
 /// Names of requests and processes are their numbers: at most eight bytes, so that a story needs
 /// no tables and the same name means the same in every order of steps.
-fn number(name: &str) -> Told<u64> {
+fn number(name: &str) -> ScenarioResult<u64> {
     let bytes = name.as_bytes();
     if bytes.len() > 8 {
         return Err(format!("the name {name} has more than 8 bytes"));

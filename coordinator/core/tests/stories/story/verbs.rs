@@ -2,20 +2,20 @@
 
 use accede_core::*;
 
-use super::{AGENT, Client, FRONT, News, Told, World, line::Line, number};
+use super::{AGENT, Client, FRONT, ScenarioResult, StepOutput, World, line::Line, number};
 
 /// Milliseconds between two renewals of a lease by a client that lives.
 const RENEW_EVERY_MS: u64 = 5_000;
 
 impl World {
     /// Does what a line says.
-    pub(crate) fn tell(&mut self, line: &str) -> Told<News> {
+    pub(crate) fn execute(&mut self, line: &str) -> ScenarioResult<StepOutput> {
         let words = &mut Line::new(line);
         match words.peek() {
             Some("pass") => return self.pass(words),
             Some("show") => return self.show(words),
             Some("kill" | "set" | "snapshot" | "elect" | "take" | "restart") => {
-                return self.surroundings(words);
+                return self.environment_step(words);
             }
             _ => {}
         }
@@ -25,14 +25,14 @@ impl World {
         if let Reply::Leased(lease) = &reply {
             self.leased(line, lease);
         }
-        Ok(News {
+        Ok(StepOutput {
             reply: Some(reply),
             effects: effects.into_iter().map(|effect| (0, effect)).collect(),
             shown: Vec::new(),
         })
     }
 
-    fn command(&mut self, words: &mut Line<'_>) -> Told<Command> {
+    fn command(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         match words.word("a verb")? {
             "lease" => {
                 let client = words.word("a client")?;
@@ -55,7 +55,7 @@ impl World {
             }
             "forget" => {
                 let resource = words.word("a resource")?.into();
-                let (by, reason) = by_whom(words)?;
+                let (by, reason) = operator_and_reason(words)?;
                 Ok(Command::ForgetResource(ForgetResource {
                     resource,
                     by,
@@ -106,17 +106,17 @@ impl World {
         }
     }
 
-    fn transaction(&mut self, words: &mut Line<'_>) -> Told<Xid> {
+    fn transaction(&mut self, words: &mut Line<'_>) -> ScenarioResult<Xid> {
         self.xid(words.word("a transaction")?, FRONT)
     }
 
-    fn branch(&mut self, words: &mut Line<'_>) -> Told<(Xid, BranchId)> {
+    fn branch(&mut self, words: &mut Line<'_>) -> ScenarioResult<(Xid, BranchId)> {
         let xid = self.transaction(words)?;
         Ok((xid, branch_id(words)?))
     }
 
     /// `end lease front`
-    fn end_lease(&mut self, words: &mut Line<'_>) -> Told<Command> {
+    fn end_lease(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         words.expect("lease")?;
         let name = words.word("a client")?;
         let client = self.clients.get_mut(name);
@@ -127,7 +127,7 @@ impl World {
     }
 
     /// `bind stock to database 1`
-    fn bind(&mut self, words: &mut Line<'_>) -> Told<Command> {
+    fn bind(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let resource = words.word("a resource")?.into();
         words.expect("to")?;
         words.expect("database")?;
@@ -137,7 +137,7 @@ impl World {
     }
 
     /// `begin A timeout 5s inside P by back`
-    fn begin(&mut self, words: &mut Line<'_>) -> Told<Command> {
+    fn begin(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let name = words.word("a transaction")?;
         let (mut timeout_ms, mut parent, mut client) = (60_000, None, FRONT);
         loop {
@@ -162,39 +162,46 @@ impl World {
 
     /// `register A stock: apple, pear shared, plum -3 to 7 wait 2s local as r1`, or
     /// `register A freeze in TCC with "five"`, or `register A stock in XA open`
-    fn register(&mut self, words: &mut Line<'_>) -> Told<Command> {
-        let wish = self.wish(words)?;
+    fn register(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
+        let lock_request = self.lock_request(words)?;
         Ok(Command::RegisterBranch(RegisterBranch {
-            xid: wish.xid,
-            request: wish.request,
+            xid: lock_request.xid,
+            request: lock_request.request,
             agent: ProcessId(number(AGENT)?),
-            resource: wish.resource,
-            mode: wish.mode,
-            locks: wish.locks,
-            payload: wish.payload,
-            wait_limit_ms: wish.wait_limit_ms,
-            holds_local_locks: wish.holds_local_locks,
-            can_keep_open: wish.can_keep_open,
+            resource: lock_request.resource,
+            mode: lock_request.mode,
+            locks: lock_request.locks,
+            payload: lock_request.payload,
+            wait_limit_ms: lock_request.wait_limit_ms,
+            holds_local_locks: lock_request.holds_local_locks,
+            can_keep_open: lock_request.can_keep_open,
         }))
     }
 
     /// `check locks A stock: apple wait 2s local as r1`
-    fn check(&mut self, words: &mut Line<'_>) -> Told<Command> {
+    fn check(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         words.expect("locks")?;
-        let wish = self.wish(words)?;
+        let lock_request = self.lock_request(words)?;
         Ok(Command::CheckLocks(CheckLocks {
-            xid: wish.xid,
-            request: wish.request,
-            resource: wish.resource,
-            shared: wish.locks.iter().all(|lock| lock.mode == LockMode::Shared),
-            locks: wish.locks.into_iter().map(|lock| lock.key).collect(),
-            wait_limit_ms: wish.wait_limit_ms,
-            holds_local_locks: wish.holds_local_locks,
+            xid: lock_request.xid,
+            request: lock_request.request,
+            resource: lock_request.resource,
+            shared: lock_request
+                .locks
+                .iter()
+                .all(|lock| lock.mode == LockMode::Shared),
+            locks: lock_request
+                .locks
+                .into_iter()
+                .map(|lock| lock.key)
+                .collect(),
+            wait_limit_ms: lock_request.wait_limit_ms,
+            holds_local_locks: lock_request.holds_local_locks,
         }))
     }
 
     /// `saga A commits as s1: flight on ship with "LIS", hotel on ship after flight attempts 2`
-    fn saga(&mut self, words: &mut Line<'_>) -> Told<Command> {
+    fn saga(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let xid = self.transaction(words)?;
         let (mut commit_when_done, mut name) = (false, "saga");
         loop {
@@ -224,7 +231,7 @@ impl World {
     }
 
     /// What registers and checks have in common. A request without a name is counted: `#1`, `#2`.
-    fn wish(&mut self, words: &mut Line<'_>) -> Told<RegisterBranch> {
+    fn lock_request(&mut self, words: &mut Line<'_>) -> ScenarioResult<RegisterBranch> {
         let xid = self.transaction(words)?;
         let resource = words.word("a resource")?.into();
         let locks = if words.eat(":") {
@@ -272,7 +279,7 @@ impl World {
     }
 
     /// `failed A 1 "lock not available" attempt 2 epoch 1`; by default of the newest order.
-    fn outcome(&mut self, verb: &str, words: &mut Line<'_>) -> Told<Command> {
+    fn outcome(&mut self, verb: &str, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let (xid, branch) = self.branch(words)?;
         let reason = words.text().unwrap_or_default().to_owned();
         let problem = Problem {
@@ -317,7 +324,7 @@ impl World {
     }
 
     /// `repair A branch 1 retry by ada "the disk is back"`
-    fn repair(&mut self, words: &mut Line<'_>) -> Told<Command> {
+    fn repair(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let xid = self.transaction(words)?;
         let branch = words.eat("branch").then(|| branch_id(words)).transpose()?;
         let verb = match words.word("what to do")? {
@@ -327,7 +334,7 @@ impl World {
             "skip" => RepairVerb::Skip,
             other => return Err(format!("{other:?} is no repair")),
         };
-        let (by, reason) = by_whom(words)?;
+        let (by, reason) = operator_and_reason(words)?;
         Ok(Command::Repair(Repair {
             xid,
             branch,
@@ -355,7 +362,7 @@ impl World {
     }
 
     /// Steps about the coordinator itself and its surroundings.
-    fn surroundings(&mut self, words: &mut Line<'_>) -> Told<News> {
+    fn environment_step(&mut self, words: &mut Line<'_>) -> ScenarioResult<StepOutput> {
         if words.eat("kill") {
             let name = words.word("a client")?;
             let client = self.clients.get_mut(name);
@@ -365,27 +372,27 @@ impl World {
         } else if words.eat("snapshot") {
             self.state = self.restored()?;
         } else if words.eat("elect a leader") || words.eat("take office") {
-            return self.take_office();
+            return self.elect_leader();
         } else if words.eat("restart from the snapshot") {
             self.state = self.restored()?;
-            return self.take_office();
+            return self.elect_leader();
         } else if words.eat("restart from the log") {
             self.state = self.replayed();
-            return self.take_office();
+            return self.elect_leader();
         } else {
             return Err(format!("{:?} has no sense here", words.word("a verb")?));
         }
         words.end()?;
-        Ok(News::default())
+        Ok(StepOutput::default())
     }
 
-    fn take_office(&mut self) -> Told<News> {
+    fn elect_leader(&mut self) -> ScenarioResult<StepOutput> {
         self.index += 1;
         let [first, level] = TakeOffice::default().with_level();
         let (reply, _) = self.apply(first)?;
         self.apply(level)?;
         let owed = self.state.resume();
-        Ok(News {
+        Ok(StepOutput {
             reply: Some(reply),
             effects: owed.into_iter().map(|effect| (0, effect)).collect(),
             shown: Vec::new(),
@@ -394,7 +401,7 @@ impl World {
 
     /// `pass 3s` or `pass until something is due`: the leader does what becomes due, the clients
     /// renew their leases.
-    fn pass(&mut self, words: &mut Line<'_>) -> Told<News> {
+    fn pass(&mut self, words: &mut Line<'_>) -> ScenarioResult<StepOutput> {
         words.expect("pass")?;
         let began = self.at;
         let until = if words.eat("until something is due") {
@@ -407,38 +414,39 @@ impl World {
             began + words.duration()?
         };
         words.end()?;
-        let mut news = News::default();
+        let mut output = StepOutput::default();
         loop {
             let due = self.state.next_deadline().map_or(u64::MAX, |at| at.0);
             let renewal = self.renewed_at + RENEW_EVERY_MS;
             let next = due.min(renewal).max(self.at);
             if next > until {
                 self.at = until;
-                return Ok(news);
+                return Ok(output);
             }
             self.at = next;
             if renewal <= next {
                 self.renew()?;
             } else {
                 let (_, effects) = self.apply(Command::Expire)?;
-                news.effects
+                output
+                    .effects
                     .extend(effects.into_iter().map(|e| (next - began, e)));
             }
         }
     }
 
-    fn renew(&mut self) -> Told<()> {
+    fn renew(&mut self) -> ScenarioResult<()> {
         self.renewed_at = self.at;
         let living = self.clients.iter().filter(|(_, client)| client.renews);
         let names: Vec<_> = living.map(|(name, _)| name.clone()).collect();
         for name in names {
-            self.tell(&format!("lease {name}"))?;
+            self.execute(&format!("lease {name}"))?;
         }
         Ok(())
     }
 }
 
-fn branch_id(words: &mut Line<'_>) -> Told<BranchId> {
+fn branch_id(words: &mut Line<'_>) -> ScenarioResult<BranchId> {
     let id = small(words.number("a branch")?)?;
     if id == 0 {
         return Err("branches count from 1".into());
@@ -446,17 +454,17 @@ fn branch_id(words: &mut Line<'_>) -> Told<BranchId> {
     Ok(BranchId(id))
 }
 
-fn request(name: &str) -> Told<RequestId> {
+fn request(name: &str) -> ScenarioResult<RequestId> {
     let (process, sequence) = (ProcessId(number(AGENT)?), number(name)?);
     Ok(RequestId { process, sequence })
 }
 
-fn small(number: u64) -> Told<u32> {
+fn small(number: u64) -> ScenarioResult<u32> {
     u32::try_from(number).map_err(|_| format!("{number} is too large"))
 }
 
 /// `by ada "the row is back"`
-fn by_whom(words: &mut Line<'_>) -> Told<(String, String)> {
+fn operator_and_reason(words: &mut Line<'_>) -> ScenarioResult<(String, String)> {
     let by = if words.eat("by") {
         words.word("who")?
     } else {

@@ -6,7 +6,7 @@ use crate::{
     command::{CheckLocks, Command, RegisterBranch, RegisterOwned},
     id::{LockKey, RequestId, Resource, Timestamp, Xid},
     lock_mode::LockMode,
-    mode::Place,
+    mode::ResourceKind,
 };
 
 /// Names a waiting request; later requests have larger numbers.
@@ -15,29 +15,29 @@ pub(crate) struct TicketId(pub(crate) u64);
 
 /// What waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum LockRequest {
     /// The locks, for a branch; and the application that owns it, if one does.
     Register(RegisterBranch, Option<Arc<str>>),
     /// Only to see that they are free.
     Check(CheckLocks),
 }
 
-impl From<Wanted> for Command {
-    fn from(wanted: Wanted) -> Self {
-        match wanted {
-            Wanted::Register(register, None) => Self::RegisterBranch(register),
-            Wanted::Register(register, Some(application)) => {
+impl From<LockRequest> for Command {
+    fn from(lock_request: LockRequest) -> Self {
+        match lock_request {
+            LockRequest::Register(register, None) => Self::RegisterBranch(register),
+            LockRequest::Register(register, Some(application)) => {
                 Self::RegisterOwned(Box::new(RegisterOwned {
                     register,
                     application,
                 }))
             }
-            Wanted::Check(check) => Self::CheckLocks(check),
+            LockRequest::Check(check) => Self::CheckLocks(check),
         }
     }
 }
 
-impl Wanted {
+impl LockRequest {
     pub(crate) fn xid(&self) -> Xid {
         match self {
             Self::Register(r, _) => r.xid,
@@ -77,7 +77,7 @@ impl Wanted {
     }
     /// The mode in which it wants one of its rows.
     pub(crate) fn mode_of(&self, key: &LockKey) -> &LockMode {
-        let mode = self.locks().find(|(wanted, _)| *wanted == key);
+        let mode = self.locks().find(|(lock_request, _)| *lock_request == key);
         mode.map_or(&LockMode::Exclusive, |(_, mode)| mode)
     }
     pub(crate) fn holds_local_locks(&self) -> bool {
@@ -94,10 +94,10 @@ impl Wanted {
         }
     }
     /// What its resource must be.
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn resource_kind(&self) -> ResourceKind {
         match self {
-            Self::Register(r, _) => r.mode.place(),
-            Self::Check(_) => Place::Database,
+            Self::Register(r, _) => r.mode.resource_kind(),
+            Self::Check(_) => ResourceKind::Database,
         }
     }
     pub(crate) fn wait_limit_ms(&self) -> u32 {
@@ -111,7 +111,7 @@ impl Wanted {
 /// A request that waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
-    pub(crate) wanted: Wanted,
+    pub(crate) lock_request: LockRequest,
     pub(crate) since: Timestamp,
     pub(crate) until: Timestamp,
 }

@@ -12,14 +12,14 @@ impl Context<'_> {
     /// The transaction, or exactly why there is none.
     pub(super) fn known(&mut self, xid: Xid) -> Result<&mut Transaction, Rejection> {
         match self.state.whereabouts(xid) {
-            Whereabouts::Known => Ok(self.indexed(xid)),
+            Whereabouts::Known => Ok(self.transaction_mut(xid)),
             Whereabouts::NotBegun => Err(Rejection::NotBegun),
             Whereabouts::Forgotten => Err(Rejection::Forgotten),
         }
     }
 
     /// The transaction, which must exist because an index of the state names it.
-    pub(super) fn indexed(&mut self, xid: Xid) -> &mut Transaction {
+    pub(super) fn transaction_mut(&mut self, xid: Xid) -> &mut Transaction {
         self.state
             .transactions
             .get_mut(xid)
@@ -27,22 +27,22 @@ impl Context<'_> {
     }
 
     /// Changes a transaction's status and the counts with it.
-    pub(super) fn turn(&mut self, xid: Xid, event: Event) -> Status {
-        let transaction = self.indexed(xid);
+    pub(super) fn transition(&mut self, xid: Xid, event: Event) -> Status {
+        let transaction = self.transaction_mut(xid);
         let before = transaction.status;
-        transaction.turn(event);
+        transaction.transition(event);
         let after = transaction.status;
-        self.state.transactions.turned(xid, before, after);
+        self.state.transactions.status_changed(xid, before, after);
         after
     }
 
     /// A stuck transaction none of whose branches is stuck any more goes on.
     pub(super) fn unstick(&mut self, xid: Xid) {
-        let transaction = self.indexed(xid);
+        let transaction = self.transaction_mut(xid);
         let is_stuck = |b: &Branch| b.status == BranchStatus::Stuck;
         if matches!(transaction.status, Status::Stuck(_)) && !transaction.unfinished().any(is_stuck)
         {
-            self.turn(xid, Event::Repaired);
+            self.transition(xid, Event::Repaired);
         }
     }
 }

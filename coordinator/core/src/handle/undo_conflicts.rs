@@ -5,14 +5,14 @@
 //! for the rollback's row lock is refused.
 
 use crate::{
-    handle::Context, id::Xid, reply::Rejection, row_lock::Wanted, status::Status,
+    handle::Context, id::Xid, reply::Rejection, row_lock::LockRequest, status::Status,
     transaction::Branch,
 };
 
 impl Context<'_> {
     /// The refusal of a new request that would have to wait.
-    pub(super) fn holder_in_the_way(&self, wanted: &Wanted) -> Option<Rejection> {
-        if !wanted.holds_local_locks() {
+    pub(super) fn undo_conflict(&self, lock_request: &LockRequest) -> Option<Rejection> {
+        if !lock_request.holds_local_locks() {
             return None;
         }
         let undoing = |xid: &Xid| {
@@ -21,15 +21,15 @@ impl Context<'_> {
             transaction.is_some_and(|t| !matches!(t.status, Status::Active | Status::Delegated))
         };
         let locks = &self.state.locks;
-        let mut holder = locks.writers(wanted).find(undoing);
+        let mut holder = locks.writers(lock_request).find(undoing);
         if holder.is_none() && self.state.undo_needs_shared_rows() {
-            holder = locks.readers_in_the_way(wanted, None).find(undoing);
+            holder = locks.blocking_readers(lock_request, None).find(undoing);
         }
         holder.map(|holder| Rejection::HolderRollingBack { holder })
     }
 
     /// Refuses the waiting requests whose local locks the undo of this branch needs.
-    pub(super) fn make_way_for_undo(&mut self, holder: Xid, branch: &Branch) {
+    pub(super) fn refuse_undo_blockers(&mut self, holder: Xid, branch: &Branch) {
         let (resource, rows) = (&branch.resource, &branch.locks);
         let behind_changed = self.state.locks.queued_behind(resource, rows);
         let mut queued = behind_changed.clone();
@@ -39,13 +39,16 @@ impl Context<'_> {
         }
         for id in queued {
             let locks = &self.state.locks;
-            let blocks_undo = |wanted: &Wanted| {
-                let mut readers = locks.readers_in_the_way(wanted, Some(id));
-                wanted.holds_local_locks()
-                    && wanted.xid() != holder
+            let blocks_undo = |lock_request: &LockRequest| {
+                let mut readers = locks.blocking_readers(lock_request, Some(id));
+                lock_request.holds_local_locks()
+                    && lock_request.xid() != holder
                     && (behind_changed.contains(&id) || readers.any(|reader| reader == holder))
             };
-            if locks.ticket(id).is_some_and(|t| blocks_undo(&t.wanted)) {
+            if locks
+                .ticket(id)
+                .is_some_and(|t| blocks_undo(&t.lock_request))
+            {
                 self.refuse_ticket(id, Rejection::HolderRollingBack { holder });
             }
         }

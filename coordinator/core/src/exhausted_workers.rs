@@ -15,7 +15,7 @@ use crate::{
 const LAST_CEILING_MS: u64 = (1 << 41) - 86_400_000;
 
 impl Worker {
-    pub(crate) fn is_spoilt(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.unused_from_ms() > LAST_CEILING_MS
     }
 }
@@ -27,7 +27,7 @@ impl State {
         let end = |(&process, &worker)| {
             let record = &self.workers[&worker];
             // The end of a lease would roll back the transactions that are still open.
-            let can_end = record.is_spoilt() && record.undecided.is_empty();
+            let can_end = record.is_exhausted() && record.undecided.is_empty();
             can_end.then_some(Command::EndLease(EndLease { process, worker }))
         };
         self.leased.iter().filter_map(end).collect()

@@ -2,25 +2,25 @@
 
 use accede_core::*;
 
-use super::{News, Told, World, line::Line, name_of};
+use super::{ScenarioResult, StepOutput, World, line::Line, name_of};
 
 impl World {
     /// What is recorded below a step.
-    pub(crate) fn recorded(&self, news: &News) -> Vec<String> {
-        let mut lines: Vec<String> = news.reply.iter().map(reply).collect();
-        for (after, effect) in &news.effects {
+    pub(crate) fn recorded(&self, output: &StepOutput) -> Vec<String> {
+        let mut lines: Vec<String> = output.reply.iter().map(reply).collect();
+        for (after, effect) in &output.effects {
             let when = match after {
                 0 => String::new(),
                 ms => format!("after {}: ", duration(*ms)),
             };
             lines.push(format!("{when}{}", self::effect(effect)));
         }
-        lines.extend(news.shown.iter().cloned());
+        lines.extend(output.shown.iter().cloned());
         lines.iter().map(|line| self.named(line)).collect()
     }
 
     /// `show A`, `show locks`, `show waiting`, `show counts`
-    pub(super) fn show(&mut self, words: &mut Line<'_>) -> Told<News> {
+    pub(super) fn show(&mut self, words: &mut Line<'_>) -> ScenarioResult<StepOutput> {
         words.expect("show")?;
         let what = words.word("what to show")?;
         words.end()?;
@@ -38,9 +38,9 @@ impl World {
         } else {
             shown
         };
-        Ok(News {
+        Ok(StepOutput {
             shown,
-            ..News::default()
+            ..StepOutput::default()
         })
     }
 
