@@ -31,7 +31,8 @@ impl State {
         effects: &mut Effects,
         observer: &mut dyn FnMut(&Transaction, Happening<'_>),
     ) -> Reply {
-        // An entry that could not be applied would stop every replica, again at each start.
+        // Clamp an earlier timestamp instead of rejecting it: an entry that cannot be applied would
+        // stop every replica, and again after each restart.
         self.now = self.now.max(entry.at);
         let mut cx = Context {
             state: self,

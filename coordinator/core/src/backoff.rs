@@ -5,8 +5,9 @@ use crate::{
     limits::{BACKOFF_CAP_MS, BACKOFF_FIRST_MS},
 };
 
-/// Milliseconds to wait after the `failures`th failure in a row (from 1) of a branch: between
-/// half and all of the doubled time, so that branches that failed together do not return together.
+/// Returns the delay in milliseconds after a branch's `failures`th consecutive failure (from 1). It
+/// lies between half and all of the exponential delay, so that branches that failed together do not
+/// retry together.
 pub(crate) fn delay_ms(xid: Xid, branch: BranchId, failures: u32) -> u64 {
     let doublings = failures.saturating_sub(1).min(16);
     let full = (BACKOFF_FIRST_MS << doublings).min(BACKOFF_CAP_MS);

@@ -26,7 +26,7 @@ use crate::{
     id::{Timestamp, WallTime},
 };
 
-// The pieces of which the snapshot of the state is made too.
+// Snapshots are encoded with the same building blocks.
 pub(crate) use self::{
     command::{
         get_command, get_mode, get_problem, get_repair_verb, put_command, put_mode, put_problem,
@@ -152,5 +152,5 @@ pub fn decode_batch(bytes: &[u8]) -> Result<Batch, DecodeError> {
     Ok(Batch { at, wall, commands })
 }
 
-/// Room set aside per command before writing: a register with one lock.
+/// The buffer space to reserve per command: the size of a registration with one lock.
 const TYPICAL_COMMAND_BYTES: usize = 72;

@@ -37,7 +37,8 @@ pub struct Entry {
 /// A request to change the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Every leader's first entry, applied before the leader executes any effect.
+    /// Marks the start of a leadership. It is every leader's first entry, and is applied before the
+    /// leader executes any effect.
     TakeOffice(TakeOffice),
     /// Acquires or renews a process's lease to generate XIDs.
     LeaseWorker(LeaseWorker),
@@ -193,7 +194,7 @@ impl Command {
         }
     }
 
-    /// Bytes of branches' payloads in it.
+    /// Returns the total size of the branch payloads in this command, in bytes.
     pub(crate) fn payload_bytes(&self) -> u64 {
         match self {
             Self::RegisterBranch(c) => c.payload.len() as u64,
@@ -204,7 +205,8 @@ impl Command {
     }
 }
 
-/// Starts a leader's epoch and replicates the settings that all replicas must share.
+/// The first command of a newly elected leader. It starts the leader's epoch and replicates the
+/// settings that all replicas must share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TakeOffice {
     /// How long ended transactions are retained. Out-of-range values are clamped.

@@ -7,25 +7,25 @@ use crate::{
     row_lock::TicketId,
 };
 
-/// One thing that is due at some time. Each has exactly one place where it is armed and disarmed
-/// with the record that says when.
+/// An event that is due at a certain time. Each timer is armed and disarmed in one place, together
+/// with the record that stores its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// An undecided transaction's deadline.
     Deadline(Xid),
-    /// A commit has waited long enough for its branches.
+    /// A commit request times out while waiting for its branches.
     CommitWait(Xid),
     /// The next attempt to finish a branch.
     Attempt(Xid, BranchId),
-    /// An attempt to do a step of a saga has had time enough to answer.
+    /// An attempt to run a saga step times out.
     StepAnswer(Xid, BranchId),
-    /// A request has waited long enough for its locks.
+    /// A request times out while waiting for its row locks.
     LockWait(TicketId),
-    /// Requests have waited long enough for their transaction to begin.
+    /// Parked requests time out while waiting for their transaction to begin.
     Parked(Xid),
     /// A worker's lease ends.
     Lease(WorkerId),
-    /// Branches of 3PC had the time to hear of a commit.
+    /// The wait for 3PC branches to acknowledge their pre-commit times out.
     PreCommit(Xid),
 }
 
@@ -39,7 +39,7 @@ impl Deadlines {
         debug_assert!(fresh, "{timer:?} is armed twice");
     }
 
-    /// Arms a timer out of a snapshot; false if it is armed.
+    /// Arms a timer while loading a snapshot. Returns false if the timer was already armed.
     #[must_use]
     pub(crate) fn restore(&mut self, at: Timestamp, timer: Timer) -> bool {
         self.0.insert((at, timer))
@@ -54,7 +54,7 @@ impl Deadlines {
         self.0.first().map(|(at, _)| *at)
     }
 
-    /// Takes the first timer that is due.
+    /// Removes and returns the earliest timer if it is due.
     pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<Timer> {
         (self.0.first()?.0 <= now).then(|| self.0.pop_first().map(|(_, timer)| timer))?
     }

@@ -1,7 +1,7 @@
-//! Takes worker ids whose XIDs are used up away from clients.
+//! Revokes the leases on worker ids whose XIDs are exhausted.
 //!
-//! Earlier versions logged whatever the clock showed, and a range never moves back. Such an id is
-//! never leased again, but a process may still hold it.
+//! Earlier versions logged any wall time, however far in the future, and a range never moves back.
+//! An id exhausted in that way is never leased again, but a process may still hold it.
 
 use alloc::vec::Vec;
 
@@ -21,12 +21,13 @@ impl Worker {
 }
 
 impl State {
-    /// Returns the commands that end the leases on used-up worker ids; usually none.
+    /// Returns the commands that end the leases on exhausted ("spoilt") worker ids; usually none.
     #[must_use]
     pub fn set_spoilt_workers_aside(&self) -> Vec<Command> {
         let end = |(&process, &worker)| {
             let record = &self.workers[&worker];
-            // The end of a lease would roll back the transactions that are still open.
+            // Wait until the worker has no undecided transaction, which ending its lease would roll
+            // back.
             let can_end = record.is_exhausted() && record.undecided.is_empty();
             can_end.then_some(Command::EndLease(EndLease { process, worker }))
         };

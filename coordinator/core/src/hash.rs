@@ -11,11 +11,12 @@ use core::hash::{BuildHasherDefault, Hasher};
 /// A hash table with this module's function.
 pub(crate) type HashMap<K, V> = hashbrown::HashMap<K, V, BuildHasherDefault<FoldHasher>>;
 
-/// Digits of pi: odd, with about as many ones as zeros.
+/// Constants taken from the digits of pi. They are odd, and have about as many ones as zeros.
 const FIRST: u64 = 0x243f_6a88_85a3_08d3;
 const SECOND: u64 = 0x1319_8a2e_0370_7345;
 
-/// Multiplies and folds the upper half of the product into the lower one, eight bytes at a time.
+/// A hasher that consumes eight bytes at a time: it multiplies, then folds the upper half of the
+/// product into the lower half.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FoldHasher(u64);
 
@@ -40,7 +41,7 @@ impl Hasher for FoldHasher {
         }
         let mut last = [0; 8];
         last[..rest.len()].copy_from_slice(rest);
-        // The length keeps trailing zeros apart from none.
+        // Mix in the length, so that trailing zero bytes change the hash.
         self.add(u64::from_le_bytes(last) ^ (bytes.len() as u64).rotate_left(56));
     }
 
@@ -53,7 +54,8 @@ impl Hasher for FoldHasher {
     }
 
     fn finish(&self) -> u64 {
-        // Both ends must vary: tables take the place from one and a tag from the other.
+        // Both the low and the high bits must vary: a hash table takes the bucket from the former
+        // and a tag from the latter.
         self.0.wrapping_mul(FIRST).rotate_left(26)
     }
 }
@@ -76,7 +78,11 @@ mod tests {
         let hashes: Vec<u64> = xids.collect();
         let low: BTreeSet<u64> = hashes.iter().map(|h| h & 0xffff).collect();
         let high: BTreeSet<u64> = hashes.iter().map(|h| h >> 57).collect();
-        assert!(low.len() > 3800, "{} places of 4096", low.len());
+        assert!(
+            low.len() > 3800,
+            "{} distinct buckets for 4096 XIDs",
+            low.len()
+        );
         assert_eq!(high.len(), 128, "all tags are used");
     }
 

@@ -10,7 +10,7 @@ pub struct Xid(NonZeroU64);
 impl Xid {
     /// Bits below the time part.
     const TIME_SHIFT: u32 = 22;
-    /// The smallest.
+    /// The smallest XID.
     pub(crate) const MIN: Self = Self(NonZeroU64::MIN);
 
     /// Converts from the 64-bit form. Returns `None` for zero or if the top bit is set.
@@ -42,7 +42,7 @@ impl Xid {
         self.get() >> 63 != 0
     }
 
-    /// Reads the 64-bit form of a transaction or of what stands for a local one.
+    /// Like [`Xid::new`], but also accepts a pseudo-XID from [`Xid::outside`].
     pub(crate) const fn from_requester_bits(bits: u64) -> Option<Self> {
         match NonZeroU64::new(bits) {
             Some(bits) => Some(Self(bits)),
@@ -50,7 +50,7 @@ impl Xid {
         }
     }
 
-    /// The first one of a worker whose time part is this; `None` if that does not fit.
+    /// Returns a worker's first XID with this time part, or `None` if the time part is too large.
     pub(crate) const fn first_at(time_ms: u64, worker: WorkerId) -> Option<Self> {
         if time_ms >> (63 - Self::TIME_SHIFT) != 0 {
             return None;
@@ -58,8 +58,8 @@ impl Xid {
         Self::new(time_ms << Self::TIME_SHIFT | worker.0 as u64)
     }
 
-    /// The next one of the same worker. When the numbers of a millisecond are used up, it is the
-    /// first of the next millisecond.
+    /// Returns the same worker's next XID. When a millisecond's sequence numbers are used up, this
+    /// carries into the next millisecond.
     pub(crate) const fn following(self) -> Option<Self> {
         Self::new(self.get() + (1 << WorkerId::BITS))
     }
@@ -170,7 +170,7 @@ impl WallTime {
     /// 2026-01-01 00:00 UTC, the epoch of XID timestamps.
     pub const XID_EPOCH: Self = Self(1_767_225_600_000);
 
-    /// The latest time that a clock is believed to show, in November 2060.
+    /// The latest plausible wall time, in November 2060. A clock beyond it is assumed to be wrong.
     pub const LATEST_BELIEVED: Self = Self(Self::XID_EPOCH.0 + crate::worker::MAX_PLAUSIBLE_MS);
 
     /// Returns the milliseconds since the XID epoch, saturating at 0.

@@ -72,9 +72,9 @@ pub struct AmendKeyed {
 pub struct StopKeyed {
     /// The transaction.
     pub xid: Xid,
-    /// Who stops it.
+    /// The operator's name.
     pub by: String,
-    /// Why.
+    /// The operator's reason.
     pub reason: String,
 }
 

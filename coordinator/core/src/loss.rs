@@ -29,7 +29,8 @@ use crate::{
 /// The period that the lost entries may cover, in milliseconds since the XID epoch.
 #[derive(Clone, Copy)]
 struct Gap {
-    /// No later than the last entry that was kept. `None` if an old state does not tell.
+    /// A lower bound for the time of the last surviving entry. `None` if the state comes from an
+    /// older version and has no such time.
     from_ms: Option<u64>,
     until_ms: u64,
 }
@@ -74,8 +75,8 @@ impl State {
         self.last_token = token_ms.saturating_mul(TOKENS_PER_MILLISECOND);
     }
 
-    /// The earliest wall time that the last entry can have had. The coordinator's time never runs
-    /// faster than the wall clock.
+    /// Estimates the earliest possible wall time of the last entry from the known transactions. The
+    /// coordinator's time never runs faster than the wall clock.
     fn wall_from_transactions(&self) -> Option<WallTime> {
         let transactions = self.transactions.iter_uncached();
         let walls = transactions.map(|transaction| {
@@ -85,7 +86,8 @@ impl State {
         walls.max()
     }
 
-    /// Also ends the leases on these ids, unless that would roll back a transaction.
+    /// Retires the worker ids that lost entries may have used. Also ends their leases, unless that
+    /// would roll back a transaction.
     fn retire_workers(&mut self) {
         let known = u16::try_from(self.workers.len()).unwrap_or(u16::MAX);
         let retired = known.saturating_add(RETIRED_UNKNOWN_WORKERS);
@@ -105,8 +107,8 @@ impl State {
         }
     }
 
-    /// The holders keep their leases and open transactions, but their ranges stay empty until they
-    /// renew them.
+    /// Moves the leased ranges past the gap. The holders keep their leases and open transactions,
+    /// but their ranges stay empty until they renew them.
     fn skip_held_ranges(&mut self, gap: Gap) {
         for worker in self.workers.values_mut() {
             let Some(holder) = &worker.lease else {

@@ -29,26 +29,25 @@ pub enum Mode {
     Lock,
 }
 
-/// What the resource of a branch is.
+/// The kind of resource that a branch refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResourceKind {
     /// A name that is bound to a database.
     Database,
     /// The name of an action, whose arguments the branch carries.
     Action,
-    /// [`LOCKS`](crate::LOCKS).
+    /// The built-in resource of named locks, [`LOCKS`](crate::LOCKS).
     Locks,
 }
 
-/// Which branches of a rollback wait for each other.
+/// The order in which the branches of a rollback are undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UndoOrder {
-    /// Those of one resource: the last one first, the others when it is over.
+    /// Branches of the same resource are undone one at a time, newest first.
     LastOfResourceFirst,
-    /// Those of this mode, whatever their resources: the last one first, the others when it is
-    /// over.
+    /// Branches of this mode are undone one at a time, newest first, across all resources.
     LastOfModeFirst,
-    /// None.
+    /// Branches do not wait for each other.
     Concurrent,
 }
 
@@ -106,18 +105,19 @@ impl Mode {
         }
     }
 
-    /// Whether its branches hear of a commit before they are ordered to commit.
+    /// Returns whether branches receive a pre-commit order before their commit order.
     pub(crate) const fn is_pre_committed(self) -> bool {
         matches!(self, Self::ThreePhase)
     }
 
-    /// A commit needs no order: nothing that is confirmed can block another branch.
+    /// Returns the rollback ordering. Commits need no ordering, because committing one branch
+    /// cannot block another.
     pub(crate) const fn undo_order(self) -> UndoOrder {
         match self {
-            // A later image of a row holds what an earlier one left.
+            // A later branch's before-image of a row contains the earlier branch's change.
             Self::At => UndoOrder::LastOfResourceFirst,
             Self::Saga => UndoOrder::LastOfModeFirst,
-            // Each kept its changes to itself until now.
+            // These branches have not exposed their changes, so they are independent.
             Self::Xa | Self::Tcc | Self::ThreePhase | Self::Message | Self::Lock => {
                 UndoOrder::Concurrent
             }

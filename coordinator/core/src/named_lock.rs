@@ -64,12 +64,12 @@ pub enum Sharing {
     Permits(u32),
 }
 
-/// What only a lock has.
+/// The additional state of a transaction that is a named lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamedLock {
     pub(crate) sharing: Sharing,
     pub(crate) term_ms: u32,
-    /// `None` until it is granted.
+    /// The fencing token, or `None` until the lock is granted.
     pub(crate) token: Option<u64>,
 }
 
@@ -86,7 +86,8 @@ impl TakeLock {
         let mode = match self.sharing {
             Sharing::Exclusive => LockMode::Exclusive,
             Sharing::Shared => LockMode::Shared,
-            // Each holder could take a number from 0 down by one, and the bound leaves room for so many.
+            // Model permits as an escrow column at 0. Each holder's rollback would lower it by one,
+            // so the lower bound limits the number of holders.
             Sharing::Permits(permits) => LockMode::Escrow(Arc::new(vec![ColumnDelta {
                 column: "permits".into(),
                 delta: 1,
@@ -131,7 +132,7 @@ impl Transaction {
 }
 
 impl State {
-    /// This lock and those that it was taken under, from the inside out.
+    /// Returns this lock and the locks that it was taken under, innermost first.
     pub(crate) fn locks_from(&self, lock: Option<Xid>) -> impl Iterator<Item = &Transaction> {
         let find = |xid: Option<Xid>| self.transactions.get(xid?);
         core::iter::successors(find(lock), move |lock| find(lock.under)).take(MAX_LOCK_DEPTH + 1)

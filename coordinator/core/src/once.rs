@@ -41,7 +41,7 @@ pub enum Claim {
     OtherContent,
 }
 
-/// What only a transaction that has claimed a key has.
+/// The additional state of a transaction that has claimed an idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Once {
     pub(crate) key: Arc<str>,

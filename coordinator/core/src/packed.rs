@@ -11,34 +11,36 @@ use once_cell::race::OnceBox;
 
 use crate::{snapshot, transaction::Transaction};
 
-/// Each packing reads the whole sample, so a longer one costs time.
+/// The size of the compression dictionary. Each compression reads all of it, so a larger one is
+/// slower.
 const SAMPLE_BYTES: usize = 512;
-/// So many transactions share one sample.
+/// How many transactions are compressed against the same sample.
 const PER_SAMPLE: usize = 128;
 
-/// One ended transaction.
+/// A compressed ended transaction.
 #[derive(Clone, Debug)]
 pub(crate) struct Packed {
     compressed: Box<[u8]>,
-    /// Around a vector, because a pointer to a slice would take twice the room.
+    /// The compression dictionary. It is a vector, because an `Arc` of a slice is twice as large.
     sample: Arc<Vec<u8>>,
-    /// Filled for the first who reads it. Readers share the state, and borrow from it.
+    /// The decompressed transaction, cached on first read. Readers have only shared access to the
+    /// state, and borrow from this cache.
     read: OnceBox<Transaction>,
 }
 
 impl Packed {
-    /// Its part of a snapshot.
+    /// Returns the transaction's snapshot encoding.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         let bytes = decompress_size_prepended_with_dict(&self.compressed, &self.sample);
-        bytes.expect("this process has compressed it")
+        bytes.expect("this process compressed these bytes")
     }
 
-    /// A copy that takes room only while the caller has it.
+    /// Returns a decompressed copy without caching it.
     pub(crate) fn unpack(&self) -> Transaction {
         snapshot::transaction_from_bytes(&self.bytes())
     }
 
-    /// A copy that stays as long as this does.
+    /// Returns the decompressed transaction, which stays cached for the lifetime of `self`.
     pub(crate) fn read(&self) -> &Transaction {
         self.read.get_or_init(|| Box::new(self.unpack()))
     }
@@ -53,7 +55,7 @@ impl Packed {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Packer {
     sample: Arc<Vec<u8>>,
-    /// How many more transactions get this sample.
+    /// How many more transactions are compressed before the sample is replaced.
     uses_left: usize,
     /// The bytes of the last transactions, which will be the next sample.
     recent: Vec<u8>,
@@ -72,7 +74,8 @@ impl Packer {
         self.uses_left -= 1;
         let compressed = compress_prepend_size_with_dict(&bytes, &self.sample);
         Packed {
-            // A copy, because an allocator need not give back the spare room of a vector.
+            // Copy the bytes, because shrinking a vector may not return its spare capacity to the
+            // allocator.
             compressed: compressed.as_slice().into(),
             sample: Arc::clone(&self.sample),
             read: OnceBox::new(),
@@ -97,7 +100,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 16, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
-        /// Names from empty to longer than a sample, through several samples.
+        /// The names range from empty to longer than a sample, and the run spans several samples.
         #[test]
         fn packed_transactions_round_trip(names in prop::collection::vec(("[abé]{0,8}", 0..100_usize), 0..400)) {
             let mut packer = Packer::default();
@@ -111,7 +114,7 @@ mod tests {
         }
     }
 
-    /// LZ4 reaches back 64 KiB, and has other tables beyond that.
+    /// LZ4's window is 64 KiB, and it uses different hash tables for larger inputs.
     #[test]
     fn transactions_beyond_the_lz4_window_round_trip() {
         let mut packer = Packer::default();

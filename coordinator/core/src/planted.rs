@@ -246,7 +246,7 @@ pub(crate) fn any() -> bool {
     PLANTED.load(Relaxed) != 0
 }
 
-/// Whether branches of this mode that have not reported are forgotten in a rollback.
+/// Returns whether the enabled bug makes a rollback skip this mode's unreported branches.
 pub(crate) fn forgets(mode: Mode) -> bool {
     is(match mode {
         Mode::Saga => Bug::StepInFlightForgotten,

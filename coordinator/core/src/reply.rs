@@ -13,7 +13,8 @@ use crate::{
 pub enum Reply {
     /// The command was applied and has no result.
     Ok,
-    /// To `TakeOffice`: the leader may now execute the effects of this epoch.
+    /// To `TakeOffice`: the leadership has started, and the leader may execute this epoch's
+    /// effects.
     InOffice(Epoch),
     /// To `LeaseWorker`.
     Leased(Lease),

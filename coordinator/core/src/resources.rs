@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl State {
-    /// Whether a request's resource is known and is what the request is for.
+    /// Checks that a request's resource exists and is of the right kind: a database or an action.
     pub(crate) fn check_resource(&self, lock_request: &LockRequest) -> Result<(), Rejection> {
         let resource = lock_request.resource();
         let is_database = self.databases.contains_key(resource);
@@ -27,7 +27,7 @@ impl State {
         }
     }
 
-    /// The kept copy of a resource's name.
+    /// Returns the state's shared copy of a resource name.
     pub(crate) fn interned_name(&self, resource: Resource) -> Resource {
         let database = self.databases.get_key_value(&resource);
         let kept = database.map(|(name, _)| name);
@@ -42,7 +42,8 @@ impl State {
         let known = self.transactions.open();
         let mut open = known.filter(|t| t.open_places().any(|place| place == name));
         let mut waiting = self.locks.tickets().map(|(_, ticket)| &ticket.lock_request);
-        // A request that comes before its begin would join what the name stands for by then.
+        // Parked requests count too: they would join whatever the name refers to when their begin
+        // arrives.
         let mut parked = self.parked.iter();
         None.or_else(|| open.next().map(|t| t.xid))
             .or_else(|| waiting.find(|w| w.resource() == name).map(LockRequest::xid))
@@ -52,10 +53,10 @@ impl State {
             })
     }
 
-    /// Whether there is memory left for a payload.
+    /// Checks that a payload of this size fits within the total payload limit.
     pub(crate) fn check_payload_capacity(&self, payload_bytes: u64) -> Result<(), Rejection> {
         let limit = MAX_PAYLOAD_BYTES_IN_ALL;
-        // Without a payload nothing is refused, however full it is.
+        // A request without a payload is accepted even if the limit is already exceeded.
         if payload_bytes > 0 && self.payload_bytes + payload_bytes > limit {
             return Err(Rejection::PayloadsFull { limit });
         }
@@ -64,7 +65,7 @@ impl State {
 }
 
 impl Command {
-    /// Whether a request that can be parked wants to work on a resource.
+    /// Returns whether a parkable command refers to this resource.
     fn wants(&self, name: &Resource) -> bool {
         match self {
             Self::RegisterBranch(c) => c.resource == *name,
@@ -76,7 +77,7 @@ impl Command {
 }
 
 impl Parked {
-    /// Bytes of the payloads in it.
+    /// Returns the total size of the parked commands' payloads, in bytes.
     pub(crate) fn payload_bytes(&self) -> u64 {
         let bytes = self.commands.iter().map(|command| command.payload_bytes());
         bytes.sum()

@@ -30,14 +30,15 @@ impl Default for Retention {
 }
 
 impl Retention {
-    /// What every state had before the settings stood in the log. Old entries and snapshots mean
-    /// it, whatever the defaults are now.
+    /// The fixed retention from before it was configurable. Old entries and snapshots imply these
+    /// values, whatever the defaults are now.
     pub(crate) const LEGACY: Self = Self {
         ms: 600_000,
         transactions: 100_000,
     };
 
-    /// The nearest that is allowed: a state stays bounded whatever the log says.
+    /// Clamps the settings to their allowed range, so that the state stays bounded whatever the log
+    /// contains.
     pub(crate) fn clamped(self) -> Self {
         Self {
             ms: self.ms.clamp(MIN_RETENTION_MS, MAX_RETENTION_MS),

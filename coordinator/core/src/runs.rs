@@ -3,17 +3,20 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use core::ops::{Bound, RangeBounds as _};
 
-/// The most entries of one run.
+/// The number of entries at which a run is split.
 const RUN: usize = 128;
-/// What a full run keeps. The rest of its room is for keys that come late.
+/// How many entries stay in a run when it is split. The spare capacity is for keys that arrive out
+/// of order.
 const KEPT: usize = RUN - RUN / 8;
 
-/// A `BTreeMap` splits its nodes in the middle, so ascending keys leave every node half empty.
-/// This one splits near the end, and takes little more room than its entries.
+/// A sorted map that stores its entries in runs of consecutive keys.
+///
+/// A `BTreeMap` splits its nodes in the middle, so ascending keys leave every node half empty. This
+/// map splits near the end, and needs little more memory than its entries.
 #[derive(Clone, Debug)]
 pub(crate) struct Runs<K, V> {
-    /// Each run is sorted, not empty, and stands at the lowest key that belongs into it. `None` is
-    /// below all keys.
+    /// Each run is sorted, non-empty, and indexed by the lowest key that belongs in it. `None`
+    /// sorts below all keys.
     runs: BTreeMap<Option<K>, VecDeque<(K, V)>>,
     len: usize,
 }
@@ -50,12 +53,12 @@ impl<K: Copy + Ord, V> Runs<K, V> {
         Some(self.runs.first_key_value()?.1.front()?.0)
     }
 
-    /// In ascending order.
+    /// Returns the entries in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(K, V)> {
         self.runs.values().flatten()
     }
 
-    /// Those of a range, in ascending order.
+    /// Returns the keys within a range, in ascending order.
     pub(crate) fn keys(&self, range: (Bound<K>, Bound<K>)) -> impl DoubleEndedIterator<Item = K> {
         let run_of = |bound| match bound {
             Bound::Included(key) | Bound::Excluded(key) => {
@@ -93,7 +96,7 @@ impl<K: Copy + Ord, V> Runs<K, V> {
         if run.is_empty() {
             self.runs.remove(&lowest);
         } else if run.len() * 8 <= run.capacity() {
-            // A few entries that stay for long must not keep the room of a full run.
+            // Shrink the run, so that a few long-lived entries do not pin the memory of a full one.
             run.shrink_to_fit();
         }
         Some(value)
@@ -155,7 +158,7 @@ mod tests {
     #[test]
     fn capacity_stays_proportional_to_the_entry_count() {
         let mut map = Runs::default();
-        // Ascending, except that each 64 keys come in reverse.
+        // The keys ascend, except that each group of 64 is reversed.
         (0..100_000).for_each(|key| map.insert(key ^ 63, 0));
         assert!(
             total_capacity(&map) < map.len() * 5 / 4,

@@ -27,8 +27,8 @@ pub struct StepPlan {
     pub on_trouble: OnTrouble,
 }
 
-/// The retry policy for failed attempts. A step that refuses to run ends the saga under either
-/// policy.
+/// The retry policy for failed attempts: backward or forward recovery. A step that refuses to run
+/// ends the saga under either policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnTrouble {
     /// Roll back the transaction after a number of failed attempts.
@@ -44,9 +44,9 @@ pub enum OnTrouble {
 /// is sent, and numbered in start order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Saga {
-    /// Names the request that stored it, and its repeats.
+    /// The id of the request that submitted the plan, which its retries reuse.
     pub(crate) request: RequestId,
-    /// Digest of what was asked.
+    /// A digest of the plan, used to recognize retries.
     pub(crate) content: u64,
     pub(crate) commit_when_done: bool,
     pub(crate) steps: Vec<Step>,
@@ -55,11 +55,11 @@ pub struct Saga {
 /// A step and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Its input is the branch's once it is started.
+    /// The step as submitted. Its input moves to the branch when the step starts.
     pub(crate) plan: StepPlan,
     pub(crate) branch: Option<BranchId>,
     pub(crate) result: Option<Payload>,
-    /// When the attempt that is out counts as failed.
+    /// When the attempt in flight times out.
     pub(crate) answer_by: Option<Timestamp>,
 }
 
@@ -82,7 +82,7 @@ impl Saga {
         self.steps.iter().all(|step| step.result.is_some())
     }
 
-    /// Somebody waits for its end.
+    /// Returns whether the caller of `StartSaga` is still waiting for its reply.
     pub(crate) fn is_awaited(&self) -> bool {
         self.commit_when_done || !self.is_done()
     }
@@ -98,7 +98,7 @@ impl Saga {
         steps.find(|step| step.branch == Some(branch))
     }
 
-    /// The first step that can be started: all that it waits for is done.
+    /// Returns the index of the first unstarted step whose dependencies are done.
     pub(crate) fn next(&self) -> Option<usize> {
         self.steps.iter().position(|step| {
             let mut after = step.plan.after.iter();
@@ -116,13 +116,13 @@ impl Saga {
         self.steps.iter().filter_map(Step::named_result).collect()
     }
 
-    /// Bytes of inputs that no branch has yet, and of results.
+    /// Returns the total size of the unstarted steps' inputs and of all results, in bytes.
     pub(crate) fn payload_bytes(&self) -> u64 {
         let bytes = |s: &Step| s.plan.input.len() + s.result.as_ref().map_or(0, |r| r.len());
         self.steps.iter().map(|step| bytes(step) as u64).sum()
     }
 
-    /// Steps that were not started never will be; returns how many bytes that frees.
+    /// Frees the inputs of the steps that will now never start, and returns their size in bytes.
     pub(crate) fn drop_unstarted(&mut self) -> u64 {
         let steps = self.steps.iter_mut();
         let inputs = steps
@@ -131,10 +131,11 @@ impl Saga {
         inputs.map(|input| input.len() as u64).sum()
     }
 
-    /// What an order for a step says beside what every order says.
+    /// Builds the saga-specific part of the order for a step's branch.
     pub(crate) fn order(&self, branch: BranchId) -> Option<Box<StepOrder>> {
         let at = (self.steps.iter()).position(|step| step.branch == Some(branch))?;
-        // All that it follows, however indirectly: steps wait for earlier ones only.
+        // Mark the step's direct and indirect dependencies. One backward pass is enough, because
+        // steps depend only on earlier steps.
         let mut before = alloc::vec![false; self.steps.len()];
         before[at] = true;
         for position in (0..=at).rev() {

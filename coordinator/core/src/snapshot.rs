@@ -33,14 +33,13 @@ use crate::{
     transactions::Walk,
 };
 
-/// 2 added the retention and the modes of row locks, 3 actions and payloads, 4 the phase before the
-/// last one of 3PC and plans of sagas, 5 subscriptions and messages, 6 the URLs of subscriptions,
-/// 7 timelines and traces, 8 the keys of transactions, 9 named locks, claimed keys and sequences,
-/// 10 the level and the applications of branches, 11 the settings and outages of subscriptions,
-/// the databases that need a relay, and the limit of branches, 12 the wall time and what a restore
-/// has skipped.
+/// The version that is written. The `WITH_*` constants below say what each version added.
+///
+/// Version 4's pre-commit is the 3PC phase. Version 7 also added traces, and version 9's services
+/// are named locks, claimed keys and sequences. Version 11 also added the outages of subscriptions,
+/// and version 12 the wall time.
 const SNAPSHOT_VERSION: u8 = 12;
-/// The first that had it.
+/// Each `WITH_*` constant is the first snapshot version that contains the feature.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
 const WITH_ACTIONS: u8 = 3;
@@ -58,7 +57,7 @@ const WITH_DELIVERY_SETTINGS: u8 = 11;
 const WITH_RELAYS: u8 = 11;
 const WITH_BRANCH_LIMIT: u8 = 11;
 const WITH_SKIPPED_XIDS: u8 = 12;
-/// Still read.
+/// The oldest version that can still be read.
 const FIRST_VERSION: u8 = 1;
 
 impl State {
@@ -223,7 +222,7 @@ impl State {
         Ok(())
     }
 
-    /// Rebuilds what follows from workers and transactions.
+    /// Rebuilds the indexes, timers and locks that are derived from the workers and transactions.
     fn derive(&mut self) -> Result<(), DecodeError> {
         let workers: Vec<_> = self
             .workers
@@ -321,7 +320,7 @@ impl State {
     }
 }
 
-/// The bytes can be read but contradict themselves.
+/// Fails unless `holds` is true. Used for snapshots that decode but are inconsistent.
 fn ensure_valid(holds: bool, what: &'static str) -> Result<(), DecodeError> {
     if holds {
         Ok(())

@@ -32,43 +32,44 @@ pub struct State {
     /// The wall time of the last entry or restore. Entries of level 7 and before do not set it.
     pub(crate) last_wall: Option<WallTime>,
     pub(crate) epoch: Epoch,
-    /// Whose rules apply; 0 in logs of level 5 and before.
+    /// The level whose rules apply; 0 in logs of level 5 and earlier.
     pub(crate) level: u32,
-    /// Nothing expires before.
+    /// The end of a new leader's grace period. Nothing expires before this time.
     pub(crate) grace_until: Timestamp,
     pub(crate) retention: Retention,
-    /// `None` in logs of level 6 and before.
+    /// The limit on branches per transaction; `None` in logs of level 6 and earlier.
     pub(crate) max_branches: Option<u32>,
     pub(crate) workers: BTreeMap<WorkerId, Worker>,
-    /// The worker ids under lease, by their holders.
+    /// The leased worker ids, by the process that holds them.
     pub(crate) leased: BTreeMap<ProcessId, WorkerId>,
     /// Known worker ids that are not under lease.
     pub(crate) free_workers: BTreeSet<WorkerId>,
     /// No new range starts below this time part, because lost entries may have leased it.
     pub(crate) floor_ms: u64,
-    /// The worker ids below this number are not leased again, for the same reason.
+    /// Worker ids below this number are never leased again, because lost entries may have used
+    /// them.
     pub(crate) retired_workers: u16,
     pub(crate) databases: BTreeMap<Resource, DatabaseId>,
-    /// Those of the databases that send messages.
+    /// The databases that send messages, and so need a relay.
     pub(crate) relayed: BTreeSet<Resource>,
-    /// Never a database's name too.
+    /// The names of actions. A name is never both an action and a database.
     pub(crate) actions: BTreeSet<Resource>,
-    /// Their names are actions.
+    /// The subscriptions. Each one's name is also in `actions`.
     pub(crate) subscriptions: Subscriptions,
     pub(crate) transactions: Transactions,
-    /// Open transactions and those nested in them that are undecided.
+    /// The undecided nested transactions, by their parent.
     pub(crate) nested: BTreeMap<Xid, BTreeSet<Xid>>,
     /// Named locks, and the transactions under them that have not ended.
     pub(crate) under_locks: BTreeMap<Xid, BTreeSet<Xid>>,
-    /// No fencing token so far is higher.
+    /// An upper bound for all fencing tokens issued so far.
     pub(crate) last_token: u64,
-    /// The transactions that have claimed keys.
+    /// The transaction that owns each idempotency key.
     pub(crate) once_keys: BTreeMap<Arc<str>, Xid>,
     /// The last number that was taken from each sequence.
     pub(crate) sequences: BTreeMap<Arc<str>, u64>,
     /// Ended transactions, in the order in which they ended and will be forgotten.
     pub(crate) ended: Runs<(Timestamp, Xid), ()>,
-    /// Requests that came before their transaction's begin.
+    /// Requests that arrived before their transaction's begin.
     pub(crate) parked: BTreeMap<Xid, Parked>,
     pub(crate) parked_requests: usize,
     /// Bytes of the payloads of all branches, plans and parked requests, and of steps' results.
@@ -215,7 +216,7 @@ impl State {
         self.retention
     }
 
-    /// When the transaction that ended first is to be forgotten.
+    /// Returns when the oldest ended transaction is due to be forgotten.
     pub(crate) fn next_forgotten(&self) -> Option<Timestamp> {
         let (ended_at, _) = self.ended.first_key()?;
         Some(match self.too_many_ended() {
@@ -368,8 +369,8 @@ impl State {
         })
     }
 
-    /// The waiting requests with local locks that wait for this transaction, or for one whose own
-    /// code waits for it because it is nested there; each with the transaction in its way.
+    /// Returns the requests that hold local locks while they wait for this transaction or for one
+    /// of its undecided ancestors, whose code is waiting for it. Each maps to its blocker.
     pub(crate) fn requests_blocked_by(&self, xid: Xid) -> BTreeMap<TicketId, Xid> {
         let mut blocking = BTreeMap::new();
         let mut seen = BTreeSet::new();
@@ -431,7 +432,8 @@ impl State {
             let locks = ticket.lock_request.locks();
             locks.map(move |(key, _)| (ticket.lock_request.resource(), key))
         });
-        // Several branches may hold a row, several requests wait for it.
+        // Deduplicate the rows, because several branches may hold one and several requests may wait
+        // for it.
         let rows: BTreeSet<(&Resource, &LockKey)> = held.chain(waited).collect();
         rows.into_iter()
             .filter_map(|(resource, key)| self.locks.status(resource, key))

@@ -25,15 +25,15 @@ pub enum Status {
     Delegated,
 }
 
-/// What can happen to a transaction.
+/// An event that changes a transaction's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     Decide(Decision),
-    /// Decided commit, and branches of 3PC must hear of it first.
+    /// The commit is decided, and 3PC branches must be pre-committed first.
     DecidePreCommit,
-    /// Its only branch shall decide.
+    /// The decision is delegated to the transaction's only branch.
     Delegate,
-    /// Branches of 3PC have heard of the decision, or had the time.
+    /// All 3PC branches have acknowledged the pre-commit, or the wait for them has ended.
     PreCommitIsOver,
     /// A branch needs manual repair.
     GetStuck,
@@ -59,7 +59,8 @@ impl Status {
         Self::STUCK,
     ];
 
-    /// The status after `event`; `None` if it cannot happen now, which is a bug of the caller.
+    /// Returns the status after `event`, or `None` for an invalid transition, which is a caller's
+    /// bug.
     pub(crate) const fn next(self, event: Event) -> Option<Self> {
         match (self, event) {
             (Self::Active, Event::Decide(Decision::Commit)) => Some(Self::Committing),
@@ -80,7 +81,8 @@ impl Status {
                 Self::Active,
                 Event::PreCommitIsOver | Event::GetStuck | Event::Repaired | Event::End,
             )
-            // What goes wrong is tried again: there is nothing that a person could decide.
+            // A delegated transaction never becomes stuck. Failures are retried, because an
+            // operator cannot decide it.
             | (
                 Self::Delegated,
                 Event::DecidePreCommit
@@ -90,7 +92,7 @@ impl Status {
                 | Event::Repaired
                 | Event::End,
             )
-            // What gets stuck ends it first.
+            // The pre-commit phase is always ended before a transaction becomes stuck.
             | (
                 Self::PreCommitted,
                 Event::Decide(_)
@@ -175,27 +177,27 @@ pub enum BranchStatus {
     Dropped,
 }
 
-/// What can happen to a branch.
+/// An event that changes a branch's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BranchEvent {
     Done,
     Withdraw,
-    /// An order goes out, the first or after a repair.
+    /// An order is sent, either the first one or one after a repair.
     Order,
     Finish,
     GetStuck,
     Accept,
     Skip,
-    /// It has heard of the commit.
+    /// The branch acknowledged the pre-commit.
     PreCommit,
-    /// Its local transaction stays open.
+    /// The branch's local transaction is kept open.
     KeepOpen,
-    /// The subscription to which it delivers is removed.
+    /// The subscription that the branch delivers to is removed.
     Drop,
 }
 
 impl BranchStatus {
-    /// The status after `event`; `None` if it cannot happen now.
+    /// Returns the status after `event`, or `None` for an invalid transition.
     pub(crate) const fn next(self, event: BranchEvent) -> Option<Self> {
         match (self, event) {
             (Self::Registered | Self::KeptOpen, BranchEvent::Done) => Some(Self::Done),
@@ -206,16 +208,16 @@ impl BranchStatus {
                 BranchEvent::Order,
             ) => Some(Self::Finishing),
             (Self::Finishing, BranchEvent::PreCommit) => Some(Self::PreCommitted),
-            // A success of any attempt is final, also one that comes after the branch got stuck.
+            // A success of any attempt is final, even if it arrives after the branch became stuck.
             (Self::Finishing | Self::Stuck | Self::PreCommitted, BranchEvent::Finish) => {
                 Some(Self::Finished)
             }
-            // A step of a saga: a commit leaves nothing to do.
+            // A saga step finishes without an order, because a commit leaves it nothing to do.
             (Self::Done, BranchEvent::Finish) => Some(Self::Finished),
             (Self::Finishing, BranchEvent::GetStuck) => Some(Self::Stuck),
             (Self::Finishing, BranchEvent::Accept) => Some(Self::Accepted),
             (Self::Stuck | Self::Finishing, BranchEvent::Skip) => Some(Self::Skipped),
-            // Done: an earlier message of its key had the turn.
+            // A delivery is still `Done` while an earlier message with the same key holds it back.
             (Self::Done | Self::Stuck | Self::Finishing, BranchEvent::Drop) => Some(Self::Dropped),
             (
                 Self::Registered | Self::KeptOpen,

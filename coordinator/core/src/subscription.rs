@@ -16,14 +16,15 @@ use crate::{
 /// All subscriptions, by their topics and names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subscriptions {
-    /// Whose XIDs messages have. Reserved by the first subscription, and never leased again.
+    /// The worker id in the XIDs of messages. The first subscription reserves it, and it is never
+    /// leased again.
     pub(crate) worker: Option<WorkerId>,
     pub(crate) topics: BTreeMap<Arc<str>, BTreeMap<Resource, Subscription>>,
-    /// Of those that no agent serves: where their messages go.
+    /// The delivery URLs of the subscriptions that are not served by agents.
     pub(crate) urls: BTreeMap<Resource, Arc<str>>,
-    /// Deliveries that are not over, of all subscriptions.
+    /// The number of pending deliveries across all subscriptions.
     pub(crate) waiting: u64,
-    /// Bytes of their payloads.
+    /// The total size of the pending deliveries' payloads, in bytes.
     pub(crate) waiting_bytes: u64,
 }
 
@@ -35,10 +36,10 @@ pub(crate) struct Subscriptions {
 pub struct Subscription {
     pub(crate) delivered: u64,
     pub(crate) dropped: u64,
-    /// The messages whose delivery is not over.
+    /// The messages that have not been delivered or dropped yet.
     pub(crate) waiting: BTreeSet<Xid>,
     pub(crate) waiting_bytes: u64,
-    /// Of those with a key: the first is on order, the others wait for it.
+    /// The pending messages for each key. The first is being delivered, and the others wait for it.
     pub(crate) keys: HashMap<Arc<str>, VecDeque<Xid>>,
     pub(crate) settings: DeliverySettings,
     pub(crate) in_outage: bool,
@@ -125,8 +126,9 @@ impl Subscription {
     pub fn settings(&self) -> DeliverySettings {
         self.settings
     }
-    /// Returns whether a message has begun to fail since the last successful delivery. Until one
-    /// gets through, the subscriber is the suspect, and failures do not use up attempts.
+    /// Returns whether a message has begun to fail since the last successful delivery. Until a
+    /// delivery succeeds, the subscriber is assumed to be down, and failures do not use up
+    /// attempts.
     #[must_use]
     pub fn in_outage(&self) -> bool {
         self.in_outage
@@ -138,7 +140,7 @@ impl Subscription {
         messages.max(self.waiting_bytes as f64 / MAX_WAITING_BYTES as f64)
     }
 
-    /// A message begins to wait. Whether its turn has come.
+    /// Adds a message to the backlog. Returns whether it can be delivered now.
     pub(crate) fn join(&mut self, xid: Xid, key: Option<&Arc<str>>, bytes: u64) -> bool {
         self.waiting.insert(xid);
         self.waiting_bytes += bytes;
@@ -150,7 +152,8 @@ impl Subscription {
         of_key.len() == 1
     }
 
-    /// A delivery is over. The message whose turn has come by that, if there is one.
+    /// Removes a message from the backlog. Returns the next message with the same key, which can
+    /// now be delivered.
     pub(crate) fn leave(&mut self, xid: Xid, key: Option<&Arc<str>>, bytes: u64) -> Option<Xid> {
         self.waiting.remove(&xid);
         self.waiting_bytes -= bytes;
@@ -159,7 +162,11 @@ impl Subscription {
         let key = key?;
         let of_key = self.keys.get_mut(key)?;
         let first = of_key.pop_front();
-        debug_assert_eq!(first, Some(xid), "only the first of a key is on order");
+        debug_assert_eq!(
+            first,
+            Some(xid),
+            "only the oldest message with a key is being delivered"
+        );
         let next = of_key.front().copied();
         if next.is_none() {
             self.keys.remove(key);
@@ -167,7 +174,7 @@ impl Subscription {
         next
     }
 
-    /// The message of a key that the later ones wait for.
+    /// Returns the oldest pending message with this key, which holds back the later ones.
     pub(crate) fn first_of(&self, key: &Arc<str>) -> Option<Xid> {
         self.keys.get(key)?.front().copied()
     }

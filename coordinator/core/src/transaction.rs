@@ -35,11 +35,12 @@ pub struct Transaction {
     pub(crate) deadline: Timestamp,
     pub(crate) status: Status,
     pub(crate) reason: Option<RollBackReason>,
-    /// Commit was asked and waits for branches until then.
+    /// Set while a commit request is waiting for branches: the time at which that wait ends.
     pub(crate) commit_until: Option<Timestamp>,
-    /// Branches of 3PC have until then to hear of its commit. Exactly while it is pre-committed.
+    /// The deadline for 3PC branches to acknowledge the pre-commit. Set if and only if the
+    /// transaction is pre-committed.
     pub(crate) pre_commit_until: Option<Timestamp>,
-    /// The lease of its worker ended; the next `Expire` rolls it back.
+    /// The worker's lease has ended, so the next `Expire` rolls the transaction back.
     pub(crate) lease_ended: bool,
     pub(crate) ended_at: Option<Timestamp>,
     pub(crate) branches: Vec<Branch>,
@@ -47,23 +48,23 @@ pub struct Transaction {
     pub(crate) requests: Requests,
     pub(crate) repairs: Vec<RepairRecord>,
     pub(crate) saga: Option<Box<Saga>>,
-    /// Of a message, if it has one.
+    /// The ordering key, if this transaction is a message that has one.
     pub(crate) message_key: Option<Arc<str>>,
     pub(crate) decided: Option<After>,
     pub(crate) trace: Option<Box<TraceParent>>,
     pub(crate) keyed: Option<Box<Keyed>>,
     pub(crate) lock: Option<Box<NamedLock>>,
-    /// The named lock around it, until it has ended.
+    /// The named lock that this transaction runs under. Cleared when the transaction ends.
     pub(crate) under: Option<Xid>,
     pub(crate) once: Option<Box<Once>>,
 }
 
-/// How many of the oldest and of the newest branches are known to be over, so that scans can skip
-/// them. It may lag, and is not part of the state.
+/// How many of the oldest and of the newest branches are known to have ended, so that scans can
+/// skip them. This is a cache: it may lag, and is ignored when states are compared.
 #[derive(Clone, Copy, Debug, Default, Eq)]
 pub(crate) struct Skipped {
     oldest: u32,
-    /// 0 while branches can still join.
+    /// Stays 0 until the decision, because new branches can still join.
     newest: u32,
 }
 
@@ -89,7 +90,7 @@ pub struct RepairRecord {
 }
 
 impl Transaction {
-    /// An active one without a branch, whose deadline is now.
+    /// Creates an active transaction without branches, whose deadline is `now`.
     pub(crate) fn new(xid: Xid, name: Arc<str>, now: Timestamp, wall: WallTime) -> Self {
         Self {
             xid,
@@ -225,7 +226,7 @@ impl Transaction {
         self.message_key.as_deref()
     }
 
-    /// Of a message: the branch that delivers it to a subscription, unless that is over.
+    /// Returns the unfinished branch that delivers this message to a subscription.
     pub(crate) fn delivery_to(&self, subscription: &Resource) -> Option<BranchId> {
         let mut open = self.unfinished();
         open.find(|b| b.resource == *subscription).map(|b| b.id)
@@ -242,17 +243,18 @@ impl Transaction {
             .chain(unstarted.map(|step| &step.plan.resource))
     }
 
-    /// It goes on when its worker is gone, and commits by itself.
+    /// Returns whether this is a saga that commits automatically, and so continues without its
+    /// worker.
     pub(crate) fn commits_by_itself(&self) -> bool {
         self.saga().is_some_and(Saga::commit_when_done)
     }
 
-    /// No step of its plan is left to do.
+    /// Returns whether every saga step is done, or there is no saga.
     pub(crate) fn plan_is_done(&self) -> bool {
         self.saga().is_none_or(Saga::is_done)
     }
 
-    /// Whether a branch is a step of its plan.
+    /// Returns whether a branch is a step of the transaction's saga.
     pub(crate) fn is_step(&self, id: BranchId) -> bool {
         self.saga().is_some_and(|saga| saga.step_of(id).is_some())
     }
@@ -275,14 +277,14 @@ impl Transaction {
         }
     }
 
-    /// A branch that joins now may keep its local transaction open: it has no other one, and none
-    /// is known to follow.
+    /// Returns whether a branch that joins now may keep its local transaction open: no other branch
+    /// is unfinished, and none is known to follow.
     pub(crate) fn can_begin_open(&self) -> bool {
         !self.commit_asked() && self.saga.is_none() && self.unfinished().next().is_none()
     }
 
-    /// Its only live branch, if that one is kept open and was not told to prepare: it can commit in
-    /// one phase.
+    /// Returns the only unfinished branch, if it is kept open and was not ordered to prepare. Such
+    /// a branch can commit in one phase.
     pub(crate) fn only_kept_open(&self) -> Option<BranchId> {
         let mut live = self.unfinished();
         match (live.next(), live.next()) {
@@ -291,7 +293,7 @@ impl Transaction {
         }
     }
 
-    /// A branch is preparing what it had kept open.
+    /// Returns whether a kept-open branch was ordered to prepare and has not voted yet.
     pub(crate) fn awaits_vote(&self) -> bool {
         self.branches.iter().any(Branch::is_preparing)
     }
@@ -332,7 +334,7 @@ impl Transaction {
         self.requests.by_id_mut(id)
     }
 
-    /// Changes the status; panics where the transition does not exist, which is a bug.
+    /// Applies `event` to the status. Panics on an invalid transition, which is a bug.
     pub(crate) fn transition(&mut self, event: Event) {
         let Some(next) = self.status.next(event) else {
             panic!(
@@ -343,7 +345,7 @@ impl Transaction {
         self.status = next;
     }
 
-    /// The branch that keeps a commit from being decided, if there is one.
+    /// Returns the first branch that is not done, and so prevents a commit decision.
     pub(crate) fn unfinished_branch(&self) -> Option<BranchId> {
         self.branches
             .iter()
@@ -352,7 +354,8 @@ impl Transaction {
     }
 }
 
-/// Room for one more in a list that mostly stays short: ended transactions keep theirs for long.
+/// Reserves space for one more item, with less slack than `Vec` would allocate. These lists are
+/// usually short, and ended transactions retain them for a long time.
 pub(crate) fn reserve_one<T>(list: &mut Vec<T>) {
     if list.len() == list.capacity() {
         list.reserve_exact(list.len().max(2));

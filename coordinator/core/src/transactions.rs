@@ -22,7 +22,8 @@ use crate::{
     transaction::Transaction,
 };
 
-/// A key behind its hash, so that a search compares numbers, and reads only the text that it finds.
+/// A key prefixed with its hash, so that a search compares numbers and reads only the matching
+/// string.
 type HashedKey = (u64, Arc<str>);
 
 fn hashed(key: Arc<str>) -> HashedKey {
@@ -33,22 +34,27 @@ fn hashed(key: Arc<str>) -> HashedKey {
 
 /// Every transaction from its begin until it is forgotten.
 ///
-/// Nearly every command looks one up several times, and with a million of them the path through a
-/// tree costs more than all else a command does; the order is needed by snapshots and people only.
+/// Lookups use a hash table. Nearly every command looks up a transaction several times, and with a
+/// million of them a tree search would cost more than the rest of the command. Only snapshots and
+/// listings need them in order.
 ///
-/// Most of them have ended, and nobody will ask for them again. Those are packed, into a fraction
-/// of the room. No answer depends on which ones these are, so replicas may differ in that.
+/// Most transactions have ended and are never read again. These are packed (compressed) to a
+/// fraction of their size. No reply depends on which ones are packed, so replicas may differ in
+/// that.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transactions {
     by_xid: HashMap<Xid, Box<Transaction>>,
-    /// Ended ones in `by_xid`, in the order in which they will be packed.
+    /// The ended transactions that are still in `by_xid`, in the order in which they will be
+    /// packed.
     to_pack: VecDeque<Xid>,
-    /// Sorted, because they come at one end and go at the other, which both stay in the cache.
+    /// The packed transactions. A sorted map suits them, because they are added at one end and
+    /// removed at the other, and both ends stay in the CPU cache.
     packed: Runs<Xid, Packed>,
     packer: Packer,
-    /// Apart, so that a list of the few that are stuck costs what it finds.
+    /// One index per status, so that listing the few stuck transactions does not scan the others.
     by_status: [Runs<Xid, ()>; Status::ALL.len()],
-    /// A tree, because callers choose the keys and the hasher is fixed.
+    /// The XIDs of keyed transactions. This is a tree, because callers choose the keys and could
+    /// force collisions in the fixed hasher.
     by_key: BTreeMap<HashedKey, Xid>,
 }
 
@@ -76,7 +82,7 @@ impl Transactions {
         unpacked.or_else(|| self.packed(xid).map(Packed::read))
     }
 
-    /// If it is kept in that form.
+    /// Returns a transaction's packed form, if it is currently packed.
     pub(crate) fn packed(&self, xid: Xid) -> Option<&Packed> {
         self.packed.get(xid)
     }
@@ -109,7 +115,7 @@ impl Transactions {
         self.by_xid.insert(xid, Box::new(transaction));
     }
 
-    /// Must follow every change of a status.
+    /// Updates the indexes. Must be called after every change of a transaction's status.
     pub(crate) fn status_changed(&mut self, xid: Xid, from: Status, to: Status) {
         self.by_status[slot(from)].remove(xid);
         self.by_status[slot(to)].insert(xid, ());
@@ -119,7 +125,7 @@ impl Transactions {
         }
     }
 
-    /// Takes one from a snapshot.
+    /// Inserts a transaction from a snapshot, and packs it immediately if it has ended.
     pub(crate) fn restore(&mut self, transaction: Transaction) {
         if transaction.status.has_ended() {
             self.to_pack.push_back(transaction.xid);
@@ -131,7 +137,7 @@ impl Transactions {
     fn pack_beyond(&mut self, kept: usize) {
         let surplus = self.to_pack.len().saturating_sub(kept);
         for xid in self.to_pack.drain(..surplus) {
-            // It may be forgotten by now.
+            // The transaction may have been forgotten since it was queued for packing.
             if let Some(ended) = self.by_xid.remove(&xid) {
                 self.packed.insert(xid, self.packer.pack(&ended));
             }
@@ -150,12 +156,13 @@ impl Transactions {
         Some(transaction)
     }
 
-    /// In ascending order, from the first above `after`.
+    /// Returns the transactions with XIDs above `after`, in ascending order.
     pub(crate) fn after(&self, after: Option<Xid>) -> impl Iterator<Item = &Transaction> {
         self.walk(&Status::ALL, Walk::Up(after))
     }
 
-    /// All, in ascending order. Those that are packed take room only while they are looked at.
+    /// Returns all transactions in ascending order. Packed ones are decompressed without being
+    /// cached.
     pub(crate) fn iter_uncached(&self) -> impl Iterator<Item = Cow<'_, Transaction>> {
         let look = |xid| match self.packed(xid) {
             Some(packed) => Some(Cow::Owned(packed.unpack())),
@@ -164,7 +171,7 @@ impl Transactions {
         self.xids(&Status::ALL, Walk::Up(None)).filter_map(look)
     }
 
-    /// Those that have not ended, in ascending order.
+    /// Returns the transactions that have not ended, in ascending order.
     pub(crate) fn open(&self) -> impl Iterator<Item = &Transaction> {
         let mut statuses = Status::ALL.to_vec();
         statuses.retain(|status| !status.has_ended());

@@ -15,7 +15,7 @@ use crate::{
     transaction::{Branch, Transaction},
 };
 
-/// Which of the branches that take turns goes first.
+/// The direction of a sequence of branches that are finished one at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
     OldestFirst,
@@ -25,7 +25,7 @@ pub(crate) enum Turn {
 /// The parts of the ordering that depend on the log's level.
 #[derive(Clone, Copy)]
 pub(crate) struct TurnRules {
-    /// Called branches of TCC and XA are finished one at a time.
+    /// TCC and XA callback branches are finished one at a time.
     pub(crate) orders_calls: bool,
     /// An application's XA rollback neither waits for other branches nor holds them back. Its changes
     /// were never visible, and it keeps its database's locks until it is rolled back.
@@ -33,7 +33,8 @@ pub(crate) struct TurnRules {
 }
 
 impl Transaction {
-    /// How a branch of this decided transaction takes turns; `None` if it does not.
+    /// Returns the direction of the sequence in which a decided transaction finishes this branch,
+    /// or `None` if the branch is finished independently.
     pub(crate) fn turn_of(&self, branch: &Branch, rules: TurnRules) -> Option<Turn> {
         let commits = self.decision() == Some(Decision::Commit);
         if branch.application.is_some() {
@@ -53,7 +54,7 @@ impl Transaction {
         }
     }
 
-    /// The unfinished branches whose turn it is: one of each direction at most.
+    /// Returns the next unfinished branch of each sequence: oldest-first and newest-first.
     pub(crate) fn next_in_turn(&self, rules: TurnRules) -> [Option<BranchId>; 2] {
         let of = |turn| {
             let unfinished = self.unfinished();
@@ -66,7 +67,7 @@ impl Transaction {
         [oldest, newest].map(|branch| branch.map(Branch::id))
     }
 
-    /// The unfinished branch whose turn comes after that of `over`.
+    /// Returns the unfinished branch that follows the ended branch `over` in its sequence.
     pub(crate) fn in_turn_after(&self, over: &Branch, rules: TurnRules) -> Option<&Branch> {
         let turn = self.turn_of(over, rules)?;
         let (older, newer) = self.branches.split_at(over.id.0 as usize);

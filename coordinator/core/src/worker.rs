@@ -4,21 +4,22 @@ use alloc::{collections::BTreeSet, sync::Arc};
 
 use crate::id::{ProcessId, Timestamp, WallTime, WorkerId, Xid};
 
-/// The latest time part for which a clock is believed: a clock that shows the year 2060 is wrong,
-/// and whoever follows it uses up the XIDs.
+/// The latest plausible time part, in the year 2060. A clock beyond it is wrong, and following it
+/// would exhaust the XIDs.
 pub(crate) const MAX_PLAUSIBLE_MS: u64 = 1 << 40;
 
-/// What is known of a worker id, leased or not. Never deleted: the next holder must start above.
+/// The record of a worker id, leased or not. It is never deleted, because the next holder's range
+/// must start above the previous ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Worker {
-    /// The present lease's first usable time part.
+    /// The current lease's first usable time part.
     pub(crate) floor_ms: u64,
     /// The first time part that no lease has covered yet.
     pub(crate) ceiling_ms: u64,
     pub(crate) lease: Option<Holder>,
-    /// The highest XID it has begun.
+    /// The highest XID that was begun with this worker id.
     pub(crate) begun_through: Option<Xid>,
-    /// Its undecided transactions.
+    /// The undecided transactions that were begun with this worker id.
     pub(crate) undecided: BTreeSet<Xid>,
 }
 
@@ -29,9 +30,9 @@ impl Worker {
         self.ceiling_ms.max(self.floor_ms)
     }
 
-    /// Makes the next XID of a worker id that no client holds: above all that it ever had. It
-    /// follows the clock, so that a restore can skip the lost ones.
-    /// `None`: there is no higher one.
+    /// Generates the next XID of a worker id that no client holds, above all its earlier XIDs. It
+    /// follows the clock, so that a restore can skip lost XIDs. Returns `None` if they are
+    /// exhausted.
     pub(crate) fn make_xid(&mut self, id: WorkerId, wall: WallTime) -> Option<Xid> {
         let clock = wall.since_xid_epoch().min(MAX_PLAUSIBLE_MS);
         let by_clock = Xid::first_at(clock.max(self.floor_ms), id)?;
@@ -52,7 +53,7 @@ impl crate::State {
     }
 }
 
-/// Who holds a worker id.
+/// The process that holds the lease on a worker id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Holder {
     pub(crate) process: ProcessId,

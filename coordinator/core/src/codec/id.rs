@@ -13,7 +13,7 @@ pub(crate) fn get_xid(r: &mut Reader<'_>) -> Result<Xid, DecodeError> {
     })
 }
 
-/// A transaction, or what stands for a local one outside of any.
+/// Reads a real XID, or the pseudo-XID of a local transaction outside any global one.
 pub(crate) fn get_requester_xid(r: &mut Reader<'_>) -> Result<Xid, DecodeError> {
     Xid::from_requester_bits(r.fixed()?).ok_or(DecodeError::OutOfRange {
         what: "transaction id",

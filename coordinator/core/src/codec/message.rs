@@ -14,9 +14,9 @@ use crate::{
     subscription::DeliverySettings,
 };
 
-/// The key follows the topic.
+/// Flag: the message has a key, which is encoded after the topic.
 const HAS_KEY: u8 = 1;
-/// It may go unheard.
+/// Flag: the message is dropped instead of refused if its topic has no subscription.
 const MAY_GO_UNHEARD: u8 = 2;
 
 pub(super) fn put_subscribe(w: &mut Writer, Subscribe { topic, name }: &Subscribe) {

@@ -13,20 +13,20 @@ use crate::{
     payload::Payload,
 };
 
-/// The agent is the process that asks: its id is not written twice.
+/// Flag: the agent is the requesting process, so its id is not encoded twice.
 const AGENT_IS_REQUESTER: u8 = 1;
-/// The caller holds local locks.
+/// Flag: the caller holds local locks.
 const HOLDS_LOCAL_LOCKS: u8 = 2;
-/// The keys are followed by the modes. Without it all locks are exclusive.
+/// Flag: the lock modes follow the keys. Without this flag, all locks are exclusive.
 const HAS_MODES: u8 = 4;
-/// The payload comes last.
+/// Flag: a payload is encoded at the end.
 const HAS_PAYLOAD: u8 = 8;
-/// The caller can keep its local transaction open.
+/// Flag: the caller can keep its local transaction open.
 const CAN_KEEP_OPEN: u8 = 16;
 
-/// A check's caller holds local locks.
+/// Flag of a lock check: the caller holds local locks.
 const CHECK_HOLDS_LOCAL_LOCKS: u8 = 1;
-/// A check passes shared locks.
+/// Flag of a lock check: it does not conflict with shared locks.
 const CHECK_SHARED: u8 = 2;
 
 pub(super) fn put_register_branch(w: &mut Writer, register: &RegisterBranch) {

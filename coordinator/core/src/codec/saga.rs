@@ -13,9 +13,9 @@ use crate::{
     saga::{OnTrouble, StepPlan},
 };
 
-/// The step is a callback's.
+/// Flag: the step is a callback.
 const CALLBACK: u8 = 1;
-/// It is tried until the deadline: no number of attempts follows.
+/// Flag: the step is retried until the deadline, so no attempt count is encoded.
 const FORWARD: u8 = 2;
 
 pub(super) fn put_start_saga(w: &mut Writer, start: &StartSaga) {
@@ -82,7 +82,7 @@ pub(crate) fn get_step(r: &mut Reader<'_>) -> Result<StepPlan, DecodeError> {
     })
 }
 
-/// Whether the places in a plan are as its validation left them.
+/// Returns whether each step depends only on earlier steps, as plan validation guarantees.
 pub(crate) fn is_acyclic<'a>(steps: impl IntoIterator<Item = &'a Vec<u16>>) -> bool {
     let mut steps = steps.into_iter().enumerate();
     steps.all(|(at, after)| after.iter().all(|before| usize::from(*before) < at))

@@ -16,7 +16,7 @@ fn xid() -> impl Strategy<Value = Xid> {
     (1..=u64::MAX >> 1).prop_filter_map("not zero", Xid::new)
 }
 
-/// A transaction, or what stands for a local one.
+/// Generates a real XID or the pseudo-XID of a local transaction.
 fn requester_xid() -> impl Strategy<Value = Xid> {
     prop_oneof![xid(), request().prop_map(Xid::outside)]
 }
@@ -331,7 +331,7 @@ proptest! {
     }
 }
 
-/// A batch of one command whose bytes follow the head.
+/// Decodes a batch that contains this one encoded command, and returns the error.
 fn refused(command: &[u8]) -> DecodeError {
     let mut bytes = vec![1, 0, 0, 1];
     bytes.extend_from_slice(command);
@@ -511,7 +511,8 @@ fn registration_with_one_lock_encodes_in_64_bytes() {
     assert!(with_it - alone <= 64, "{} bytes", with_it - alone);
 }
 
-/// When this fails, raise the level as well: members of the version before would stop at the new bytes.
+/// If this test fails, raise `LEVEL` too: members that run the previous version cannot decode the
+/// new format.
 #[test]
 fn format_changes_require_a_new_level() {
     use super::{BATCH_VERSION, LEVEL, Reader, get_command};

@@ -4,20 +4,20 @@ use alloc::{string::String, sync::Arc, vec::Vec};
 
 use super::DecodeError;
 
-/// Items for which room is set aside on the word of a length alone; more is allocated as items
-/// really come.
+/// The most list items to preallocate for an untrusted length prefix. Longer lists grow as their
+/// items are decoded.
 const MAX_ITEMS_RESERVED: usize = 256;
-/// Different texts that are remembered in order to share them: a batch names few resources.
+/// How many distinct strings a reader interns. A batch names only a few resources.
 const MAX_SHARED_TEXTS: usize = 8;
 
-/// Appends values to bytes. Cannot fail.
+/// Appends encoded values to a buffer. Cannot fail.
 pub(crate) struct Writer {
     bytes: Vec<u8>,
 }
 
 #[allow(
     dead_code,
-    reason = "one complete pair with Reader; each user takes what it needs"
+    reason = "mirrors Reader completely, even where a method has no caller"
 )]
 impl Writer {
     pub(crate) fn with_capacity(bytes: usize) -> Self {
@@ -38,7 +38,7 @@ impl Writer {
         self.u8(u8::from(value));
     }
 
-    /// One byte per seven bits: for numbers that are usually small.
+    /// Writes seven bits per byte. Use it for numbers that are usually small.
     pub(crate) fn varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.bytes.push(value as u8 | 0x80);
@@ -47,12 +47,12 @@ impl Writer {
         self.bytes.push(value as u8);
     }
 
-    /// Eight bytes: for numbers that use most of their bits.
+    /// Writes eight bytes. Use it for numbers that need most of their bits.
     pub(crate) fn fixed(&mut self, value: u64) {
         self.raw(&value.to_le_bytes());
     }
 
-    /// Bytes whose number the reader knows.
+    /// Writes bytes without a length prefix, so the reader must know their length.
     pub(crate) fn raw(&mut self, value: &[u8]) {
         self.bytes.extend_from_slice(value);
     }
@@ -86,7 +86,7 @@ impl Writer {
     }
 }
 
-/// Takes values off the front of bytes, in the order in which [`Writer`] put them.
+/// Decodes values from a byte slice, in the order in which [`Writer`] wrote them.
 pub(crate) struct Reader<'a> {
     left: &'a [u8],
     texts: Vec<Arc<str>>,
@@ -94,7 +94,7 @@ pub(crate) struct Reader<'a> {
 
 #[allow(
     dead_code,
-    reason = "one complete pair with Writer; each user takes what it needs"
+    reason = "mirrors Writer completely, even where a method has no caller"
 )]
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Must be called when the last value is read.
+    /// Fails if bytes are left over. Must be called after reading the last value.
     pub(crate) fn end(self) -> Result<(), DecodeError> {
         match self.left.len() {
             0 => Ok(()),
@@ -134,7 +134,8 @@ impl<'a> Reader<'a> {
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.u8()?;
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit; a zero at the end could have been left out.
+            // Reject overflow (the tenth byte can hold only one bit) and a trailing zero byte,
+            // which is not the shortest form.
             if (bits << shift) >> shift != bits || (byte == 0 && shift > 0) {
                 return Err(DecodeError::BadNumber);
             }
@@ -146,7 +147,7 @@ impl<'a> Reader<'a> {
         Err(DecodeError::BadNumber)
     }
 
-    /// A varint that must fit a smaller number; `what` names it in the error.
+    /// Reads a varint that must fit in `T`. `what` names the field in the error.
     pub(crate) fn small<T: TryFrom<u64>>(&mut self, what: &'static str) -> Result<T, DecodeError> {
         T::try_from(self.varint()?).map_err(|_| DecodeError::OutOfRange { what })
     }
@@ -155,7 +156,7 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Bytes whose number is known.
+    /// Reads exactly `N` bytes, which have no length prefix.
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (first, left) = self
             .left
@@ -183,7 +184,7 @@ impl<'a> Reader<'a> {
         self.str().map(String::from)
     }
 
-    /// Texts that come often share one allocation.
+    /// Reads a string and interns it, so that repeated strings share one allocation.
     pub(crate) fn shared_str(&mut self) -> Result<Arc<str>, DecodeError> {
         let text = self.str()?;
         if let Some(known) = self.texts.iter().find(|known| ***known == *text) {
@@ -211,7 +212,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Every item must take at least one byte: the bytes that are left bound their number.
+    /// Reads a list. Each item must take at least one byte, so that the remaining input bounds the
+    /// item count.
     pub(crate) fn list<T>(
         &mut self,
         mut get: impl FnMut(&mut Self) -> Result<T, DecodeError>,
@@ -224,7 +226,7 @@ impl<'a> Reader<'a> {
         Ok(items)
     }
 
-    /// A number of bytes, or of items of at least one byte, that can still follow.
+    /// Reads a byte count or item count, and checks that it does not exceed the remaining input.
     fn length(&mut self) -> Result<usize, DecodeError> {
         match usize::try_from(self.varint()?) {
             Ok(length) if length <= self.left.len() => Ok(length),

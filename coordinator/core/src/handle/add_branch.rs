@@ -44,7 +44,8 @@ impl Context<'_> {
                 "only a transaction with a key can have callback branches",
             ));
         }
-        // Also for a repeat: its caller would go on to do the branch's work.
+        // Refuse even a retry of an earlier request, because its caller would go on to do the
+        // branch's work.
         if let Some(decision) = transaction.decision() {
             return Err(Rejection::AlreadyDecided(decision));
         }

@@ -32,7 +32,7 @@ impl Context<'_> {
         let branch = transaction
             .branch_mut(branch)
             .ok_or(Rejection::BranchUnknown)?;
-        // All orders of a branch carry the same.
+        // All orders for a branch must carry the same payload, so it is fixed after the first one.
         if !branch.mode.takes_payload() || branch.status.is_over() || branch.attempt.0 > 0 {
             return Err(Rejection::BranchState("its payload cannot be changed"));
         }

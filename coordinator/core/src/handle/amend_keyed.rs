@@ -25,7 +25,8 @@ impl Context<'_> {
         let keyed = transaction.keyed.as_mut().ok_or(Rejection::Malformed(
             "only a transaction with a key has options",
         ))?;
-        // The decision has ordered the branches, or left them to wait for their turn.
+        // The ordering cannot change after the decision, which has already ordered the branches or
+        // left them waiting for their turn.
         if is_undecided {
             keyed.in_turn = command.in_turn;
         }

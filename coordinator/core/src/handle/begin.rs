@@ -17,7 +17,7 @@ use crate::{
 
 impl Context<'_> {
     pub(crate) fn begin(&mut self, command: &Begin) -> Reply {
-        // What is nested in work under a lock is under that lock, too.
+        // A transaction inherits the named lock that its parent runs under.
         let parent = command.parent.and_then(|xid| self.state.transaction(xid));
         self.begin_under(command, parent.and_then(Transaction::under_lock))
     }
@@ -37,7 +37,7 @@ impl Context<'_> {
         }
     }
 
-    /// Takes the XID for a transaction; false if it is known already.
+    /// Validates a begin and consumes its XID. Returns false if the transaction already exists.
     pub(super) fn admit_begin(&mut self, command: &Begin) -> Result<bool, Rejection> {
         let xid = command.xid;
         size::name("a transaction's name", &command.name)?;
@@ -55,7 +55,7 @@ impl Context<'_> {
             return Err(Rejection::LeaseEnded);
         }
         match self.state.whereabouts(xid) {
-            // Sent again after a reconnect.
+            // The client resent the begin after a reconnect.
             Whereabouts::Known => return Ok(false),
             Whereabouts::Forgotten => return Err(Rejection::Forgotten),
             Whereabouts::NotBegun => {}
@@ -64,11 +64,12 @@ impl Context<'_> {
             .state
             .workers
             .get_mut(&xid.worker())
-            .expect("it is leased");
+            .expect("a leased worker has a record");
         if !(worker.floor_ms..worker.ceiling_ms).contains(&xid.time_ms()) {
             return Err(Rejection::OutsideLease);
         }
-        // Also when it is refused below: from here on nobody shall wait for it to begin.
+        // Consume the XID even if the begin is refused below, so that no request is parked for it
+        // from now on.
         worker.begun_through = Some(xid);
         if let Err(rejection) = self.check_transaction_capacity() {
             self.unpark(xid);
@@ -112,7 +113,7 @@ impl Context<'_> {
         }
     }
 
-    /// Requests that came before the begin take their turn.
+    /// Processes the requests that arrived before their transaction's begin.
     pub(super) fn unpark(&mut self, xid: Xid) {
         let Some(parked) = self.state.parked.remove(&xid) else {
             return;
@@ -131,7 +132,8 @@ impl Context<'_> {
                 ),
                 Command::CheckLocks(c) => (c.request, self.check_locks(c)),
                 Command::StartSaga(c) => (c.request, self.start_saga(c)),
-                // Its caller was answered when it was parked; the same id is another request's.
+                // Send no reply: the withdrawal was acknowledged when it was parked, and its id
+                // belongs to the request that it withdraws.
                 Command::WithdrawBranch(c) => {
                     self.withdraw_branch(&c);
                     continue;

@@ -73,7 +73,8 @@ impl Context<'_> {
                 commit_when_done: true,
             }),
         };
-        // All was checked before. Should that ever miss something, nothing may commit without its plan.
+        // The plan was validated earlier. If that validation ever misses something, roll back, so
+        // that the transaction cannot commit without its plan.
         if let Reply::Refused(rejection) = reply {
             self.decide_roll_back(xid, RollBackReason::Requested(format!("{rejection:?}")));
         }
@@ -85,7 +86,7 @@ pub(super) fn check_options_size(options: &[u8]) -> Result<(), Rejection> {
     size::check(what, options.len(), MAX_PAYLOAD_BYTES)
 }
 
-/// The bytes of all its payloads, if it keeps to the limits.
+/// Checks the command against the limits, and returns the total size of its payloads in bytes.
 fn checked_bytes(
     BeginKeyed {
         keyed,

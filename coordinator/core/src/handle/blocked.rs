@@ -13,22 +13,22 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// Has nothing to refuse: news of a transaction that is decided, forgotten or not begun comes
+    /// Always succeeds. A report about a transaction that is decided, forgotten or not yet begun is
     /// too late or too early to matter.
     pub(crate) fn blocked(&mut self, command: Blocked) -> Reply {
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::BlockedIgnored) {
             return Reply::Ok;
         }
-        // The first that is found is refused for sure, so this ends.
+        // This loop terminates, because each pass refuses at least its first request.
         loop {
             let blocking = self.state.requests_blocked_by(command.xid);
             if blocking.is_empty() {
                 return Reply::Ok;
             }
             for (ticket, holder) in blocking {
-                // One that left may have cleared the way for the next, which may still wait for
-                // another of those who stand still.
+                // Check again: refusing one request may have unblocked the next. If that one still
+                // waits for another blocked transaction, the next pass finds it.
                 if self.state.locks.waits_for(ticket, holder) {
                     self.refuse_ticket(ticket, Rejection::HolderBlocked { holder });
                 }

@@ -16,7 +16,7 @@ use crate::{
 impl Context<'_> {
     pub(crate) fn branch_done(&mut self, command: &BranchDone) -> Reply {
         match self.try_done(command) {
-            // Late news of something that is over changes nothing.
+            // A late report for a forgotten transaction is harmless.
             Ok(()) | Err(Rejection::Forgotten) => Reply::Ok,
             Err(rejection) => Reply::Refused(rejection),
         }
@@ -36,7 +36,8 @@ impl Context<'_> {
             .branch_mut(command.branch)
             .ok_or(Rejection::BranchUnknown)?;
         match branch.status {
-            // It was prepared without an order: it would not wait any longer.
+            // The agent could not keep the branch open any longer, and prepared it without an
+            // order.
             BranchStatus::KeptOpen => {
                 self.branch_is_prepared(command.xid, command.branch);
                 Ok(())
@@ -60,7 +61,8 @@ impl Context<'_> {
             BranchStatus::Withdrawn => Err(Rejection::BranchState(
                 "it was withdrawn, so its local transaction cannot have committed",
             )),
-            // The rollback overtook this message; the next attempt shall know.
+            // The rollback was decided before this report arrived. Record the local commit, so that
+            // the next order includes it.
             BranchStatus::Finishing | BranchStatus::Stuck => {
                 branch.was_done = true;
                 Ok(())

@@ -12,7 +12,8 @@ impl Context<'_> {
     pub(crate) fn check_locks(&mut self, command: CheckLocks) -> Reply {
         let locks = command.locks.iter();
         let locks = locks.map(|key| (key, &LockMode::Exclusive));
-        // The listener has applied the lower limits of agents.
+        // Use the higher limits for Seata clients. The listener has already applied the lower ones
+        // to agents.
         let checked = size::name("a resource's name", &command.resource)
             .and_then(|()| size::locks(locks, size::SEATA_LOCK_LIMITS));
         if let Err(rejection) = checked {

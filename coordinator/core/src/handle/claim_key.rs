@@ -41,7 +41,8 @@ impl Context<'_> {
                 Some(Decision::RollBack) | None => Claim::Running,
             });
         }
-        // Results stay long. They must leave room for the payloads of running transactions.
+        // Results are retained for a long time, so they may use only half of the payload memory.
+        // The rest is left for running transactions.
         let limit = MAX_PAYLOAD_BYTES_IN_ALL / 2;
         if self.state.payload_bytes > limit {
             return Err(Rejection::PayloadsFull { limit });
@@ -80,7 +81,7 @@ impl Context<'_> {
         self.commit(&Commit { xid })
     }
 
-    /// Its transaction is undone or forgotten.
+    /// Releases the idempotency key of a transaction that was rolled back or forgotten.
     pub(super) fn free_key(&mut self, once: Option<Box<Once>>) {
         if let Some(once) = once {
             self.state.once_keys.remove(&once.key);

@@ -47,7 +47,7 @@ impl Context<'_> {
         let now = self.now();
         let transaction = self.transaction_mut(xid);
         let until = match transaction.plan_is_done() && !transaction.awaits_vote() {
-            // "Done" travels on another stream than this: give it time to arrive.
+            // `BranchDone` arrives on a different stream than the commit request, so wait briefly.
             true => now.plus(DONE_WAIT_MS),
             false => transaction.deadline,
         };
@@ -67,7 +67,8 @@ impl Context<'_> {
         Reply::Decided(decision, None)
     }
 
-    /// Every branch is done or withdrawn, no register waits and no step is left to do.
+    /// Returns whether the transaction can commit: every branch is done or withdrawn, no lock
+    /// request is waiting, and no saga step is left.
     pub(super) fn is_complete(&self, xid: Xid) -> bool {
         let transaction = self.state.transactions.get(xid);
         #[cfg(feature = "planted-bugs")]
@@ -78,7 +79,7 @@ impl Context<'_> {
             && self.state.locks.tickets_of(xid).next().is_none()
     }
 
-    /// Decides a commit that waited for what has just happened.
+    /// Decides or delegates a pending commit if it has nothing left to wait for.
     pub(super) fn commit_if_complete(&mut self, xid: Xid) {
         let transaction = self.state.transactions.get(xid);
         let wanted = |t: &Transaction| t.commit_asked() || t.commits_by_itself();
@@ -90,10 +91,11 @@ impl Context<'_> {
         }
     }
 
-    /// A commit has waited long enough; its timer is not armed any more.
+    /// Rolls back a transaction whose commit request timed out. The timer is already disarmed.
     pub(super) fn on_commit_timeout(&mut self, xid: Xid) {
         let unfinished = self.transaction_mut(xid).unfinished_branch();
-        // Without a registered branch it was a queued request that kept it from being complete.
+        // If no branch is unfinished, a queued lock request delayed the commit. Report the branch
+        // number that it would have received.
         let next = BranchId(self.transaction_mut(xid).branches.len() as u32 + 1);
         let reason = RollBackReason::BranchUnfinished(unfinished.unwrap_or(next));
         self.rearm_commit_wait(xid);

@@ -41,7 +41,8 @@ impl Context<'_> {
             );
         }
         let (mut freed, mut turns_began) = (BTreeSet::new(), false);
-        // Newest first, so that each hold is the transaction's last in its row's list.
+        // Release the newest branch first, so that each removed hold is the transaction's last one
+        // in its row's list.
         for (id, _) in done.iter().rev() {
             freed.extend(self.take_locks_of(xid, *id));
         }
@@ -54,7 +55,7 @@ impl Context<'_> {
                 .is_some_and(|branch| transaction.turn_of(branch, rules).is_some());
             match pre_commits {
                 true => self.order_pre_commit(xid, id),
-                // Its effect is already committed.
+                // A saga step has already committed its work, so it needs no order.
                 false if is_step => self.close_branch(xid, id, BranchEvent::Finish),
                 false if in_turn && core::mem::replace(&mut turns_began, true) => {}
                 false if in_turn => self.commit_next_in_turn(xid),
@@ -113,14 +114,15 @@ impl Context<'_> {
         self.end_work_under(xid);
     }
 
-    /// Of an active transaction.
+    /// Moves the deadline of an active transaction.
     pub(super) fn move_deadline(&mut self, xid: Xid, to: Timestamp) {
         let former = core::mem::replace(&mut self.transaction_mut(xid).deadline, to);
         self.state.deadlines.disarm(former, Timer::Deadline(xid));
         self.state.deadlines.arm(to, Timer::Deadline(xid));
     }
 
-    /// From now on neither its deadline nor its worker's lease ends the transaction.
+    /// Cancels an active transaction's timers, so that neither its deadline nor the end of its
+    /// worker's lease can roll it back.
     pub(super) fn leave_active(&mut self, xid: Xid) {
         let transaction = self.transaction_mut(xid);
         let (deadline, parent) = (transaction.deadline, transaction.parent);
@@ -142,13 +144,13 @@ impl Context<'_> {
         }
     }
 
-    /// The timer of a transaction's deadline went off: put it back, the decision disarms it.
+    /// Re-arms a deadline timer that has just fired, because the decision expects to disarm it.
     pub(super) fn rearm_deadline(&mut self, xid: Xid) {
         let deadline = self.transaction_mut(xid).deadline;
         self.state.deadlines.arm(deadline, Timer::Deadline(xid));
     }
 
-    /// The same for a commit's wait.
+    /// Re-arms a commit timer that has just fired, because the decision expects to disarm it.
     pub(super) fn rearm_commit_wait(&mut self, xid: Xid) {
         if let Some(until) = self.transaction_mut(xid).commit_until {
             self.state.deadlines.arm(until, Timer::CommitWait(xid));

@@ -11,18 +11,17 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// An attempt has failed. Returns the retry budget that it counts against, or `None` if the
-    /// branch is a keyed transaction's callback, or delivers a message to a subscriber that has an
-    /// outage.
+    /// Returns the retry budget that a failed attempt counts against. Returns `None` if the branch
+    /// is a keyed transaction's callback, or delivers a message to a subscriber that has an outage.
     ///
-    /// A message's first failure counts, and may be the start of an outage. Its later ones count
-    /// only once another message has been delivered, which shows that the subscriber works.
+    /// A message's first failure counts, and may be the start of an outage. Its later failures
+    /// count only once another message has been delivered, which shows that the subscriber works.
     pub(super) fn retry_budget(&mut self, xid: Xid, id: BranchId) -> Option<u32> {
         let state = &mut *self.state;
         let tolerates_outages = state.tolerates_outages();
         let transaction = state.transactions.get(xid)?;
         let branch = transaction.branch(id)?;
-        // DTM's services count on being called until they succeed.
+        // Services written for DTM expect to be called until they succeed.
         if tolerates_outages && transaction.keyed.is_some() && branch.agent.0 == 0 {
             return None;
         }
@@ -39,7 +38,8 @@ impl Context<'_> {
         (is_first || !subscription.in_outage).then(|| subscription.settings.retry_budget())
     }
 
-    /// A branch is over. If it delivered a message, the next one of the same key takes its turn.
+    /// Removes an ended delivery from its subscription's backlog, and orders the next message with
+    /// the same key. Does nothing for other branches.
     pub(super) fn leave_subscription(&mut self, xid: Xid, id: BranchId) {
         let state = &mut *self.state;
         let Some(transaction) = state.transactions.get(xid) else {
@@ -52,7 +52,8 @@ impl Context<'_> {
         let (name, bytes) = (&branch.resource, branch.payload.len() as u64);
         state.subscriptions.waiting -= 1;
         state.subscriptions.waiting_bytes -= bytes;
-        // It is gone already when an operator removes it: then nothing takes its turn.
+        // If an operator is removing the subscription, it is already gone, and no further message
+        // is delivered.
         let subscription = state.subscriptions.get_mut(&transaction.name, name);
         let Some(subscription) = subscription else {
             return;

@@ -23,12 +23,14 @@ impl Context<'_> {
             return Reply::Refused(Rejection::BranchUnknown);
         };
         match transaction.decision() {
-            // A commit is decided only when the branch reported its local commit: it is known now.
+            // A commit is decided only after the branch has reported its local commit, so the
+            // outcome is no longer unknown.
             Some(Decision::Commit) if !branch.was_done => {
                 Reply::Refused(Rejection::AlreadyDecided(Decision::Commit))
             }
             Some(_) => Reply::Ok,
-            // Its order's answer, from whoever gets it, tells.
+            // The response to the one-phase commit order will settle the outcome, whichever agent
+            // receives that order.
             None if transaction.status == Status::Delegated => Reply::Ok,
             None => {
                 let detail = size::text(&command.detail);

@@ -36,8 +36,9 @@ impl Context<'_> {
             .branch(branch)
             .filter(|found| found.mode == Mode::Message);
         let delivery = delivery.ok_or(Rejection::BranchUnknown)?;
-        // In an outage it never gets stuck. An attempt in flight may still take effect, so the
-        // sender can be told to compensate only between attempts.
+        // During an outage, a delivery never becomes stuck, so a failing one can be dropped too. An
+        // attempt in flight may still take effect, so the sender can be asked to compensate only
+        // between attempts.
         let is_failing = tolerates_outages
             && delivery.status == BranchStatus::Finishing
             && delivery.problem.is_some()

@@ -24,7 +24,8 @@ impl Context<'_> {
         Reply::Ok
     }
 
-    /// The timer of the lease is not armed any more.
+    /// Frees the worker id and expires its undecided transactions. The lease's timer must already
+    /// be disarmed.
     pub(super) fn on_lease_end(&mut self, id: WorkerId) {
         let worker = self
             .state
@@ -35,11 +36,13 @@ impl Context<'_> {
         let undecided = worker.undecided.clone();
         self.state.leased.remove(&holder.process);
         self.state.free_workers.insert(id);
-        // There may be very many: each becomes due now, and `Expire` takes them in portions.
+        // There may be very many transactions, so only move their deadlines to now. `Expire` then
+        // rolls them back in batches.
         let now = self.state.now;
         for xid in undecided {
             let transaction = self.transaction_mut(xid);
-            // Its plan lies here: only its own deadline ends it.
+            // The coordinator drives this saga without the worker, so only its own deadline ends
+            // it.
             if transaction.commits_by_itself() {
                 continue;
             }

@@ -45,7 +45,7 @@ impl Context<'_> {
         assert_eq!(
             transaction.status,
             crate::status::Status::Active,
-            "what is decided or delegated has no deadline"
+            "only an active transaction has a deadline timer"
         );
         let reason = if has_lost_a_lock {
             RollBackReason::LockLost

@@ -23,7 +23,7 @@ use crate::{
 impl Context<'_> {
     pub(crate) fn finish_branch(&mut self, command: &FinishBranch) -> Reply {
         match self.try_finish(command) {
-            // Late news of something that is over changes nothing.
+            // A late outcome for a forgotten transaction is harmless.
             Ok(()) | Err(Rejection::Forgotten) => Reply::Ok,
             Err(rejection) => Reply::Refused(rejection),
         }
@@ -48,7 +48,8 @@ impl Context<'_> {
         if matches!(branch.status, BranchStatus::Registered | BranchStatus::Done) {
             return Err(Rejection::BranchState("it was never ordered to finish"));
         }
-        // Failures of older attempts and former leaders' orders say nothing about the newest one.
+        // A failure of an older attempt, or of a former leader's order, says nothing about the
+        // current attempt.
         let current =
             branch.is_ordered() && branch.attempt == command.attempt && epoch == command.epoch;
         #[cfg(feature = "planted-bugs")]
@@ -69,9 +70,9 @@ impl Context<'_> {
             | Outcome::Later(..)
             | Outcome::Unavailable(_)
             | Outcome::Stuck(_)
-            // Of steps that are not done any more.
+            // A late result of a saga step that is no longer being run.
             | Outcome::Ran(_)
-            // Of a branch that shall be finished by now.
+            // A late vote of a branch that has since been ordered to finish.
             | Outcome::Prepared
             | Outcome::Refused(_) => {}
         }
@@ -100,7 +101,8 @@ impl Context<'_> {
         }
     }
 
-    /// Counted apart: an outage is nobody's fault and ends by itself.
+    /// Schedules a retry after an outage. Outages do not count against the retry budget, because
+    /// they are not the branch's fault and end on their own.
     pub(super) fn outage(&mut self, xid: Xid, id: BranchId, problem: &Problem, after_ms: u32) {
         let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
@@ -110,7 +112,7 @@ impl Context<'_> {
         self.try_again(xid, id, outages, problem, after_ms);
     }
 
-    /// The next attempt: when its time has come, and `after_ms` have passed.
+    /// Schedules the next attempt after the backoff delay or after `after_ms`, whichever is longer.
     pub(super) fn try_again(
         &mut self,
         xid: Xid,
@@ -149,7 +151,8 @@ impl Context<'_> {
         branch.problem = Some(Box::new(truncate_problem(problem)));
         branch.transition(BranchEvent::GetStuck);
         self.note_failed(xid, id, problem);
-        // Whoever may still have to hear of the commit does so by the order to commit.
+        // End any pre-commit phase. The remaining 3PC branches learn the decision from their commit
+        // orders.
         self.end_pre_commit(xid);
         self.transition(xid, Event::GetStuck);
         self.effects.push(Effect::Stuck { xid, branch: id });

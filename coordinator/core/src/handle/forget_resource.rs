@@ -29,7 +29,7 @@ impl Context<'_> {
         if self.state.subscriptions.topic_of(name).is_some() {
             return Err(Rejection::ResourceIsSubscription);
         }
-        // What is owed to the old database must not reach the next one of this name.
+        // Orders that are outstanding for the old database must not reach a new one with this name.
         if let Some(by) = self.state.needs(name) {
             return Err(Rejection::ResourceNeeded { by });
         }

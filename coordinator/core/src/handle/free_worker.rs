@@ -13,7 +13,7 @@ use crate::{
     worker::MAX_PLAUSIBLE_MS,
 };
 
-/// What a worker id is taken for. It matters only in logs of level 7 and before.
+/// The kind of ids that a worker will generate. It matters only in logs of level 7 and earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Xids,
@@ -21,7 +21,7 @@ pub(super) enum Purpose {
 }
 
 impl Context<'_> {
-    /// Takes a worker id that nobody holds, and gives it a range that has never been used.
+    /// Takes a free worker id, and gives it a range that has never been used.
     pub(super) fn take_free_worker(&mut self, purpose: Purpose) -> Result<WorkerId, Rejection> {
         let id = self.choose_worker(purpose).ok_or(Rejection::NoWorkerLeft)?;
         let (start_ms, reach_ms) = (self.start_ms(), self.reach_ms());
@@ -33,7 +33,8 @@ impl Context<'_> {
             (worker.floor_ms, worker.ceiling_ms) = (0, 0);
         }
         worker.floor_ms = worker.unused_from_ms().max(start_ms).max(1);
-        // A floor beyond reach means that the clock was set back. Leases must go on regardless.
+        // A floor beyond `reach_ms` means that the clock was set back. Leases must be granted
+        // anyway.
         worker.ceiling_ms = match follows_the_clock && worker.floor_ms <= reach_ms {
             true => reach_ms.max(worker.floor_ms + MIN_LEASE_RANGE_MS),
             false => worker.floor_ms + LEASE_RANGE_MS,
@@ -41,7 +42,7 @@ impl Context<'_> {
         Ok(id)
     }
 
-    /// The time part up to which a range may reach now.
+    /// Returns the highest time part at which a range may end now.
     pub(super) fn reach_ms(&self) -> u64 {
         self.wall.since_xid_epoch() + LEASE_RANGE_MS
     }
@@ -65,14 +66,15 @@ impl Context<'_> {
         }
     }
 
-    /// The known ids that can be leased, in ascending order, each after its first unused time part.
+    /// Returns the known worker ids that can be leased, in ascending order. Each is paired with its
+    /// first unused time part.
     fn free_workers(&self) -> impl Iterator<Item = (u64, WorkerId)> {
         let state = &*self.state;
         let free = state.free_workers.range(WorkerId(state.retired_workers)..);
         free.map(|id| (state.workers[id].unused_from_ms(), *id))
     }
 
-    /// An id whose last range is over.
+    /// Returns a free worker id whose previous range lies entirely in the past.
     fn reusable_worker(&self) -> Option<WorkerId> {
         let start_ms = self.start_ms();
         let reusable = self.free_workers().find(|(ms, _)| *ms <= start_ms);
@@ -85,9 +87,12 @@ impl Context<'_> {
         Some(WorkerId(next.max(self.state.retired_workers))).filter(|id| *id <= WorkerId::MAX)
     }
 
-    /// `None` if even that id was held so recently that no range fits within reach. The caller's
-    /// retry succeeds within seconds. Waiting does not help with a clock that was set back, or that
-    /// stands still because it is outside the range of XIDs, so then the id is used.
+    /// Returns the free worker id whose previous range is the least far ahead of the clock.
+    ///
+    /// Returns `None` if even that id was held so recently that no new range fits below `reach_ms`;
+    /// the caller's retry then succeeds within seconds. Waiting does not help if the clock was set
+    /// back, or is clamped because it is outside the range of XIDs, so in those cases the id is
+    /// used.
     fn least_ahead_worker(&self) -> Option<WorkerId> {
         let (unused_from_ms, id) = self.free_workers().min()?;
         let clock_runs = (1..MAX_PLAUSIBLE_MS).contains(&self.wall.since_xid_epoch());

@@ -30,7 +30,7 @@ impl State {
 }
 
 impl BranchLimit {
-    /// Steps of a plan that have not started count as branches.
+    /// Checks that `more` branches can join. Saga steps that have not started count as branches.
     pub(super) fn admits(self, transaction: &Transaction, more: usize) -> Result<(), Rejection> {
         let unstarted = transaction.saga().map_or(0, crate::saga::Saga::unstarted);
         let limit = self.0 as u64;

@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// The transaction, or exactly why there is none.
+    /// Returns the transaction, or a rejection that says whether it is forgotten or not yet begun.
     pub(super) fn known(&mut self, xid: Xid) -> Result<&mut Transaction, Rejection> {
         match self.state.whereabouts(xid) {
             Whereabouts::Known => Ok(self.transaction_mut(xid)),
@@ -18,7 +18,7 @@ impl Context<'_> {
         }
     }
 
-    /// The transaction, which must exist because an index of the state names it.
+    /// Returns a transaction that must exist, because one of the state's indexes refers to it.
     pub(super) fn transaction_mut(&mut self, xid: Xid) -> &mut Transaction {
         self.state
             .transactions
@@ -26,7 +26,7 @@ impl Context<'_> {
             .expect("an index of the state names only known transactions")
     }
 
-    /// Changes a transaction's status and the counts with it.
+    /// Applies `event` to a transaction's status, and updates the index by status.
     pub(super) fn transition(&mut self, xid: Xid, event: Event) -> Status {
         let transaction = self.transaction_mut(xid);
         let before = transaction.status;
@@ -36,7 +36,7 @@ impl Context<'_> {
         after
     }
 
-    /// A stuck transaction none of whose branches is stuck any more goes on.
+    /// Resumes a stuck transaction once none of its branches is stuck.
     pub(super) fn unstick(&mut self, xid: Xid) {
         let transaction = self.transaction_mut(xid);
         let is_stuck = |b: &Branch| b.status == BranchStatus::Stuck;

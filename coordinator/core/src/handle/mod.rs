@@ -38,7 +38,7 @@ mod take_office;
 mod trace;
 mod withdraw_branch;
 
-// What several verbs share.
+// Logic shared by several handlers.
 mod decide;
 mod deliver;
 mod free_worker;
@@ -58,7 +58,7 @@ use crate::{
     effect::Effects, id::WallTime, state::State, timeline::Happening, transaction::Transaction,
 };
 
-/// What a handler works on: the state, the effects it adds to, and the entry's wall time.
+/// The context of a command handler: the state, the list of effects and the entry's wall time.
 pub(crate) struct Context<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) effects: &'a mut Effects,

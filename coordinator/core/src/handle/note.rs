@@ -35,7 +35,7 @@ impl Context<'_> {
         self.note(xid, id, None, |times, now| times.done = Some(now));
     }
 
-    /// An attempt that is still under way ends with this: the new one takes its place.
+    /// Records that an order was sent. The new attempt replaces any attempt still in flight.
     pub(super) fn note_ordered(&mut self, xid: Xid, id: BranchId) {
         self.note(xid, id, None, |times, now| times.ordered = Some(now));
     }
@@ -67,7 +67,7 @@ impl Context<'_> {
         }
     }
 
-    /// Whatever happens to a branch ends the attempt that was under way.
+    /// Updates a branch's times and notifies the observer. Any event ends the attempt in flight.
     fn note(
         &mut self,
         xid: Xid,

@@ -28,16 +28,18 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// The local transaction of a branch that has just joined stays open.
+    /// Marks a newly registered branch as kept open: its local transaction is not prepared yet.
     pub(super) fn keep_open(&mut self, xid: Xid, id: BranchId) {
         if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
             branch.transition(BranchEvent::KeepOpen);
         }
     }
 
-    /// Another branch has joined: the one that is kept open must be able to wait for it.
+    /// Orders the kept-open branch to prepare, because another branch has joined and a one-phase
+    /// commit is no longer possible.
     pub(super) fn prepare_kept_open(&mut self, xid: Xid) {
-        // A branch is kept open only if all before it are over.
+        // A branch is kept open only if all earlier ones have ended, so check only the first
+        // unfinished branch.
         let transaction = self.transaction_mut(xid);
         transaction.skip_finished();
         let first = transaction.unfinished().next();
@@ -51,7 +53,8 @@ impl Context<'_> {
         }
     }
 
-    /// The branch that could decide this transaction, if there is nothing else to wait for.
+    /// Returns the branch that can commit in one phase, if the transaction has nothing else to wait
+    /// for.
     pub(super) fn one_phase_candidate(&self, xid: Xid) -> Option<BranchId> {
         let transaction = self.state.transactions.get(xid)?;
         let waits = self.state.locks.tickets_of(xid).next().is_some();
@@ -61,7 +64,7 @@ impl Context<'_> {
         transaction.only_kept_open()
     }
 
-    /// From now on this branch decides.
+    /// Delegates the decision to this branch by ordering it to commit in one phase.
     pub(super) fn delegate(&mut self, xid: Xid, id: BranchId) -> Reply {
         if let Some(rolled_back) = self.roll_back_without_lock(xid) {
             return rolled_back;
@@ -78,8 +81,8 @@ impl Context<'_> {
         Reply::Waiting(Waiter::Commit(xid))
     }
 
-    /// What came of an order, if it is about a branch that was kept open and not decided before;
-    /// `None` if it is about another.
+    /// Handles the outcome of an order to prepare or to commit in one phase. Returns `None` if the
+    /// outcome belongs to another kind of order.
     pub(super) fn handle_kept_open_outcome(
         &mut self,
         command: &FinishBranch,
@@ -101,7 +104,7 @@ impl Context<'_> {
         match &command.outcome {
             Outcome::Prepared if kept_open => self.branch_is_prepared(xid, id),
             Outcome::Finished if delegated => self.delegate_committed(xid, id),
-            // As durable as a success, whichever attempt found it.
+            // A refusal is as final as a success, so accept it from any attempt.
             Outcome::Refused(problem) if kept_open => self.prepare_refused(xid, id, problem),
             Outcome::Refused(problem) => self.delegate_refused(xid, id, &problem.reason),
             Outcome::Finished | Outcome::PreCommitted | Outcome::Ran(_) => {
@@ -109,15 +112,15 @@ impl Context<'_> {
                     "it was only ordered to prepare or to commit in one phase",
                 )));
             }
-            // The order to commit in one phase finds it.
+            // The branch prepared on its own. The one-phase commit order will find it prepared.
             Outcome::Prepared => {}
             _ if !current => {}
-            // Its rollback shows whether that works.
+            // The branch can never be prepared, so roll back. It becomes stuck if that fails too.
             Outcome::Stuck(problem) if kept_open => {
                 let reason = RollBackReason::BranchFailed(id, size::text(&problem.reason));
                 self.decide_roll_back(xid, reason);
             }
-            // There is nothing that a person could decide, so it is never stuck.
+            // Retry forever. The branch never becomes stuck, because an operator cannot decide it.
             Outcome::Stuck(problem) | Outcome::Failed(problem) => {
                 self.retry_kept_open(xid, id, problem, 0);
             }
@@ -135,7 +138,8 @@ impl Context<'_> {
         self.try_again(xid, id, failures, problem, after_ms);
     }
 
-    /// A branch that was kept open is prepared, because it was ordered to or could not wait.
+    /// Records that a kept-open branch is prepared, either on an order or because its agent could
+    /// not wait any longer.
     pub(super) fn branch_is_prepared(&mut self, xid: Xid, id: BranchId) {
         self.note_done(xid, id);
         self.cancel_prepare(xid, id);
@@ -148,8 +152,8 @@ impl Context<'_> {
         self.commit_if_complete(xid);
     }
 
-    /// A branch that was kept open is rolled back: so is the transaction, whose application was
-    /// told that the branch is done.
+    /// Handles a kept-open branch that rolled back instead of preparing. The whole transaction must
+    /// roll back, because the application believes that the branch is done.
     fn prepare_refused(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
         self.note_failed(xid, id, problem);
         self.note_over(xid, id);
@@ -165,7 +169,7 @@ impl Context<'_> {
         self.decide_roll_back(xid, reason);
     }
 
-    /// The branch that was to decide has committed.
+    /// Commits the transaction after its delegated branch has committed in one phase.
     fn delegate_committed(&mut self, xid: Xid, id: BranchId) {
         let reply = Reply::Decided(Decision::Commit, None);
         let event = Event::Decide(Decision::Commit);
@@ -177,7 +181,7 @@ impl Context<'_> {
         self.branch_is_finished(xid, id);
     }
 
-    /// The branch that was to decide is rolled back, and will never commit.
+    /// Rolls back the transaction after its delegated branch has rolled back and can never commit.
     pub(super) fn delegate_refused(&mut self, xid: Xid, id: BranchId, why: &str) {
         self.effects.push(Effect::DropOrder { xid, branch: id });
         self.release_branch(xid, id);
@@ -185,7 +189,7 @@ impl Context<'_> {
         self.branch_is_finished(xid, id);
     }
 
-    /// The transaction is decided to roll back: a branch that is preparing is told so instead.
+    /// After a rollback decision, switches any branch that is preparing to rolling back.
     pub(super) fn stop_preparing(&mut self, xid: Xid) {
         let preparing = self.transaction_mut(xid).branches.iter();
         let preparing: Vec<BranchId> = preparing
@@ -200,7 +204,7 @@ impl Context<'_> {
         }
     }
 
-    /// No answer to an order to prepare is awaited any more, and none will be given again.
+    /// Stops waiting for a branch's vote, and cancels its prepare order and any scheduled retry.
     pub(super) fn cancel_prepare(&mut self, xid: Xid, id: BranchId) {
         let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
@@ -217,7 +221,7 @@ impl Context<'_> {
     }
 }
 
-/// The rollback overtook this vote, or it comes twice.
+/// Handles a vote that is a duplicate, or that arrives after the rollback decision.
 fn late_vote(branch: &mut Branch, outcome: &Outcome) -> Option<Result<(), Rejection>> {
     let voted = branch.mode == Mode::Xa && branch.status != BranchStatus::Registered;
     match outcome {
@@ -225,7 +229,7 @@ fn late_vote(branch: &mut Branch, outcome: &Outcome) -> Option<Result<(), Reject
             let why = "it was not ordered to prepare";
             return Some(Err(Rejection::BranchState(why)));
         }
-        // The next attempt to roll it back shall know.
+        // Record the prepare, so that the next rollback order includes it.
         Outcome::Prepared => branch.was_done = true,
         Outcome::Refused(_) if voted => {}
         _ => return None,

@@ -18,7 +18,7 @@ use crate::{
     turn::TurnRules,
 };
 
-/// Branches that are undone one after the other.
+/// A group of branches that are undone one at a time: those of one resource or of one mode.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum UndoQueue<'a> {
     Resource(&'a Resource),
@@ -26,7 +26,7 @@ enum UndoQueue<'a> {
 }
 
 impl<'a> UndoQueue<'a> {
-    /// Where a branch stands; `None` if it waits for no other.
+    /// Returns the queue that a branch belongs to, or `None` if it is undone independently.
     fn of(branch: &'a Branch) -> Option<Self> {
         match branch.mode.undo_order() {
             UndoOrder::LastOfResourceFirst => Some(Self::Resource(&branch.resource)),
@@ -36,7 +36,7 @@ impl<'a> UndoQueue<'a> {
     }
 }
 
-/// Whether a branch of a rollback has not been ordered yet.
+/// Returns whether a branch has not received its rollback order yet.
 fn waits(branch: &Branch) -> bool {
     matches!(
         branch.status,
@@ -45,15 +45,15 @@ fn waits(branch: &Branch) -> bool {
 }
 
 impl Transaction {
-    /// The unfinished branch that comes after `over` in its line.
+    /// Returns the unfinished branch that follows the ended branch `over` in its undo queue.
     fn next_in_undo_queue(&self, over: &Branch) -> Option<&Branch> {
         let queue = UndoQueue::of(over)?;
         let mut older = self.branches[..over.id.0 as usize].iter();
         older.rfind(|b| !b.status.is_over() && UndoQueue::of(b).is_some_and(|other| other == queue))
     }
 
-    /// The branches of a rollback that were only waiting for `over`. Looking at its successors alone
-    /// keeps phase two linear in the number of branches.
+    /// Returns the branches whose rollback was waiting only for the ended branch `over`. Checking
+    /// just its successors keeps phase two linear in the number of branches.
     fn undone_after(&self, over: &Branch, rules: TurnRules) -> [Option<BranchId>; 2] {
         let in_turn = self.in_turn_after(over, rules);
         let in_queue = self.next_in_undo_queue(over);
@@ -74,7 +74,7 @@ impl Transaction {
         next
     }
 
-    /// Whether a newer branch in the same line is unfinished.
+    /// Returns whether a newer branch in the same undo queue is unfinished.
     fn is_behind_in_undo_queue(&self, branch: &Branch) -> bool {
         let queue = UndoQueue::of(branch);
         let mut newer = self.unfinished().rev().take_while(|b| b.id > branch.id);
@@ -83,7 +83,7 @@ impl Transaction {
 }
 
 impl Context<'_> {
-    /// Sends the first order for a branch, as the transaction was decided.
+    /// Sends a branch its first commit or rollback order, according to the decision.
     pub(super) fn order(&mut self, xid: Xid, id: BranchId) {
         let transaction = self.transaction_mut(xid);
         let action = match transaction
@@ -134,13 +134,15 @@ impl Context<'_> {
         }
     }
 
-    /// Orders the branches that wait for no other. A transaction without unfinished branches ends.
+    /// Orders every branch that is not waiting for another, and ends the transaction if no branch
+    /// is unfinished.
     pub(super) fn advance_phase_two(&mut self, xid: Xid) {
         self.order_ready_branches(xid);
         self.end_if_over(xid);
     }
 
-    /// The same when one branch that was ordered is over.
+    /// Like `advance_phase_two`, but checks only the successors of branch `id`, which has just
+    /// ended.
     fn advance_phase_two_after(&mut self, xid: Xid, id: BranchId) {
         #[cfg(feature = "planted-bugs")]
         if planted::any() {
@@ -238,7 +240,7 @@ impl Context<'_> {
         }
     }
 
-    /// A branch is durably finished, by whatever attempt.
+    /// Records that a branch is durably finished. A success of any attempt counts.
     pub(super) fn branch_is_finished(&mut self, xid: Xid, id: BranchId) {
         let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
@@ -250,7 +252,7 @@ impl Context<'_> {
         self.close_branch(xid, id, event);
     }
 
-    /// Nothing is owed to a branch any more.
+    /// Ends a branch: frees its timer, payload and row locks, and continues phase two.
     pub(super) fn close_branch(&mut self, xid: Xid, id: BranchId, event: BranchEvent) {
         let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
@@ -272,7 +274,8 @@ impl Context<'_> {
         self.advance_phase_two_after(xid, id);
     }
 
-    /// No order will need it: ended transactions stay known for long.
+    /// Frees a branch's payload once no order needs it, because ended transactions are retained for
+    /// a long time.
     pub(super) fn drop_payload(&mut self, xid: Xid, id: BranchId) {
         if let Some(branch) = self.transaction_mut(xid).branch_mut(id) {
             let payload = core::mem::take(&mut branch.payload);
@@ -280,7 +283,7 @@ impl Context<'_> {
         }
     }
 
-    /// Frees the row locks of one branch and serves those who wait.
+    /// Releases the row locks of one branch and grants them to waiting requests.
     pub(super) fn release_branch(&mut self, xid: Xid, id: BranchId) {
         let heads = self.take_locks_of(xid, id);
         self.serve(heads);
@@ -295,7 +298,8 @@ impl Context<'_> {
         self.state.locks.release(xid, id, &resource, &locks)
     }
 
-    /// The transaction may be forgotten afterwards.
+    /// Ends a decided transaction if nothing is left to finish. The transaction may no longer exist
+    /// after this call.
     pub(super) fn end_if_over(&mut self, xid: Xid) {
         let transaction = self.transaction_mut(xid);
         let Some(decision) = transaction
@@ -320,8 +324,8 @@ impl Context<'_> {
     fn end(&mut self, xid: Xid, decision: Decision) {
         let now = self.state.now;
         let transaction = self.transaction_mut(xid);
-        // Nobody asks how a message or a lock went, and there are many. Only what an operator did stays
-        // known, and that a lock was lost.
+        // Messages and named locks are numerous and their outcomes are not queried, so forget them
+        // immediately. Retain only repaired messages and lost locks.
         let was_lost = decision == Decision::RollBack && transaction.token().is_some();
         if transaction.is_message() && transaction.repairs.is_empty()
             || transaction.lock.is_some() && !was_lost
@@ -341,14 +345,15 @@ impl Context<'_> {
         self.transition(xid, Event::End);
         self.state.ended.insert((now, xid), ());
         self.effects.push(Effect::Ended { xid, decision });
-        // Those that are too many for a new setting go in portions, as time passes.
+        // Forget at most one transaction here. If the limit was lowered, `Expire` removes the rest
+        // of the excess in batches.
         if self.state.too_many_ended() {
             self.forget_oldest();
         }
     }
 
-    /// Drops the transaction that ended first if its retention is over or there are too many;
-    /// false if there is none.
+    /// Forgets the oldest ended transaction if its retention has expired or too many are retained.
+    /// Returns whether one was forgotten.
     pub(super) fn forget_if_due(&mut self) -> bool {
         let due = self
             .state

@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// The transaction has just become pre-committed.
+    /// Starts the pre-commit timeout of a transaction that has just become pre-committed.
     pub(super) fn begin_pre_commit(&mut self, xid: Xid) {
         let until = self.now().plus(PRE_COMMIT_WAIT_MS);
         self.transaction_mut(xid).pre_commit_until = Some(until);
@@ -41,12 +41,12 @@ impl Context<'_> {
         self.order_as(xid, id, Action::PreCommit);
     }
 
-    /// A branch has heard of the commit; true of any attempt, whoever ordered it.
+    /// Records that a branch acknowledged the pre-commit. Any attempt from any leader counts.
     pub(super) fn branch_is_pre_committed(&mut self, xid: Xid, id: BranchId) {
         let Some(branch) = self.transaction_mut(xid).branch_mut(id) else {
             return;
         };
-        // Late: it was ordered to commit meanwhile.
+        // Ignore a late acknowledgment: the branch has since been ordered to commit.
         if !awaits_pre_commit(branch) {
             return;
         }
@@ -62,8 +62,8 @@ impl Context<'_> {
         self.commit_if_pre_committed(xid);
     }
 
-    /// An attempt to pre-commit says that it will never work: the orders to commit go out, and
-    /// show whether that works. False if the attempt was for something else.
+    /// Handles a permanent pre-commit failure by sending the commit orders, which may still
+    /// succeed. Returns false if the failed attempt was not a pre-commit.
     pub(super) fn pre_commit_failed_permanently(
         &mut self,
         xid: Xid,
@@ -81,7 +81,7 @@ impl Context<'_> {
         true
     }
 
-    /// Goes on to the orders to commit once nobody must hear of the commit any more.
+    /// Sends the commit orders once no pre-commit acknowledgment is outstanding.
     pub(super) fn commit_if_pre_committed(&mut self, xid: Xid) {
         let transaction = self.transaction_mut(xid);
         #[cfg(feature = "planted-bugs")]
@@ -95,7 +95,8 @@ impl Context<'_> {
         }
     }
 
-    /// Those who have not answered had their time; their timer is not armed any more.
+    /// Stops waiting for the branches that have not acknowledged the pre-commit. The timer is
+    /// already disarmed.
     pub(super) fn on_pre_commit_timeout(&mut self, xid: Xid) {
         if let Some(until) = self.transaction_mut(xid).pre_commit_until {
             self.state.deadlines.arm(until, Timer::PreCommit(xid));
@@ -103,8 +104,8 @@ impl Context<'_> {
         self.end_pre_commit(xid);
     }
 
-    /// The same, noticed by an attempt of this branch that is due, whose timer is not armed any
-    /// more: it is made as an attempt of what comes next.
+    /// Ends the pre-commit phase when a branch's retry timer fires after the phase's timeout. That
+    /// timer is already disarmed, and the retry is sent as an order of the next phase.
     pub(super) fn end_pre_commit_by(&mut self, xid: Xid, id: BranchId) {
         let action = self.transaction_mut(xid).branch_mut(id).map(|branch| {
             branch.next_attempt_at = None;
@@ -117,7 +118,7 @@ impl Context<'_> {
         }
     }
 
-    /// Orders every branch of 3PC to commit, if the transaction is pre-committed.
+    /// Orders every 3PC branch to commit, if the transaction is pre-committed.
     pub(super) fn end_pre_commit(&mut self, xid: Xid) {
         let transaction = self.transaction_mut(xid);
         if transaction.status != Status::PreCommitted {
@@ -155,7 +156,7 @@ impl Context<'_> {
     }
 }
 
-/// An order to pre-commit is out, or owed.
+/// Returns whether the branch has a pre-commit order in flight or scheduled for a retry.
 fn awaits_pre_commit(branch: &Branch) -> bool {
     branch.status == BranchStatus::Finishing && branch.action == Action::PreCommit
 }

@@ -42,7 +42,7 @@ impl Context<'_> {
 
     pub(super) fn publish_one(&mut self, message: Message) -> Result<(), Rejection> {
         let recipients = self.recipients(&message)?;
-        // It may go unheard.
+        // The topic has no subscription, and the sender allowed dropping the message in that case.
         if recipients.is_empty() {
             return Ok(());
         }
@@ -53,7 +53,8 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// The subscriptions that get a message, if it is sound and all of them have room for it.
+    /// Returns the subscriptions that receive a message, after checking that the message is valid
+    /// and that all of them have capacity for it.
     pub(super) fn recipients(&self, message: &Message) -> Result<Vec<Resource>, Rejection> {
         size::name("a topic", &message.topic)?;
         let key = message.key.as_ref().map_or(0, |key| key.len());
@@ -91,8 +92,9 @@ impl Context<'_> {
         Ok(of_topic.keys().cloned().collect())
     }
 
-    /// A full subscription stops its whole topic, so operators first get time to react to the alert.
-    /// A quarter of the coordinator's room stays free for other topics.
+    /// Returns whether a subscription may temporarily exceed its limit. A full subscription stops
+    /// its whole topic, so operators first get time to react to the alert. A quarter of the total
+    /// capacity stays free for other topics.
     fn may_overfill(&self, subscription: &Subscription) -> bool {
         let all = &self.state.subscriptions;
         let oldest = subscription
@@ -106,13 +108,14 @@ impl Context<'_> {
 
     pub(super) fn next_xid(&mut self) -> Result<Xid, Rejection> {
         let reserved = self.state.subscriptions.worker;
-        let id = reserved.expect("whoever subscribes first reserves it");
+        let id = reserved.expect("the first subscription reserves a worker id for messages");
         let worker = self.state.workers.entry(id).or_default();
         let xid = worker.make_xid(id, self.wall);
         xid.ok_or(Rejection::NoWorkerLeft)
     }
 
-    /// Makes the message's transaction. Returns the deliveries that wait for no earlier one.
+    /// Creates the message's transaction. Returns the deliveries that are not held back by an
+    /// earlier message with the same key.
     pub(super) fn store_message(
         &mut self,
         xid: Xid,

@@ -15,7 +15,8 @@ impl Context<'_> {
         let before = self.state.turn_rules();
         self.state.level = self.state.level.max(level);
         if self.state.turn_rules().frees_xa_rollbacks && !before.frees_xa_rollbacks {
-            // No other branch's end will release the XA rollbacks that are waiting for their turn.
+            // XA rollbacks that were waiting for their turn have left the sequence, so no other
+            // branch's end would trigger them. Order them now.
             let open = self.state.transactions.open();
             let rolling_back = open.filter(|t| t.decision() == Some(Decision::RollBack));
             for xid in rolling_back.map(Transaction::xid).collect::<Vec<_>>() {

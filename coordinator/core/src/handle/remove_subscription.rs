@@ -31,7 +31,7 @@ impl Context<'_> {
         for (at, xid) in waiting.iter().enumerate() {
             self.drop_delivery(*xid, command, at < MAX_DROPPED_KNOWN);
         }
-        // No agent ever shows the name of a URL's subscription, so none would free it.
+        // No agent ever presents the name of a URL subscription, so release the name here.
         let url = self.state.subscriptions.urls.remove(&command.name);
         if url.is_some() && self.state.needs(&command.name).is_none() {
             self.state.actions.remove(&command.name);
@@ -39,7 +39,8 @@ impl Context<'_> {
         Ok(waiting.len() as u64)
     }
 
-    /// A transaction with an operator's word on record stays known when it has ended.
+    /// Drops one delivery. With `keep_record`, this is recorded as a repair, so the message's
+    /// transaction is retained after it ends.
     fn drop_delivery(&mut self, xid: Xid, command: &RemoveSubscription, keep_record: bool) {
         let Some(branch) = self.transaction_mut(xid).delivery_to(&command.name) else {
             return;

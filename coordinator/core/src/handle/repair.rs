@@ -34,10 +34,11 @@ impl Context<'_> {
         size::check_operator(&command.by, &command.reason, missing)?;
         let transaction = self.known(command.xid)?;
         let repairable = |branch: &Branch| {
-            // An attempt that only waits for its time can be brought forward.
+            // A retry that is waiting for its backoff can be started immediately.
             branch.status == BranchStatus::Stuck
                 || (command.verb == RepairVerb::Retry && branch.next_attempt_at.is_some())
-                // Its database may be permanently gone. To be skipped, it must be named.
+                // A finishing branch can be skipped, because its database may be permanently gone.
+                // The operator must name it explicitly.
                 || (command.verb == RepairVerb::Skip
                     && command.branch == Some(branch.id)
                     && branch.status == BranchStatus::Finishing)
@@ -111,7 +112,7 @@ impl Context<'_> {
             {
                 decided
             }
-            // Not what an operator wished before: that did not work.
+            // Retry a plain rollback, not an earlier `Apply` or `Accept`, which has failed.
             RepairVerb::Retry => Action::RollBack,
         };
         self.order_as(xid, id, action);

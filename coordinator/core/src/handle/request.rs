@@ -26,7 +26,7 @@ pub(super) const IS_A_LOCK: Rejection = Rejection::Malformed(
 );
 
 impl Context<'_> {
-    /// The reply to a register or check.
+    /// Handles a branch registration or a lock check.
     pub(super) fn request_locks(&mut self, lock_request: LockRequest) -> Reply {
         let (xid, request) = (lock_request.xid(), lock_request.request());
         let content = digest(&lock_request);
@@ -56,8 +56,8 @@ impl Context<'_> {
         reply
     }
 
-    /// The reply to a check outside of any transaction. Nothing is remembered of it: a repeat joins
-    /// the first as long as that waits, and else checks again.
+    /// Handles a lock check from outside any global transaction. Its reply is not remembered: a
+    /// retry joins the original request while that is waiting, and otherwise checks again.
     fn check_locks_outside(&mut self, lock_request: LockRequest, content: u64) -> Reply {
         let (xid, request) = (lock_request.xid(), lock_request.request());
         if let Some(ticket) = self.ticket_outside(xid, request) {
@@ -92,7 +92,7 @@ impl Context<'_> {
         locks.tickets_of(xid).find(is_same_request)
     }
 
-    /// A check outside of any transaction is given up.
+    /// Withdraws a lock check that was made outside any global transaction.
     pub(super) fn withdraw_outside(&mut self, xid: Xid, request: RequestId) -> Reply {
         if let Some(ticket) = self.ticket_outside(xid, request) {
             self.withdraw_ticket(ticket);
@@ -141,7 +141,7 @@ impl Context<'_> {
         }
     }
 
-    /// Keeps a request until its transaction's begin arrives.
+    /// Parks a request until its transaction's begin arrives.
     pub(super) fn park(&mut self, xid: Xid, request: RequestId, command: Command) -> Reply {
         let waiting = Reply::Waiting(Waiter::Request(xid, request));
         let now = self.state.now;
@@ -173,7 +173,7 @@ impl Context<'_> {
         waiting
     }
 
-    /// The refusals that do not depend on row locks, in order of precedence.
+    /// Runs the checks that do not depend on row locks, in order of precedence.
     fn admit(&mut self, lock_request: &LockRequest) -> Result<(), Refusal> {
         let resource_check = self.state.check_resource(lock_request);
         let capacity_check = self
@@ -240,7 +240,8 @@ impl Context<'_> {
         let transaction = self.state.transactions.get(xid);
         let holds =
             |t: &Transaction| t.parent.is_some() || t.branches.iter().any(|b| !b.locks.is_empty());
-        // Nobody can wait for a transaction that holds and queues for nothing and is not nested.
+        // Skip the search if no transaction can be waiting for this one: it holds no lock, is in no
+        // queue and is not nested.
         let waited_for =
             transaction.is_some_and(holds) || self.state.locks.tickets_of(xid).next().is_some();
         if !waited_for {
@@ -258,7 +259,8 @@ impl Context<'_> {
 
     fn timed_out(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> Rejection {
         Rejection::LockWaitTimedOut {
-            // Two requests of one transaction on one row cannot block each other for long; name it.
+            // Without another blocker, the request is behind one of its own transaction, which
+            // cannot last long. Report that transaction.
             holder: self
                 .state
                 .locks
@@ -267,8 +269,8 @@ impl Context<'_> {
         }
     }
 
-    /// Gives a request what it wanted; nothing is in its way. Also says who may wait for it from
-    /// now on.
+    /// Grants a request that has no conflicts. Also returns the transactions that may now be
+    /// waiting for the new holder.
     fn grant(
         &mut self,
         lock_request: LockRequest,
@@ -284,7 +286,7 @@ impl Context<'_> {
             payload,
             ..
         } = register;
-        // One copy of each resource's name serves all branches.
+        // Intern the resource name, so that all branches share one copy.
         let resource = self.state.interned_name(resource);
         self.state.payload_bytes += payload.len() as u64;
         let now = self.now();
@@ -323,13 +325,13 @@ impl Context<'_> {
         (answer, new_waits)
     }
 
-    /// Serves the queues: it may be the turn of `candidates`.
+    /// Grants those waiting requests in `candidates` that no longer have to wait.
     pub(super) fn serve(&mut self, candidates: BTreeSet<TicketId>) {
         self.settle(candidates, BTreeSet::new());
     }
 
-    /// Grants all that can be granted of `candidates`, and refuses what now waits in a circle:
-    /// `suspects` wait for others than before.
+    /// Grants every request in `candidates` that can be granted, and refuses requests that are now
+    /// deadlocked. `suspects` are the transactions whose wait-for edges have changed.
     fn settle(&mut self, mut candidates: BTreeSet<TicketId>, mut suspects: BTreeSet<Xid>) {
         loop {
             if let Some(id) = candidates.pop_first() {
@@ -376,13 +378,13 @@ impl Context<'_> {
         let (answer, new_waits) = self.grant(lock_request, Some(left.ticket.since));
         candidates.extend(left.next);
         suspects.extend(left.suspects);
-        // As a holder the transaction overtakes those who queue for the same rows.
+        // Now that the transaction holds these rows, its other requests for them bypass the queue.
         candidates.extend(self.state.locks.tickets_of(xid));
         suspects.extend(new_waits);
         self.answer(xid, request, answer);
     }
 
-    /// A waiting request of an undecided transaction that is part of a circle.
+    /// Returns a deadlocked request of an undecided transaction, and the cycle that it is part of.
     fn find_deadlock(&self, xid: Xid) -> Option<(TicketId, Vec<Xid>)> {
         let transaction = self.state.transactions.get(xid);
         if !xid.is_outside() && transaction?.status != Status::Active {
@@ -443,19 +445,19 @@ impl Context<'_> {
         self.end_wait(id, Answer::Refused(rejection));
     }
 
-    /// A waiting request was taken back by its agent.
+    /// Removes a waiting request that its agent has withdrawn.
     pub(super) fn withdraw_ticket(&mut self, id: TicketId) {
         self.end_wait(id, Answer::Withdrawn);
     }
 
-    /// A transaction gave up a hold or a place in a queue. As long as it had that, its later
-    /// requests for the same rows would have overtaken those in between; now they wait for them,
-    /// which may close a cycle.
+    /// Checks for deadlocks after a transaction gave up a lock or a queue position. Until now, its
+    /// later requests for the same rows could bypass the requests in between. Now they wait for
+    /// those requests, which may close a cycle.
     pub(super) fn refuse_cycles_of(&mut self, xid: Xid) {
         self.settle(BTreeSet::new(), BTreeSet::from([xid]));
     }
 
-    /// The wait limit of a request has passed; its timer is not armed any more.
+    /// Refuses a request whose lock wait timed out. The timer is already disarmed.
     pub(super) fn on_lock_wait_timeout(&mut self, id: TicketId) {
         let Some(ticket) = self.state.locks.ticket(id) else {
             return;
@@ -466,7 +468,8 @@ impl Context<'_> {
         }
     }
 
-    /// Requests whose begin never came; their timer is not armed any more.
+    /// Refuses the parked requests of a transaction whose begin never arrived. The timer is already
+    /// disarmed.
     pub(super) fn on_park_timeout(&mut self, xid: Xid) {
         let Some(parked) = self.state.parked.remove(&xid) else {
             return;
@@ -494,10 +497,10 @@ impl Context<'_> {
     }
 }
 
-/// A refusal of a register or check.
+/// The refusal of a branch registration or a lock check.
 enum Refusal {
-    /// A repeat may get another answer.
+    /// The refusal is not remembered, so a retry may succeed.
     Unrecorded(Rejection),
-    /// A repeat gets the same.
+    /// The refusal is remembered, so a retry gets the same reply.
     Recorded(Rejection),
 }

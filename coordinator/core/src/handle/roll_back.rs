@@ -18,7 +18,8 @@ impl Context<'_> {
             return Reply::Decided(decision, transaction.reason.clone());
         }
         if transaction.status == Status::Delegated {
-            // It ends by itself, and is told like a commit that was asked for.
+            // Only the delegated branch can decide now, so wait for its outcome as a commit request
+            // would.
             return Reply::Waiting(Waiter::Commit(command.xid));
         }
         let reason = RollBackReason::Requested(size::text(&command.detail));

@@ -10,7 +10,8 @@ use crate::{
     row_lock::LockRequest,
 };
 
-/// The same request once more; its wait limit may differ in a repeat, and the first one counts.
+/// Returns whether `command` is a retry of `known`. A retry may have a different wait limit; the
+/// original limit applies.
 pub(super) fn repeats(known: &Command, command: &Command) -> bool {
     match (known, command) {
         (Command::RegisterBranch(known), Command::RegisterBranch(c)) => {
@@ -33,7 +34,7 @@ pub(super) fn repeats(known: &Command, command: &Command) -> bool {
     }
 }
 
-/// A digest of all that makes a request what it is; its wait limit may differ in a repeat.
+/// Returns a digest of a request's content. It omits the wait limit, which may differ in a retry.
 pub(super) fn digest(lock_request: &LockRequest) -> u64 {
     let mut hash = FoldHasher::default();
     hash.write_u64(match lock_request {
@@ -51,7 +52,8 @@ pub(super) fn digest(lock_request: &LockRequest) -> u64 {
     hash.finish()
 }
 
-/// A branch of AT adds nothing: what came before there were other modes keeps its digest.
+/// Hashes a registration's mode and payload. AT adds nothing, so that digests from before the other
+/// modes existed stay valid.
 fn digest_end(hash: &mut FoldHasher, register: &RegisterBranch) {
     hash.write_u64(match register.mode {
         Mode::At => return,
@@ -68,7 +70,7 @@ fn digest_end(hash: &mut FoldHasher, register: &RegisterBranch) {
     }
 }
 
-/// An exclusive lock adds nothing: it is what keys are locked by unless told otherwise.
+/// Hashes a lock mode. Exclusive is the default mode and adds nothing.
 fn digest_mode(hash: &mut FoldHasher, mode: &LockMode) {
     match mode {
         LockMode::Exclusive => {}

@@ -27,7 +27,8 @@ pub(super) fn name(what: &'static str, name: &str) -> Result<(), Rejection> {
     check(what, name.len(), MAX_NAME_BYTES)
 }
 
-/// Who an operator is and why they act goes on record; `missing` says that it must be told.
+/// Checks the operator name and reason that will be recorded. `missing` is the error message if
+/// either is blank.
 pub(super) fn check_operator(
     by: &str,
     reason: &str,
@@ -45,7 +46,8 @@ pub(super) type LockLimits = (usize, usize);
 pub(super) const AGENT_LOCK_LIMITS: LockLimits = (MAX_LOCKS_PER_BRANCH, MAX_LOCK_BYTES_PER_BRANCH);
 pub(super) const SEATA_LOCK_LIMITS: LockLimits = (MAX_SEATA_LOCKS, MAX_SEATA_LOCK_BYTES);
 
-/// Keys must be sorted without repeats: a request then has one form only.
+/// Validates a request's row locks. Keys must be sorted and unique, so that each request has one
+/// canonical form.
 pub(super) fn locks<'a>(
     locks: impl ExactSizeIterator<Item = (&'a LockKey, &'a LockMode)>,
     (max_count, most_bytes): LockLimits,
@@ -69,7 +71,7 @@ pub(super) fn locks<'a>(
     Ok(())
 }
 
-/// The bytes that an escrow adds to its lock.
+/// Validates an escrow lock's columns, and returns the bytes that they add to the lock.
 fn escrow(deltas: &[ColumnDelta]) -> Result<usize, Rejection> {
     check("an escrow", deltas.len(), MAX_ESCROW_COLUMNS)?;
     if deltas.is_empty() {
@@ -98,7 +100,8 @@ fn escrow(deltas: &[ColumnDelta]) -> Result<usize, Rejection> {
     Ok(bytes)
 }
 
-/// A text for people, cut to its limit: it must never be the reason to refuse a decision.
+/// Truncates human-readable text instead of rejecting it, because its length must never prevent a
+/// decision.
 pub(super) fn text(text: &str) -> String {
     truncate(text, MAX_TEXT_BYTES)
 }

@@ -53,7 +53,7 @@ impl Context<'_> {
         Reply::Waiting(Waiter::Request(xid, request))
     }
 
-    /// The refusals that depend on the state, in order of precedence.
+    /// Runs the checks that depend on the state, in order of precedence.
     fn admit_saga(&mut self, command: &StartSaga) -> Result<(), Rejection> {
         let unknown = command.steps.iter().find(|step| {
             let known = self.state.actions.contains(&step.resource);
@@ -92,7 +92,7 @@ impl Context<'_> {
 
 impl State {
     fn unstarted(&self, mut plan: StepPlan) -> Step {
-        // One copy of each action's name serves all steps.
+        // Intern the action name, so that all steps share one copy.
         plan.resource = self.interned_name(plan.resource);
         Step {
             plan,
@@ -103,7 +103,7 @@ impl State {
     }
 }
 
-/// The answer to a request that came before.
+/// Returns the reply if `command` reuses the request id of the transaction's existing plan.
 fn repeated(transaction: &Transaction, command: &StartSaga, content: u64) -> Option<Reply> {
     let saga = transaction.saga()?;
     if saga.request != command.request {
@@ -119,7 +119,7 @@ fn repeated(transaction: &Transaction, command: &StartSaga, content: u64) -> Opt
     })
 }
 
-/// What a plan must be like whatever the state is, in order of precedence.
+/// Runs the checks on a plan that do not depend on the state, in order of precedence.
 pub(super) fn validate(steps: &[StepPlan]) -> Result<(), Rejection> {
     size::check("the number of saga steps", steps.len(), MAX_STEPS)?;
     for step in steps {
@@ -176,7 +176,7 @@ fn validate_step(at: usize, step: &StepPlan) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// A digest of all that makes a plan what it is.
+/// Returns a digest of a plan's content, which is used to recognize retries.
 fn digest(command: &StartSaga) -> u64 {
     let mut hash = FoldHasher::default();
     hash.write_u64(u64::from(command.commit_when_done));

@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// Starts every step that waits for no other any more.
+    /// Starts every step whose dependencies are done.
     pub(super) fn start_steps(&mut self, xid: Xid) {
         while let Some(at) = self.next_step(xid) {
             self.start_step(xid, at);
@@ -58,7 +58,7 @@ impl Context<'_> {
         self.prepare_kept_open(xid);
     }
 
-    /// The order for an attempt goes out.
+    /// Starts the timeout of a step's attempt, when its order is sent.
     pub(super) fn arm_step_timeout(&mut self, xid: Xid, id: BranchId) {
         let now = self.now();
         let saga = self.transaction_mut(xid).saga.as_mut();
@@ -69,7 +69,7 @@ impl Context<'_> {
         }
     }
 
-    /// An attempt is over, or no longer of interest.
+    /// Cancels the timeout of a step's attempt that has ended or no longer matters.
     fn disarm_step_timeout(&mut self, xid: Xid, id: BranchId) {
         let saga = self.transaction_mut(xid).saga.as_mut();
         let step = saga.and_then(|saga| saga.step_mut(id));
@@ -80,8 +80,8 @@ impl Context<'_> {
         }
     }
 
-    /// What came of an order, if it says something about a step; `None` if it is about a
-    /// compensation or no step at all.
+    /// Handles the outcome of an order to run a saga step. Returns `None` if the outcome belongs to
+    /// a compensation or to a branch that is not a step.
     pub(super) fn handle_step_outcome(
         &mut self,
         command: &FinishBranch,
@@ -101,7 +101,7 @@ impl Context<'_> {
         let current =
             branch.is_ordered() && branch.attempt == command.attempt && epoch == command.epoch;
         match &command.outcome {
-            // A success of any attempt counts.
+            // Accept a success from any attempt, even an old one.
             Outcome::Ran(result) => self.step_ran(xid, id, result),
             Outcome::Finished | Outcome::PreCommitted | Outcome::Prepared => {
                 return Some(Err(Rejection::BranchState(
@@ -125,7 +125,7 @@ impl Context<'_> {
         Some(Ok(()))
     }
 
-    /// The same about a step that is done, or is to be compensated.
+    /// Like `handle_step_outcome`, for a step that is already done or is to be compensated.
     fn handle_late_step_outcome(
         &mut self,
         command: &FinishBranch,
@@ -143,7 +143,8 @@ impl Context<'_> {
             self.branch_is_finished(command.xid, id);
             return Some(Ok(()));
         }
-        // The rollback overtook this message; the next attempt to compensate shall know.
+        // The rollback was decided before this result arrived. Record it, so that the next
+        // compensation order includes it.
         branch.was_done = true;
         let saga = transaction.saga.as_mut();
         if let Some(step) = saga.and_then(|saga| saga.step_mut(id))
@@ -198,7 +199,7 @@ impl Context<'_> {
         self.commit_if_complete(xid);
     }
 
-    /// The time of an attempt is over; its timer is not armed any more.
+    /// Fails a step's attempt that has timed out. The timer is already disarmed.
     pub(super) fn on_step_timeout(&mut self, xid: Xid, id: BranchId) {
         let saga = self.transaction_mut(xid).saga.as_mut();
         let Some(step) = saga.and_then(|saga| saga.step_mut(id)) else {
@@ -210,7 +211,8 @@ impl Context<'_> {
             reason: format!("no answer within {ms} ms"),
             ..Problem::default()
         };
-        // Whoever has it may still be at it; one that nobody has taken is not to be begun.
+        // Cancel the order if no agent has taken it yet. An agent that has taken it may still be
+        // running it.
         self.effects.push(Effect::DropOrder { xid, branch: id });
         self.step_failed(xid, id, StepOver::TimedOut, &problem, 0);
     }
@@ -245,7 +247,8 @@ impl Context<'_> {
         self.effects.push(Effect::StepOver { xid, branch, how });
     }
 
-    /// A step cannot be done: what was done so far is compensated.
+    /// Rolls back the transaction after a step has failed permanently, which compensates the steps
+    /// that have started.
     fn fail_saga(&mut self, xid: Xid, id: BranchId, problem: &Problem) {
         self.note_failed(xid, id, problem);
         let transaction = self.transaction_mut(xid);
@@ -258,8 +261,8 @@ impl Context<'_> {
         self.decide_roll_back(xid, RollBackReason::StepFailed(id, detail));
     }
 
-    /// The transaction was decided: no step is begun or tried again, and whoever waits for the
-    /// plan's end has it.
+    /// Stops the saga after the decision: no step is started or retried, and a caller that is
+    /// waiting for the saga gets its reply.
     pub(super) fn end_plan(&mut self, xid: Xid, decided: &Reply) {
         let transaction = self.transaction_mut(xid);
         let rolls_back = transaction.status.decision() == Some(Decision::RollBack);
@@ -283,7 +286,7 @@ impl Context<'_> {
         }
     }
 
-    /// A step that is under way is not waited for: its compensation finds out what it did.
+    /// Stops waiting for a running step. Its compensation will find out whether it took effect.
     fn stop_step(&mut self, xid: Xid, id: BranchId) {
         self.disarm_step_timeout(xid, id);
         self.effects.push(Effect::DropOrder { xid, branch: id });

@@ -43,7 +43,8 @@ impl Context<'_> {
             let earlier = self.effects.len();
             self.record(&repair, id);
             self.resolve(xid, id, RepairVerb::Skip);
-            // That has ordered the next branch in line, which must not be called either.
+            // Skipping a branch orders the next one in sequence. Intercept that order, and skip its
+            // branch too.
             for effect in self.effects.split_off(earlier) {
                 match effect {
                     Effect::Order(order) if order.xid == xid => ordered.push(order.branch),

@@ -62,7 +62,7 @@ impl Context<'_> {
         if self.state.databases.contains_key(name) {
             return Err(Rejection::ResourceIsDatabase);
         }
-        // Whoever serves the name gets its orders as those of any action.
+        // The name must be a known action, because agents receive deliveries as orders for it.
         let Some(name) = self.state.actions.get(name).cloned() else {
             return Err(Rejection::ResourceUnknown);
         };
@@ -86,8 +86,8 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Messages get their XIDs here, so they need a worker id that no client has. It is taken when
-    /// there is a first subscription and not before: whoever replays an older log must lease the
+    /// Reserves a worker id for the XIDs of messages, which the state machine generates itself.
+    /// This happens only at the first subscription, so that replaying an older log still leases the
     /// same ids to the same clients.
     fn reserve_worker(&mut self) -> Result<(), Rejection> {
         if self.state.subscriptions.worker.is_some() {

@@ -50,7 +50,7 @@ impl Context<'_> {
         Reply::LockHeld { token }
     }
 
-    /// Refuses a transaction that is decided, or only waits for its turn to be rolled back.
+    /// Refuses a transaction that is decided, or that an upcoming `Expire` will roll back.
     fn is_alive(&mut self, xid: Xid) -> Result<(), Rejection> {
         let transaction = self.known(xid)?;
         if let Some(decision) = transaction.decision() {
@@ -97,7 +97,8 @@ impl Context<'_> {
             ));
         }
         let (name, under) = (Arc::clone(&transaction.name), transaction.under);
-        // Taken again by its own holder: the outer lock keeps the name until this one has ended.
+        // A reentrant lock shares the token of the outer lock, which keeps the name until this one
+        // has ended.
         let covers =
             |outer: &NamedLock| outer.sharing == sharing || outer.sharing == Sharing::Exclusive;
         let token = self
@@ -119,9 +120,9 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// The branch of a lock has got the name.
+    /// Issues the fencing token and starts the term when a named lock is granted.
     pub(super) fn lock_is_granted(&mut self, xid: Xid, id: BranchId) {
-        // By the clock, so that a restore can skip the lost tokens.
+        // Derive the token from the clock, so that a restore can skip the tokens in lost entries.
         let by_clock = self.wall.since_xid_epoch().min(MAX_PLAUSIBLE_MS) * TOKENS_PER_MILLISECOND;
         let token = by_clock.max(self.state.last_token.saturating_add(1));
         #[cfg(feature = "planted-bugs")]

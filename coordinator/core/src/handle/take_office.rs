@@ -6,7 +6,7 @@ impl Context<'_> {
     pub(crate) fn take_office(&mut self, command: &TakeOffice, index: u64) -> Reply {
         assert!(index > self.state.epoch.0, "epochs grow with the log");
         self.state.epoch = Epoch(index);
-        // Clients need time to find the new leader before anything of theirs expires.
+        // Give clients time to find the new leader before their leases and transactions expire.
         self.state.grace_until = self.state.now.plus(GRACE_MS);
         self.state.retention = command.retention.clamped();
         Reply::InOffice(self.state.epoch)

@@ -5,7 +5,7 @@ use alloc::boxed::Box;
 use crate::{command::Trace, handle::Context, reply::Reply};
 
 impl Context<'_> {
-    /// The first one counts. If the begin was refused, there is nothing to trace.
+    /// Keeps only the first span. If the begin was refused, there is nothing to trace.
     pub(crate) fn trace(&mut self, command: &Trace) -> Reply {
         if let Some(transaction) = self.state.transactions.get_mut(command.xid) {
             transaction

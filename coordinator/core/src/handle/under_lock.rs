@@ -16,7 +16,7 @@ use crate::{
     status::{BranchEvent, Status},
 };
 
-/// A lock has no other branch.
+/// The branch that holds a named lock's name. It is the lock's only branch.
 const NAME: BranchId = BranchId(1);
 
 impl Context<'_> {
@@ -28,12 +28,14 @@ impl Context<'_> {
         if let Err(rejection) = size::check("the lock nesting depth", depth, MAX_LOCK_DEPTH) {
             return Reply::Refused(rejection);
         }
-        // The holder of the lock waits for its work, which the search for deadlocks must know.
+        // Make the lock the parent by default, so that deadlock detection knows that the lock's
+        // holder waits for this transaction.
         let parent = begin.parent.or(Some(lock));
         self.begin_under(&Begin { parent, ..begin }, Some(lock))
     }
 
-    /// A transaction has just begun.
+    /// Attaches a newly begun transaction to a named lock, or rolls it back if the lock is not
+    /// held.
     pub(super) fn enter_lock(&mut self, xid: Xid, lock: Xid) {
         let is_held = self
             .state
@@ -51,7 +53,8 @@ impl Context<'_> {
         }
     }
 
-    /// Goes before every way to a commit.
+    /// Rolls back the transaction if it has lost a named lock. Every path to a commit must call
+    /// this first.
     pub(super) fn roll_back_without_lock(&mut self, xid: Xid) -> Option<Reply> {
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::LockNotCheckedAtCommit) {
@@ -61,8 +64,8 @@ impl Context<'_> {
         is_lost.then(|| self.decide_roll_back(xid, RollBackReason::LockLost))
     }
 
-    /// A lock is decided. There may be very much work under it: each part becomes due now, and `Expire`
-    /// takes them in portions.
+    /// Expires the active transactions under a lock that was released or lost. There may be very
+    /// many, so this only moves their deadlines to now, and `Expire` rolls them back in batches.
     pub(super) fn end_work_under(&mut self, lock: Xid) {
         #[cfg(feature = "planted-bugs")]
         if planted::is(Bug::LockNotCheckedAtCommit) {
@@ -75,7 +78,8 @@ impl Context<'_> {
         }
     }
 
-    /// Frees the name of a lock that is decided. False: work under it has not ended.
+    /// Frees the name of a decided lock. Returns false, and keeps the name, while a transaction
+    /// under the lock has not ended.
     pub(super) fn release_named_lock(&mut self, lock: Xid) -> bool {
         let is_busy = self.state.under_locks.contains_key(&lock);
         #[cfg(feature = "planted-bugs")]
@@ -91,7 +95,7 @@ impl Context<'_> {
         !is_busy
     }
 
-    /// A transaction under this lock has ended.
+    /// Detaches an ended transaction from its named lock. A decided lock ends with its last one.
     pub(super) fn leave_lock(&mut self, xid: Xid, lock: Xid) {
         if let Some(work) = self.state.under_locks.get_mut(&lock)
             && work.remove(&xid)

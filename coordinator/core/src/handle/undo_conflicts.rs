@@ -10,14 +10,15 @@ use crate::{
 };
 
 impl Context<'_> {
-    /// The refusal of a new request that would have to wait.
+    /// Returns the refusal for a new request that would hold local locks while it waits for a
+    /// transaction that is rolling back.
     pub(super) fn undo_conflict(&self, lock_request: &LockRequest) -> Option<Rejection> {
         if !lock_request.holds_local_locks() {
             return None;
         }
         let undoing = |xid: &Xid| {
             let transaction = self.state.transactions.get(*xid);
-            // One that is delegated has all the local locks that it needs.
+            // A delegated transaction already has all the local locks that it needs.
             transaction.is_some_and(|t| !matches!(t.status, Status::Active | Status::Delegated))
         };
         let locks = &self.state.locks;

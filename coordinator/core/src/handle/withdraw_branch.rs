@@ -18,7 +18,8 @@ impl Context<'_> {
         }
         match self.state.whereabouts(xid) {
             Whereabouts::Forgotten => return Reply::Ok,
-            // The request itself may still be under way: it must find this when its turn comes.
+            // The request may still be in flight. Park the withdrawal, so that the request is
+            // refused after the begin.
             Whereabouts::NotBegun => {
                 let parked = Command::WithdrawBranch(command.clone());
                 return match self.park(xid, command.request, parked) {
@@ -50,7 +51,7 @@ impl Context<'_> {
     fn withdraw_unseen(&mut self, command: &WithdrawBranch) -> Reply {
         let limit = self.state.branch_limit();
         let transaction = self.transaction_mut(command.xid);
-        // Once decided nothing can join, so there is nothing to bar.
+        // No request can join a decided transaction, so the withdrawal need not be remembered.
         if transaction.decision().is_some() {
             return Reply::Ok;
         }
@@ -90,13 +91,15 @@ impl Context<'_> {
                 self.advance_phase_two(xid);
                 Reply::Ok
             }
-            // The commit overtook this message: its answer is that nothing was committed.
+            // The one-phase commit was ordered before this withdrawal arrived. Treat the withdrawal
+            // as its refusal.
             BranchStatus::Finishing if delegated => {
                 let why = "it was withdrawn by its agent";
                 self.delegate_refused(xid, id, why);
                 Reply::Ok
             }
-            // The rollback overtook this message: nothing was committed, so nothing is to undo.
+            // The rollback was ordered before this withdrawal arrived. Nothing was committed, so
+            // there is nothing to undo.
             BranchStatus::Finishing | BranchStatus::Stuck if !branch.was_done => {
                 self.effects.push(Effect::DropOrder { xid, branch: id });
                 self.branch_is_finished(xid, id);

@@ -3,16 +3,16 @@
 
 use crate::{id::Xid, lock_mode::ColumnDelta};
 
-/// How far the rollback of some transactions can move a column, as sums of what each can move it
-/// alone: any of them may roll back, in any order.
+/// How far rollbacks can move a column down and up. Each total is the sum of the transactions'
+/// worst cases, because any of them may roll back, in any order.
 #[derive(Default)]
 struct Swing {
     down: i128,
     up: i128,
 }
 
-/// One transaction's changes to the column. It undoes them last first, so on its way the column
-/// moves by the sums of its last changes, never by others.
+/// How far one transaction's rollback can move a column. Changes are undone newest first, so the
+/// column only ever moves by the sum of the most recent changes.
 #[derive(Default)]
 struct Undo {
     moved: i128,
@@ -21,7 +21,7 @@ struct Undo {
 }
 
 impl Undo {
-    /// The next one to be undone, which is the one before the last.
+    /// Adds the next change to be undone. Call this from the newest change to the oldest.
     fn then(&mut self, delta: i64) {
         self.moved += i128::from(delta);
         self.down = self.down.max(self.moved);
@@ -36,8 +36,8 @@ impl Swing {
     }
 }
 
-/// True if `mine`, asked for by `xid`, keeps the column in its bounds. `held` are the changes to
-/// the same column that are held, each transaction's together and in the order of its branches.
+/// Returns whether granting the change `mine` to `xid` keeps the column within its bounds. `held`
+/// contains the granted changes to the same column, grouped by transaction and in branch order.
 pub(super) fn stays_in_bounds<'a>(
     xid: Xid,
     mine: &ColumnDelta,
@@ -62,7 +62,7 @@ pub(super) fn stays_in_bounds<'a>(
     }
     others.add(&other);
     if of.is_none() {
-        // Alone: its own undo only brings back what the column held before.
+        // With no other holder, a rollback only restores values that the column had before.
         return true;
     }
     others.add(&own);
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn concurrent_decrements_within_bounds_are_allowed() {
-        // Ten, of which others took four and three: all may come back, which is no more than ten.
+        // The column started at 10, and others took 4 and 3. If all roll back, it is 10 again.
         assert!(fits(
             &change(-3, 0),
             &[(2, change(-4, 6)), (3, change(-3, 3))]
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn decrement_cannot_spend_an_uncommitted_increment() {
-        // Two others put in what is taken here.
+        // Another transaction added the 5 that this decrement would rely on.
         let held = [(2, change(5, 5))];
         assert!(!fits(&change(-3, 2), &held), "5 - 3 - 5 < 0");
         assert!(fits(&change(-3, 5), &held), "there was more to begin with");
@@ -122,9 +122,10 @@ mod tests {
     #[test]
     fn bounds_check_undoes_each_transactions_changes_newest_first() {
         let taker = (2, change(-1, 9));
-        // Put in five, now takes three: never less than before.
+        // The transaction added 5 and now takes 3, so its undo never goes below the initial value.
         assert!(fits(&change(-3, 2), &[(1, change(5, 6)), taker]));
-        // Took five and put them back: the undo passes the low once more.
+        // The other transaction took 5 and put it back, so its undo passes through the low value
+        // again.
         let passes = [(1, change(-5, 0)), (1, change(5, 5))];
         let held = vec![passes[0].clone(), passes[1].clone()];
         let held: Vec<_> = held.into_iter().map(|(_, c)| (2, c)).collect();

@@ -9,16 +9,17 @@ use crate::{
     mode::ResourceKind,
 };
 
-/// Names a waiting request; later requests have larger numbers.
+/// Identifies a waiting request. Later requests have larger numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TicketId(pub(crate) u64);
 
-/// What waits.
+/// A request that involves row locks: a branch registration or a lock check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LockRequest {
-    /// The locks, for a branch; and the application that owns it, if one does.
+    /// Acquires the locks for a new branch. The second field is the application that owns it, if
+    /// any.
     Register(RegisterBranch, Option<Arc<str>>),
-    /// Only to see that they are free.
+    /// Waits until the rows are free, without locking them.
     Check(CheckLocks),
 }
 
@@ -62,7 +63,7 @@ impl LockRequest {
             Self::Check(c) => c.locks.len(),
         }
     }
-    /// Its rows with the mode in which it wants each.
+    /// Returns the requested rows, each with its lock mode.
     pub(crate) fn locks(&self) -> impl Iterator<Item = (&LockKey, &LockMode)> {
         let (registered, checked) = match self {
             Self::Register(r, _) => (r.locks.as_slice(), &[][..]),
@@ -75,7 +76,7 @@ impl LockRequest {
         let registered = registered.iter().map(|lock| (&lock.key, &lock.mode));
         registered.chain(checked.iter().map(move |key| (key, mode)))
     }
-    /// The mode in which it wants one of its rows.
+    /// Returns the lock mode requested for one row.
     pub(crate) fn mode_of(&self, key: &LockKey) -> &LockMode {
         let mode = self.locks().find(|(lock_request, _)| *lock_request == key);
         mode.map_or(&LockMode::Exclusive, |(_, mode)| mode)
@@ -86,14 +87,14 @@ impl LockRequest {
             Self::Check(c) => c.holds_local_locks,
         }
     }
-    /// Bytes of the branch's payload.
+    /// Returns the size of the branch's payload, in bytes.
     pub(crate) fn payload_bytes(&self) -> u64 {
         match self {
             Self::Register(r, _) => r.payload.len() as u64,
             Self::Check(_) => 0,
         }
     }
-    /// What its resource must be.
+    /// Returns the kind of resource that the request must refer to.
     pub(crate) fn resource_kind(&self) -> ResourceKind {
         match self {
             Self::Register(r, _) => r.mode.resource_kind(),
@@ -108,7 +109,7 @@ impl LockRequest {
     }
 }
 
-/// A request that waits.
+/// A queued lock request, with the start and the deadline of its wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
     pub(crate) lock_request: LockRequest,

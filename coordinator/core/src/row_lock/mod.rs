@@ -1,8 +1,8 @@
 //! The row lock table, with the holders and the wait queue of each row.
 //!
 //! A request (a [`Ticket`]) is queued on each of its rows. It is granted when no holder conflicts
-//! with it ([`row::Row::conflicting_holders`]) and it has its turn in every queue. Requests are therefore
-//! served in order, except that a holder's further requests bypass its own waiters.
+//! with it ([`row::Row::conflicting_holders`]) and it has its turn in every queue. Requests are
+//! therefore served in order, except that a holder's further requests bypass its own waiters.
 
 mod escrow;
 mod lock_request;
@@ -23,12 +23,12 @@ use crate::{
     transactions::Walk,
 };
 
-/// What [`RowLocks::dequeue`] took out of the queues.
+/// The result of [`RowLocks::dequeue`].
 pub(crate) struct Dequeued {
     pub(crate) ticket: Ticket,
     /// The requests that may now be granted.
     pub(crate) next: BTreeSet<TicketId>,
-    /// The transactions that may now wait for others than before.
+    /// The transactions whose wait-for edges may have changed, which need a deadlock check.
     pub(crate) suspects: BTreeSet<Xid>,
 }
 
@@ -43,12 +43,12 @@ pub(crate) struct RowLocks {
 }
 
 impl RowLocks {
-    /// Rows that are held.
+    /// Returns the number of locked rows.
     pub(crate) fn held(&self) -> u64 {
         self.held
     }
 
-    /// Requests that wait.
+    /// Returns the number of waiting requests.
     pub(crate) fn waiting(&self) -> usize {
         self.tickets.len()
     }
@@ -70,7 +70,7 @@ impl RowLocks {
         self.next_ticket
     }
 
-    /// What is known of a row, for people.
+    /// Returns a row's holders and waiters, for display.
     pub(crate) fn status(&self, resource: &Resource, key: &LockKey) -> Option<RowLockStatus> {
         let row = self.rows.get(resource)?.get(key)?;
         let tickets = row.queue.iter();
@@ -102,8 +102,8 @@ impl RowLocks {
         self.waiting_of.get(&xid).into_iter().flatten().copied()
     }
 
-    /// The transactions that changed rows of `lock_request`, others than its own: to undo that they need
-    /// the database's locks.
+    /// Returns the other transactions that changed any of the requested rows. Their rollbacks need
+    /// the database's locks on those rows.
     pub(crate) fn writers<'a>(
         &'a self,
         lock_request: &'a LockRequest,
@@ -115,8 +115,8 @@ impl RowLocks {
             .filter(|holder| *holder != lock_request.xid())
     }
 
-    /// The other transactions that hold rows shared for which `lock_request` has to wait: for them, or for an
-    /// earlier request that waits for them.
+    /// Returns the other transactions with shared locks on rows that the request has to wait for.
+    /// It waits either for them directly, or for an earlier request that waits for them.
     pub(crate) fn blocking_readers<'a>(
         &'a self,
         lock_request: &'a LockRequest,
@@ -130,7 +130,7 @@ impl RowLocks {
             .map(|(holder, _)| holder)
     }
 
-    /// The rows of a request that are held or queued for, each with the mode wanted.
+    /// Returns the requested rows that have holders or waiters, each with the requested mode.
     fn rows_of<'a>(
         &'a self,
         lock_request: &'a LockRequest,
@@ -140,7 +140,8 @@ impl RowLocks {
         locks.filter_map(move |(key, mode)| Some((rows?.get(key)?, mode)))
     }
 
-    /// True when nothing is in the way of a request, `ticket` being its place in the queues.
+    /// Returns whether a request can be granted now. `ticket` identifies it if it is already
+    /// queued.
     pub(crate) fn is_free(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> bool {
         let xid = lock_request.xid();
         self.rows_of(lock_request).all(|(row, mode)| {
@@ -152,8 +153,8 @@ impl RowLocks {
         })
     }
 
-    /// Takes all rows for a branch. The caller has checked that they are free. True if others may
-    /// wait for it now who did not before.
+    /// Locks all rows for a branch. The caller must have checked that they are free. Returns true
+    /// if other transactions may have started waiting for this one as a result.
     pub(crate) fn hold(
         &mut self,
         xid: Xid,
@@ -179,7 +180,7 @@ impl RowLocks {
         waited_for
     }
 
-    /// A branch no longer holds its rows. Returns the requests that may now be granted.
+    /// Releases a branch's rows. Returns the requests that may now be granted.
     pub(crate) fn release(
         &mut self,
         xid: Xid,
@@ -220,12 +221,14 @@ impl RowLocks {
         id
     }
 
-    /// Restores a waiting request out of a snapshot; holders first, then tickets in order.
+    /// Restores a waiting request from a snapshot. Restore all holders first, then the tickets in
+    /// order.
     pub(crate) fn restore(&mut self, id: TicketId, ticket: Ticket) {
         self.enqueue_as(id, ticket);
     }
 
-    /// Restores a branch's holds out of a snapshot; false if another transaction's exclude them.
+    /// Restores a branch's locks from a snapshot. Returns false if they conflict with another
+    /// transaction's locks.
     #[must_use]
     pub(crate) fn restore_hold(
         &mut self,
@@ -257,7 +260,8 @@ impl RowLocks {
             .entry(ticket.lock_request.resource().clone())
             .or_default();
         for (key, mode) in ticket.lock_request.locks() {
-            // Also where its own transaction holds the row now: that branch may be withdrawn.
+            // Queue even on rows that the transaction already holds, because the holding branch may
+            // be withdrawn.
             rows.entry(key.clone())
                 .or_default()
                 .queue
@@ -297,7 +301,8 @@ impl RowLocks {
                 }
             }
         }
-        // Only behind a request of its own does one care who passes that.
+        // Readers that can now pass each other matter only to a transaction that is queued behind
+        // another request of its own.
         suspects.retain(|xid| self.has_multiple_requests(*xid));
         Some(Dequeued {
             ticket,
@@ -320,13 +325,13 @@ impl RowLocks {
 
 #[cfg(test)]
 impl RowLocks {
-    /// The same without traces of resources in which nothing is locked any more.
+    /// Removes the entries of resources without locks, so that tests can compare lock tables.
     pub(crate) fn without_empty_resources(mut self) -> Self {
         self.rows.retain(|_, rows| !rows.is_empty());
         self
     }
 
-    /// Every hold of a row, branch by branch.
+    /// Returns every held lock, with one item per branch and row.
     pub(crate) fn holds(&self) -> alloc::vec::Vec<(Resource, LockKey, Xid, LockMode)> {
         let rows = self.rows.iter().flat_map(|(resource, rows)| {
             let rows = rows.iter();

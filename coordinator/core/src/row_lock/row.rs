@@ -10,13 +10,19 @@ use crate::{
     lock_mode::{ColumnDelta, LockMode},
 };
 
-/// Always true: others than the exclusive holder hold nothing; of two transactions that hold it,
-/// both do so shared or both in escrow.
+/// The lock state of one row.
+///
+/// Invariants: if there is an exclusive holder, no other transaction holds the row. If two
+/// transactions hold it, their locks are both shared or both escrow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Row {
     exclusive: Option<Exclusive>,
-    /// In the order of transactions and their branches. Boxed, as most rows have none.
-    #[expect(clippy::box_collection, reason = "a row without any must stay small")]
+    /// The shared and escrow holds, sorted by transaction and branch. Boxed, because most rows have
+    /// none.
+    #[expect(
+        clippy::box_collection,
+        reason = "a row without shared or escrow holds must stay small"
+    )]
     compatible_holds: Option<Box<Vec<Hold>>>,
     pub(super) queue: VecDeque<Queued>,
 }
@@ -24,11 +30,11 @@ pub(super) struct Row {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Exclusive {
     xid: Xid,
-    /// How many of its branches hold the row so.
+    /// How many of the transaction's branches hold the row exclusively.
     branches: u32,
 }
 
-/// A branch's hold in a mode that allows others.
+/// A branch's shared or escrow lock on a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Hold {
     xid: Xid,
@@ -36,7 +42,7 @@ struct Hold {
     mode: LockMode,
 }
 
-/// A place in the queue.
+/// A request's entry in a row's wait queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Queued {
     pub(super) ticket: TicketId,
@@ -45,7 +51,7 @@ pub(super) struct Queued {
 }
 
 impl Row {
-    /// The exclusive holder, then the others, branch by branch.
+    /// Returns the exclusive holder, then each branch's shared or escrow hold.
     pub(super) fn holds(&self) -> impl Iterator<Item = (Xid, &LockMode)> {
         let exclusive = self.exclusive.iter().map(|h| (h.xid, &LockMode::Exclusive));
         exclusive.chain(
@@ -55,7 +61,8 @@ impl Row {
         )
     }
 
-    /// The same without visiting the holds of `xid`, which may have one for each of many branches.
+    /// Like `holds`, but skips the holds of `xid` without visiting them, because it may have one
+    /// for each of many branches.
     fn holds_of_others(&self, xid: Xid) -> impl Iterator<Item = (Xid, &LockMode)> {
         let exclusive = self.exclusive.iter().filter(move |h| h.xid != xid);
         let compatible_holds = self.compatible_holds();
@@ -69,7 +76,7 @@ impl Row {
         )
     }
 
-    /// The same with each branch of the exclusive holder.
+    /// Like `holds`, but repeats the exclusive holder once for each of its branches.
     #[cfg(test)]
     pub(super) fn each_hold(&self) -> impl Iterator<Item = (Xid, &LockMode)> {
         let more = self.exclusive.map_or(0, |holder| holder.branches - 1);
@@ -90,12 +97,13 @@ impl Row {
         self.holds().any(|(holder, _)| holder == xid)
     }
 
-    /// True if neither a holder nor the queue is in the way of a request of `xid`.
+    /// Returns whether neither a holder nor an earlier waiter blocks a request of `xid`.
     pub(super) fn admits(&self, xid: Xid, mode: &LockMode, ticket: Option<TicketId>) -> bool {
         self.is_free_for(xid, mode) && (self.lets_pass(mode, ticket) || self.is_held_by(xid))
     }
 
-    /// True if no holder is in the way of `xid`. Most rows have one holder or none.
+    /// Returns whether no holder conflicts with `xid`. The fast paths cover the usual case of at
+    /// most one holder.
     fn is_free_for(&self, xid: Xid, mode: &LockMode) -> bool {
         match (&self.exclusive, &self.compatible_holds) {
             (Some(holder), _) => holder.xid == xid,
@@ -104,8 +112,7 @@ impl Row {
         }
     }
 
-    /// Holders that `xid` has to wait for if it wants the row in this mode, one branch after the
-    /// other.
+    /// Returns the holders that conflict with a request of `xid` in this mode, once per branch.
     pub(super) fn conflicting_holders<'a>(
         &'a self,
         xid: Xid,
@@ -125,7 +132,7 @@ impl Row {
         others.filter_map(move |(holder, theirs)| conflicts(theirs).then_some(holder))
     }
 
-    /// The columns that could leave their bounds if `xid` had the row in this mode too.
+    /// Returns the escrow columns that could exceed their bounds if this request were granted.
     fn columns_at_risk<'a>(&self, xid: Xid, mode: &'a LockMode) -> Vec<&'a str> {
         let LockMode::Escrow(mine) = mode else {
             return Vec::new();
@@ -148,7 +155,8 @@ impl Row {
         at_risk.map(|mine| &*mine.column).collect()
     }
 
-    /// True if a hold of another transaction can never stand beside one of `xid` in this mode.
+    /// Returns whether another transaction holds the row in a mode that is never compatible with
+    /// `mode`, regardless of escrow bounds.
     pub(super) fn excludes(&self, xid: Xid, mode: &LockMode) -> bool {
         let mut others = self.holds_of_others(xid);
         others.any(|(_, theirs)| {
@@ -159,7 +167,7 @@ impl Row {
         })
     }
 
-    /// Adds a branch's hold. True if nobody held the row before.
+    /// Adds a branch's hold. Returns true if the row was unlocked before.
     pub(super) fn hold(&mut self, xid: Xid, branch: BranchId, mode: &LockMode) -> bool {
         let first = !self.is_held();
         if *mode == LockMode::Exclusive {
@@ -180,7 +188,7 @@ impl Row {
         first
     }
 
-    /// Ends a branch's hold; false if it has none.
+    /// Removes a branch's hold. Returns false if the branch had none.
     pub(super) fn release(&mut self, xid: Xid, branch: BranchId, mode: &LockMode) -> bool {
         if *mode == LockMode::Exclusive {
             let Some(holder) = self.exclusive.as_mut().filter(|h| h.xid == xid) else {
@@ -206,8 +214,7 @@ impl Row {
         held
     }
 
-    /// Takes a request out of the queue; returns the place it had. Most are at its head when they
-    /// leave.
+    /// Removes a request from the queue and returns its former position, which is usually the head.
     pub(super) fn leave(&mut self, ticket: TicketId) -> Option<usize> {
         let mut queue = self.queue.iter();
         let position = queue.position(|queued| queued.ticket == ticket)?;
@@ -215,8 +222,8 @@ impl Row {
         Some(position)
     }
 
-    /// The shared requests that stand together with the one at a place in the queue, if that is
-    /// shared: each of them may get the row before the others.
+    /// Returns the run of consecutive shared requests around a queue position, or nothing if that
+    /// position is not shared. Any of them may be granted before the others.
     pub(super) fn readers_around(&self, position: usize) -> impl Iterator<Item = &Queued> {
         let before = self.queue.iter().take(position + 1).rev();
         let before = before.take_while(|queued| queued.shared);
@@ -225,8 +232,8 @@ impl Row {
         before.chain(after.take_while(move |queued| is_shared && queued.shared))
     }
 
-    /// Those in the queue behind shared requests that stand together since the one between them
-    /// left this place.
+    /// Call this after a request has left `position`. If that joined two runs of shared requests,
+    /// returns the waiters behind the position.
     pub(super) fn behind_merged_readers(&self, position: usize) -> impl Iterator<Item = &Queued> {
         let shared = |at: Option<usize>| {
             at.and_then(|at| self.queue.get(at))
@@ -236,8 +243,8 @@ impl Row {
         self.queue.iter().skip(position + 1).filter(move |_| gap)
     }
 
-    /// True if the queue lets a request pass that has `ticket` in it, or none yet: shared ones pass
-    /// shared ones, everyone else is served in order.
+    /// Returns whether no earlier waiter blocks a request. `ticket` is `None` if it is not queued
+    /// yet. Shared requests pass each other, and all others are served in order.
     fn lets_pass(&self, mode: &LockMode, ticket: Option<TicketId>) -> bool {
         let mut earlier = self
             .queue
@@ -249,27 +256,28 @@ impl Row {
         }
     }
 
-    /// Those in the queue who may be granted now that somebody left: its head, with all shared ones
-    /// if that is one, and those who hold the row already and overtake.
+    /// Returns the waiters that may be grantable after a holder or waiter has left: the head of the
+    /// queue (or the whole leading run of shared requests), and waiters that already hold the row.
     pub(super) fn next(&self) -> impl Iterator<Item = TicketId> + '_ {
         let shared = self.queue.iter().take_while(|queued| queued.shared).count();
         let head = self.queue.iter().take(shared.max(1));
         head.chain(self.overtakers()).map(|queued| queued.ticket)
     }
 
-    /// Those in the queue who hold the row already.
+    /// Returns the waiters whose transaction already holds the row, and that therefore bypass the
+    /// queue.
     pub(super) fn overtakers(&self) -> impl Iterator<Item = &Queued> {
         let held = self.is_held();
         let queue = self.queue.iter().filter(move |_| held);
         queue.filter(|queued| self.is_held_by(queued.xid))
     }
 
-    /// True if the row is held in a mode that allows others.
+    /// Returns whether the row has any shared or escrow hold.
     pub(super) fn has_compatible_holds(&self) -> bool {
         self.compatible_holds.is_some()
     }
 
-    /// True if `xid` holds the row otherwise than by one branch.
+    /// Returns whether `xid` holds the row through more than one branch.
     pub(super) fn is_held_again_by(&self, xid: Xid) -> bool {
         let again = self.exclusive.is_some_and(|h| h.branches > 1);
         again || self.holds().filter(|(holder, _)| *holder == xid).count() > 1

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl RowLocks {
-    /// The transactions in the way of a request: holders, and those who queue before it.
+    /// Returns the transactions that block a request: conflicting holders and earlier waiters.
     pub(crate) fn blockers(
         &self,
         lock_request: &LockRequest,
@@ -32,7 +32,7 @@ impl RowLocks {
         blockers
     }
 
-    /// Whether a request waits, and `xid` is in its way.
+    /// Returns whether a request is queued and blocked by `xid`.
     pub(crate) fn waits_for(&self, id: TicketId, xid: Xid) -> bool {
         self.ticket(id)
             .is_some_and(|ticket| self.blockers(&ticket.lock_request, Some(id)).contains(&xid))
@@ -49,7 +49,7 @@ impl RowLocks {
             .flat_map(|row| row.queue.iter().map(|queued| queued.ticket))
     }
 
-    /// One of them, a holder if there is one.
+    /// Returns one transaction that blocks a request, preferring a holder.
     pub(crate) fn first_blocker(
         &self,
         lock_request: &LockRequest,
@@ -62,8 +62,8 @@ impl RowLocks {
         holders.next().or_else(queued)
     }
 
-    /// The transactions that a waiting or new request waits for, as few as tell all by
-    /// transitivity: the holders in its way, and for each row the last ones queued before it.
+    /// Returns a request's edges in the wait-for graph: the conflicting holders, and the nearest
+    /// earlier waiters on each row. The other blockers follow by transitivity.
     fn direct_waits(&self, lock_request: &LockRequest, ticket: Option<TicketId>) -> Vec<Xid> {
         let xid = lock_request.xid();
         let mut waits = Vec::new();
@@ -76,7 +76,8 @@ impl RowLocks {
         waits
     }
 
-    /// Goes up the queue from a request until one that waits for all before it.
+    /// Adds the waiters ahead of a request to `waits`, nearest first. Stops at a waiter that itself
+    /// waits for all earlier ones.
     fn last_before(
         &self,
         row: &Row,
@@ -88,8 +89,9 @@ impl RowLocks {
         let position = row.queue.iter().position(|q| Some(q.ticket) == ticket);
         let position = position.unwrap_or(row.queue.len());
         let mut earlier = row.queue.iter().take(position);
-        // Behind a register of its own it will overtake: its transaction holds the row by then,
-        // with nobody beside it but those who may read when that one may.
+        // If the same transaction has an earlier registration queued, this request will bypass the
+        // queue once that is granted. It then waits only for the readers that can be granted
+        // together with that registration.
         if let Some(first) = earlier.position(|q| q.xid == xid && self.will_hold(q.ticket)) {
             if !is_shared(mode) {
                 let beside = row.readers_around(first).map(|queued| queued.xid);
@@ -102,8 +104,9 @@ impl RowLocks {
                 continue;
             }
             waits.push(queued.xid);
-            // These do not wait for all before them: shared ones, and those who overtake because
-            // their transaction holds the row or will by an earlier request.
+            // Keep going past waiters that do not wait for all earlier ones: shared requests, and
+            // requests that bypass the queue because their transaction holds the row, or will hold
+            // it through an earlier request.
             let overtakes = self.has_multiple_requests(queued.xid) || row.is_held_by(queued.xid);
             #[cfg(feature = "planted-bugs")]
             let overtakes = overtakes && !planted::is(Bug::OvertakersMisjudged);
@@ -125,12 +128,13 @@ impl RowLocks {
         )
     }
 
-    /// The cycle that `lock_request` would close by waiting: begins with its own transaction, each
-    /// waits for the next and the last for the first. `nested` names the open transactions for
-    /// whose end a transaction's own code waits. `ticket` is its place, if it waits already.
+    /// Returns the deadlock cycle that the request would close by waiting. The cycle starts with
+    /// the request's transaction; each one waits for the next, and the last for the first. `nested`
+    /// returns the open nested transactions that a transaction's code is waiting for. `ticket`
+    /// identifies the request if it is already queued.
     ///
-    /// A request in escrow may need only one of several holders to end. It counts as waiting for
-    /// all of them, so some cycles are refused that would have resolved themselves.
+    /// An escrow request may need only one of several holders to end. It counts as waiting for all
+    /// of them, so some cycles are refused that would have resolved themselves.
     pub(crate) fn cycle(
         &self,
         lock_request: &LockRequest,
@@ -138,7 +142,7 @@ impl RowLocks {
         nested: impl Fn(Xid) -> Vec<Xid>,
     ) -> Option<Vec<Xid>> {
         let start = lock_request.xid();
-        // Depth first; `path[i]` waits for what is left in `open[i]`.
+        // Depth-first search. `open[i]` holds the unvisited transactions that `path[i]` waits for.
         let mut path = alloc::vec![start];
         let mut open = alloc::vec![self.direct_waits(lock_request, ticket)];
         let mut seen = BTreeSet::new();
@@ -164,9 +168,11 @@ impl RowLocks {
         None
     }
 
-    /// Who may wait for `xid` since it got these rows, and did not before. Whoever got a row by
-    /// its turn was waited for by all behind it; but it may have come in beside others who hold
-    /// the row and want more of it, or have overtaken the queue to hold more than before.
+    /// Returns the transactions that may have started waiting for `xid` when it got these rows.
+    ///
+    /// A request that is granted in queue order adds no edges, because all later waiters already
+    /// waited for it. Edges are new if `xid` joined other holders that are waiting to upgrade, or
+    /// if it bypassed the queue to add to its own locks.
     pub(crate) fn new_waits(
         &self,
         xid: Xid,

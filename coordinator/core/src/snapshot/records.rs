@@ -131,7 +131,8 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
     Ok(transaction)
 }
 
-/// Its steps wait for earlier ones, and each branch that one became is a branch, and its own.
+/// Returns whether steps depend only on earlier steps, and each started step has an existing branch
+/// that no other step uses.
 fn is_valid_saga(saga: &Saga, transaction: &Transaction) -> bool {
     let mut started: Vec<_> = saga.steps.iter().filter_map(|step| step.branch).collect();
     let known = started.iter().all(|id| transaction.branch(*id).is_some());

@@ -49,7 +49,7 @@ pub(super) fn get(r: &mut Reader<'_>, transaction: &mut Transaction) -> Result<(
     Ok(())
 }
 
-/// Rebuilds which work is under which lock, and who has which key.
+/// Rebuilds the indexes of transactions by named lock and by idempotency key.
 pub(super) fn derive(state: &mut State) -> Result<(), DecodeError> {
     for transaction in state.transactions.iter_uncached() {
         if let Some(lock) = transaction.under {

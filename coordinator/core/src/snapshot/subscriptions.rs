@@ -63,7 +63,7 @@ pub(super) fn get_subscriptions(
 }
 
 impl State {
-    /// The worker id of messages is known, and no client's.
+    /// Reserves the worker id for messages again. It must exist and must not be leased to a client.
     pub(super) fn restore_message_worker(&mut self) -> Result<(), DecodeError> {
         let Some(id) = self.subscriptions.worker else {
             return Ok(());
@@ -71,7 +71,7 @@ impl State {
         ensure_valid(self.free_workers.remove(&id), "worker id")
     }
 
-    /// The next XIDs of messages must be above all that are known.
+    /// Checks that a message's XID is lower than any that will be generated from now on.
     pub(super) fn check_message_xid(&self, xid: Xid) -> Result<(), DecodeError> {
         if self.subscriptions.worker != Some(xid.worker()) {
             return Ok(());
@@ -81,7 +81,8 @@ impl State {
         ensure_valid(begun, "transaction id")
     }
 
-    /// A delivery that is not over waits again. Transactions come in the order of their XIDs.
+    /// Puts an unfinished delivery back into its subscription's backlog. Must be called in XID
+    /// order.
     pub(super) fn derive_waiting(
         &mut self,
         transaction: &Transaction,

@@ -13,10 +13,10 @@ use crate::{
     transaction::Transaction,
 };
 
-/// More than a transaction of a few branches takes.
+/// A buffer size that is enough for a transaction with a few branches.
 pub(super) const TYPICAL_BYTES: usize = 256;
 
-/// Whether its timeline is written, too.
+/// Whether a transaction's timeline is encoded too.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timeline {
     With,
@@ -54,5 +54,5 @@ pub(crate) fn transaction_to_bytes(transaction: &Transaction) -> Vec<u8> {
 
 pub(crate) fn transaction_from_bytes(bytes: &[u8]) -> Transaction {
     let transaction = get(&mut Reader::new(bytes), SNAPSHOT_VERSION);
-    transaction.expect("this process has written it")
+    transaction.expect("this process encoded this transaction")
 }

@@ -5,9 +5,16 @@ use super::*;
 fn blocked(w: &mut World, xid: Xid) -> Vec<(Waiter, Reply)> {
     let blocking = w.state.holds_up(xid);
     assert_eq!(w.apply(Command::Blocked(Blocked { xid })), Reply::Ok);
-    assert!(!w.state.holds_up(xid), "nobody is held up any more");
+    assert!(
+        !w.state.holds_up(xid),
+        "no request with local locks is still blocked"
+    );
     let answers = w.answers();
-    assert_eq!(blocking, !answers.is_empty(), "the API can tell in advance");
+    assert_eq!(
+        blocking,
+        !answers.is_empty(),
+        "holds_up predicts the refusals"
+    );
     answers
 }
 
@@ -25,7 +32,7 @@ fn waiter_with_local_locks_is_refused_when_its_holder_is_blocked() {
     let elsewhere = w.queue(t3, "a", &["2"]);
     let answers = blocked(&mut w, t1);
     assert_eq!(answers[0], refused(&waits, t1));
-    // Only the queue was in its way.
+    // The third transaction's request was blocked only by the refused one, so it is now granted.
     assert_eq!(answers[1].0, waiter(&elsewhere));
     assert!(registered(&answers[1].1));
     assert_eq!(w.apply(Command::RegisterBranch(waits)), answers[0].1);
@@ -39,7 +46,8 @@ fn request_queued_behind_a_blocked_transaction_is_refused() {
     w.branch(t1, "a", &["1"]);
     w.queue(t2, "a", &["1"]);
     let behind = w.queue(t3, "a", &["1"]);
-    // Another branch of the second transaction stands still; its queued request stays.
+    // Another branch of t2 is blocked in its database. The request behind t2 is refused, and t2's
+    // own request stays queued.
     assert_eq!(blocked(&mut w, t2), [refused(&behind, t2)]);
     assert_eq!(w.state.waiting(t2).len(), 1);
 }
@@ -114,7 +122,7 @@ fn waiter_for_the_parent_of_a_blocked_transaction_is_refused() {
     let nested = w.next_xid();
     assert_eq!(w.begin_reply(nested, 60_000, Some(parent)), Reply::Ok);
     let waits = w.queue(waiting, "a", &["1"]);
-    // The parent's code waits for the nested one, and so do all who wait for the parent.
+    // The parent's code waits for the nested transaction, so the parent's waiters are blocked too.
     assert_eq!(blocked(&mut w, nested), [refused(&waits, parent)]);
 }
 
@@ -143,7 +151,7 @@ fn waiter_for_two_blocked_transactions_is_refused_after_one_leaves_the_queue() {
     w.branch(other, "a", &["2"]);
     w.branch(outer, "a", &["3"]);
     let first = w.queue(middle, "a", &["1", "2"]);
-    // Behind the first on one row, behind the outer transaction on the other.
+    // This request is queued behind `first` on row 2, and waits for `outer` on row 3.
     let second = w.queue(waiting, "a", &["2", "3"]);
     let answers = blocked(&mut w, inner);
     assert_eq!(answers, [refused(&first, inner), refused(&second, outer)]);

@@ -39,7 +39,7 @@ fn a_transaction_without_branches_ends_with_its_decision() {
     assert_eq!(
         w.commit(xid),
         Reply::Decided(Decision::Commit, None),
-        "a repeat hears the same"
+        "a retry gets the same reply"
     );
     assert_eq!(
         w.roll_back(xid),
@@ -55,7 +55,11 @@ fn commit_waits_for_a_pending_done_report() {
     let branch = w.register(xid, "a", &["1"]);
     let waiting = Reply::Waiting(Waiter::Commit(xid));
     assert_eq!(w.commit(xid), waiting);
-    assert_eq!(w.commit(xid), waiting, "a repeat joins");
+    assert_eq!(
+        w.commit(xid),
+        waiting,
+        "a retry waits with the original request"
+    );
     assert_eq!(
         w.try_register(xid, "b", &["1"]),
         Reply::Refused(Rejection::CommitAsked),
@@ -135,7 +139,8 @@ fn retry_gets_the_same_reply_and_different_content_is_refused() {
     let xid = w.begin();
     let registration = w.registration(xid, "a", &["1"]);
     let first = w.apply(Command::RegisterBranch(registration.clone()));
-    // Also the time that is left is told as it was: the agent counts it from its first request.
+    // The retry's reply repeats the original `give_up_ms`, because the agent counts it from its
+    // first request.
     w.pass(700);
     assert_eq!(
         w.apply(Command::RegisterBranch(registration.clone())),
@@ -198,7 +203,7 @@ fn not_begun_and_forgotten_xids_get_different_refusals() {
     assert_eq!(
         w.commit(never),
         Reply::Refused(Rejection::Forgotten),
-        "below what was begun"
+        "an XID below the highest begun one counts as forgotten"
     );
     w.pass(limits::RETENTION_MS);
     w.expire_now();
@@ -212,14 +217,14 @@ fn not_begun_and_forgotten_xids_get_different_refusals() {
     assert_eq!(
         w.done(xid, BranchId(1)),
         Reply::Ok,
-        "late news of what is over"
+        "a late report for a forgotten transaction is accepted"
     );
 }
 
 #[test]
 fn oldest_ended_transaction_is_forgotten_at_the_retention_limit() {
     let mut w = World::new();
-    // Checking everything after each of so many entries would take minutes.
+    // Bypass `World::apply`: checking the invariants after so many entries would take minutes.
     let mut effects = Effects::new();
     let mut apply = |state: &mut State, index: usize, command| {
         let at = state.now();
@@ -237,7 +242,7 @@ fn oldest_ended_transaction_is_forgotten_at_the_retention_limit() {
     w.commit(first);
     let mut last = first;
     for i in 0..limits::RETENTION_TRANSACTIONS as usize {
-        last = Xid::new(last.get() + (1 << 13)).expect("it is small");
+        last = Xid::new(last.get() + (1 << 13)).expect("the XID is in range");
         let begin = Begin {
             process: CLIENT,
             xid: last,
@@ -252,7 +257,7 @@ fn oldest_ended_transaction_is_forgotten_at_the_retention_limit() {
     assert_eq!(
         w.state.whereabouts(first),
         Whereabouts::Forgotten,
-        "the oldest went"
+        "the oldest transaction is forgotten"
     );
     assert_eq!(w.state.whereabouts(last), Whereabouts::Known);
 }
@@ -289,7 +294,11 @@ fn parked_request_is_refused_if_the_begin_never_arrives() {
         ..early.clone()
     };
     let repeated = w.apply(Command::RegisterBranch(shorter_wait));
-    assert_eq!(repeated, Reply::Waiting(waiter(&early)), "kept once");
+    assert_eq!(
+        repeated,
+        Reply::Waiting(waiter(&early)),
+        "a retry is not parked twice"
+    );
     w.pass(limits::PARK_MS);
     w.expire_now();
     assert_eq!(

@@ -55,6 +55,6 @@ fn id_leases_start_at_the_current_time_despite_frequent_restarts() {
     assert_eq!(
         workers[..3],
         workers[3..],
-        "those that have rested are used again"
+        "worker ids are reused once their ranges have passed"
     );
 }

@@ -12,7 +12,8 @@ pub(crate) fn called(name: &str) -> CalledBranch {
     }
 }
 
-/// Two branches that commit in turn when a question, branch 3, is answered.
+/// Builds a keyed transaction whose two branches commit in sequence once a status check (branch 3)
+/// has succeeded.
 pub(crate) fn sample_begin(xid: Xid, process: ProcessId, key: &str) -> BeginKeyed {
     let status_check = StepPlan {
         name: "q".into(),
@@ -88,7 +89,7 @@ fn key_identifies_one_transaction_until_it_is_forgotten() {
     assert_eq!((w.status(xid), w.orders()), (Status::Committed, vec![]));
     w.pass(limits::RETENTION_MS + limits::GRACE_MS);
     w.expire();
-    // The lease has ended, too.
+    // The lease has expired too, so acquire a new one.
     w.lease.ceiling_ms = 0;
     w.renew();
     assert_ne!(w.prepared("k"), xid);
@@ -136,7 +137,11 @@ fn a_branch_is_added_once_and_only_before_the_decision() {
         Reply::Refused(Rejection::DifferentContent)
     );
     w.roll_back(xid);
-    assert_eq!(w.orders().len(), 2, "the question, and the newest of TCC");
+    assert_eq!(
+        w.orders().len(),
+        2,
+        "the status check and the newest TCC branch are ordered"
+    );
     assert_eq!(
         w.apply(add("c")),
         Reply::Refused(Rejection::AlreadyDecided(Decision::RollBack))

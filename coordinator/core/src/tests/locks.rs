@@ -79,7 +79,7 @@ fn each_row_is_listed_once_with_its_waiters() {
         rows.collect::<Vec<_>>()
     };
     assert_eq!(listed(&w, t1), [(b"1".to_vec(), Some(t1), alloc::vec![t2])]);
-    // Nobody holds row 2: the second one keeps it free for itself.
+    // Row 2 is not held, so it is listed under t2, its first waiter.
     assert_eq!(listed(&w, t2), [(b"2".to_vec(), None, alloc::vec![t2, t3])]);
     assert_eq!(listed(&w, t3), []);
     let waiter = w.state.row_locks_of(t1)[0].waiting[0].clone();
@@ -105,8 +105,8 @@ fn refused_request_acquires_none_of_its_rows() {
     w.branch(t3, "a", &["1"]);
 }
 
-/// The first transaction holds row 1, and queues for it behind one that in the end waits for it.
-/// As long as it holds row 1 it will overtake that one.
+/// Sets up t1 holding row 1, and also queued for it behind t2, which transitively waits for t1.
+/// This is not a deadlock as long as t1 holds row 1, because it then bypasses t2.
 fn cycle_avoided_by_one_hold(w: &mut World) -> (RegisterBranch, RegisterBranch, [Xid; 4]) {
     let (t1, t2, t3, t4) = (w.begin(), w.begin(), w.begin(), w.begin());
     let hold = w.registration(t1, "a", &["1"]);
@@ -169,12 +169,12 @@ fn lock_wait_times_out_at_its_limit() {
     assert_eq!(answers[&waiter(&waiting)], refused);
     assert!(
         registered(&answers[&waiter(&behind)]),
-        "row 2 was free: only the queue was in its way"
+        "row 2 was free, so only the queue blocked the request"
     );
     assert_eq!(
         w.apply(Command::RegisterBranch(waiting)),
         refused,
-        "a repeat hears the same"
+        "a retry gets the same reply"
     );
 }
 
@@ -258,7 +258,7 @@ fn deadlock_through_a_queue_position_is_detected() {
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
     w.branch(t3, "a", &["3"]);
-    // The second holds nothing, but stands before the third in the queue of row 2.
+    // t2 holds no lock, but is ahead of t3 in the queue of row 2.
     w.queue(t2, "a", &["1", "2"]);
     w.queue(t3, "a", &["2"]);
     let reply = w.try_register(t1, "a", &["3"]);
@@ -276,7 +276,7 @@ fn deadlock_through_a_request_queued_ahead_of_a_holder_is_detected() {
     w.branch(t2, "a", &["2"]);
     w.branch(t3, "a", &["3"]);
     w.queue(t4, "a", &["1", "2"]);
-    // Holds row 1 and so waits for row 3 only, although it stands behind the fourth.
+    // t1 already holds row 1, so it waits only for row 3, although it is queued behind t4.
     w.queue(t1, "a", &["1", "3"]);
     let cycle = alloc::vec![t2, t4];
     assert_eq!(
@@ -326,7 +326,7 @@ fn lock_check_waits_but_acquires_nothing() {
     assert_eq!(
         w.apply(Command::CheckLocks(check)),
         Reply::LocksFree,
-        "a repeat hears the same"
+        "a retry gets the same reply"
     );
 }
 
@@ -360,7 +360,7 @@ fn wait(w: &mut World, xid: Xid, key: &str, mode: &LockMode) -> Waiter {
     waits
 }
 
-/// Commits a transaction of one branch; returns who was granted something thereby.
+/// Commits a transaction with one branch, and returns the waiters that were granted as a result.
 fn end(w: &mut World, xid: Xid) -> Vec<Waiter> {
     w.done(xid, BranchId(1));
     w.commit(xid);
@@ -447,7 +447,7 @@ fn escrow_request_waits_for_holders_whose_rollback_would_break_a_bound() {
     let mut w = World::new();
     let [t1, t2, t3, t4] = [w.begin(), w.begin(), w.begin(), w.begin()];
     take(&mut w, t1, "1", &escrow(5, 5));
-    // Five are there, but they may be taken back.
+    // The column holds 5, but t1's rollback could take all of it away.
     let taker = wait(&mut w, t2, "1", &escrow(-1, 4));
     let behind = wait(&mut w, t3, "1", &escrow(1, 5));
     let other_row = w.in_mode(t4, "2", &escrow(1, 5));
@@ -463,7 +463,8 @@ fn a_rolled_back_escrow_holds_its_row_until_it_is_undone() {
     take(&mut w, t1, "1", &escrow(5, 5));
     w.done(t1, BranchId(1));
     w.roll_back(t1);
-    // Compatible: it will be gone from the row before it could disturb the undo.
+    // A compatible escrow lock is granted: its local lock is released before it could block the
+    // undo.
     take(&mut w, t2, "1", &escrow(1, 6));
     let third = w.begin();
     let mut request = w.in_mode(third, "1", &Exclusive);
@@ -598,7 +599,7 @@ fn deadlock_caused_by_granting_a_reader_during_an_upgrade_is_refused() {
     take(&mut w, t1, "1", &Shared);
     take(&mut w, t2, "1", &Shared);
     take(&mut w, t1, "2", &Exclusive);
-    // The first will write once the second is gone.
+    // t1 queues an upgrade below, which can be granted once t2 releases its shared lock.
     let third = w.queue(t3, "a", &["1"]);
     let reader = wait(&mut w, t4, "1", &Shared);
     let writer = wait(&mut w, t1, "1", &Exclusive);
@@ -624,7 +625,7 @@ fn deadlock_caused_by_a_granted_upgrade_is_refused() {
     take(&mut w, t1, "1", &Shared);
     take(&mut w, t2, "2", &Exclusive);
     take(&mut w, t3, "3", &Exclusive);
-    // Would share row 1 with the first, and waits for the third only.
+    // t2's shared lock on row 1 is compatible with t1's, so t2 waits only for t3.
     let mut both = w.registration(t2, "a", &["1", "3"]);
     both.locks[0].mode = Shared;
     let waits = waiter(&both);
@@ -637,7 +638,8 @@ fn deadlock_caused_by_a_granted_upgrade_is_refused() {
     assert_eq!(w.answers(), [(waits, refused)]);
 }
 
-/// The first transaction holds row 3, the second nothing; rows 1 and 2 are others'.
+/// Returns a transaction that holds row 3 and one that holds nothing. Other transactions hold rows
+/// 1 and 2.
 fn holder_and_newcomer(w: &mut World) -> (Xid, Xid) {
     let [t1, t2, t3, t4] = [w.begin(), w.begin(), w.begin(), w.begin()];
     take(w, t3, "1", &Exclusive);
@@ -646,7 +648,8 @@ fn holder_and_newcomer(w: &mut World) -> (Xid, Xid) {
     (t1, t2)
 }
 
-/// The same, and the first queues to read row 1 together with row 2.
+/// Like `holder_and_newcomer`, but the first transaction is also queued for row 1 (shared) and row
+/// 2.
 fn queued_reader_and_newcomer(w: &mut World) -> (Xid, Xid) {
     let (t1, t2) = holder_and_newcomer(w);
     let mut both = w.registration(t1, "a", &["1", "2"]);
@@ -690,7 +693,7 @@ fn deadlock_caused_by_a_writer_leaving_between_readers_is_refused() {
     let between = w.queue(t5, "a", &["1"]);
     wait(&mut w, t2, "1", &Shared);
     let writer = wait(&mut w, t1, "1", &Exclusive);
-    // Behind the fifth, it comes after the first in any case.
+    // No deadlock yet: t2 is queued behind t5 on row 1, so it comes after t1 in any case.
     wait(&mut w, t2, "3", &Exclusive);
     w.apply(Command::WithdrawBranch(WithdrawBranch {
         xid: t5,

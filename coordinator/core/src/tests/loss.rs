@@ -6,8 +6,8 @@ use crate::limits::{LEASE_RANGE_MS, LEASE_TTL_MS, MIN_LEASE_RANGE_MS, PAUSE_AFTE
 const HOUR_MS: u64 = 3_600_000;
 const RENEW_AFTER_MS: u64 = LEASE_TTL_MS as u64 / 3;
 
-/// A coordinator, and everything that it has issued in all its lives. Each method asserts that what
-/// it obtains is new.
+/// A coordinator, and a record of everything that it has issued across restores. Each method
+/// asserts that the range, XID or token that it obtains is new.
 struct History {
     state: State,
     at: Timestamp,
@@ -15,9 +15,9 @@ struct History {
     last_process: u64,
     /// The processes that renew their leases, also across a loss.
     services: Vec<ProcessId>,
-    /// For each worker id, the first time part that nobody could have used.
+    /// For each worker id, the first time part that no lease or message has used.
     unused_from: BTreeMap<WorkerId, u64>,
-    /// The same at the last loss.
+    /// The value of `unused_from` when log entries were last lost.
     lost_below: BTreeMap<WorkerId, u64>,
     last_token: u64,
 }
@@ -98,7 +98,7 @@ impl History {
         xid
     }
 
-    /// What `accede lock run` does.
+    /// Simulates `accede lock run`: leases a worker id, takes a named lock, and releases both.
     fn run_job(&mut self) {
         let process = self.new_process();
         let lease = self.lease(process);
@@ -124,7 +124,8 @@ impl History {
         self.lease_by(process, Command::LeaseForIds(process));
     }
 
-    /// Returns its first transaction, which stays open.
+    /// Starts a process that keeps renewing its lease. Returns its first transaction, which stays
+    /// open.
     fn start_service(&mut self) -> Xid {
         let process = self.new_process();
         self.services.push(process);
@@ -177,7 +178,8 @@ impl History {
     }
 
     fn restore(&mut self, backup: &[u8]) {
-        self.state = State::from_snapshot(backup).expect("its own bytes");
+        self.state =
+            State::from_snapshot(backup).expect("a snapshot that was just written decodes");
         self.state.skip_lost_xids(self.wall());
         check_invariants(&self.state);
         self.lost_below = self.unused_from.clone();
@@ -185,14 +187,15 @@ impl History {
         self.at = self.state.now();
     }
 
-    /// Restores, and starts this version.
+    /// Restores the backup, then raises the level as the current version does when it starts.
     fn restart_from(&mut self, backup: &[u8]) {
         self.restore(backup);
         self.apply(Command::RaiseLevel(codec::LEVEL));
     }
 }
 
-/// A name, the level of the backup and of the lost entries, and what happens before the backup.
+/// A test case: its name, the level of the backup and of the lost entries, and the setup that runs
+/// before the backup.
 type Prelude = (&'static str, u32, fn(&mut History));
 
 const PRELUDES: [Prelude; 8] = [
@@ -227,7 +230,8 @@ const PRELUDES: [Prelude; 8] = [
     }),
 ];
 
-/// Leaves a service, the messages and a free worker id more than an hour ahead of the clock.
+/// Pushes the ranges of a service, of messages and of a free worker id more than an hour ahead of
+/// the clock.
 fn run_far_ahead(h: &mut History) {
     let jobs = |h: &mut History| (0..100).for_each(|_| h.run_job());
     jobs(h);
@@ -237,7 +241,7 @@ fn run_far_ahead(h: &mut History) {
     jobs(h);
 }
 
-/// Calls `check` with a backup after each prelude, and after work that the backup lacks.
+/// For each prelude, takes a backup, does more work that the backup lacks, and calls `check`.
 fn after_each_prelude(check: fn(&mut History, &[u8])) {
     for (name, level, prelude) in PRELUDES {
         std::println!("after {name}");
@@ -302,7 +306,7 @@ fn random_histories_reissue_no_xid_or_token() {
                 1 => h.restart_from(&backups[below(backups.len() as u64) as usize]),
                 2 => drop(h.start_service()),
                 3 => drop(h.services.pop()),
-                // No leader: only the wall clock advances.
+                // Simulate a time without a leader, in which only the wall clock advances.
                 4 => h.clock_ms += below(2 * LEASE_RANGE_MS),
                 5..=6 => h.lease_for_ids(),
                 7..=8 => h.send_message(),

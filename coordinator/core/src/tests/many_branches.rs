@@ -1,10 +1,11 @@
-//! Tests transactions with more branches than fit a scan, and stopping phase two.
+//! Tests transactions with thousands of branches, and stopping phase two.
 
 use alloc::{boxed::Box, vec};
 
 use super::{keyed::called, *};
 
-/// Branch `n` is on one of two databases, and shares a row with all others there.
+/// Builds the registration of branch `n`. Branches alternate between two databases, and each locks
+/// its own row and one shared row.
 fn register(w: &mut World, xid: Xid, n: u32, is_owned: bool) -> Command {
     let resource = ["a", "b"][n as usize % 2];
     let mut register = w.registration(xid, resource, &[&alloc::format!("row {n}")]);

@@ -96,9 +96,9 @@ fn delivered_message_is_forgotten_immediately() {
     assert_eq!(w.state.counts().committing, 0);
     let second = w.send(None);
     assert!(second > first);
-    let next = Xid::new(second.get() + (1 << 13)).expect("it is small");
+    let next = Xid::new(second.get() + (1 << 13)).expect("the XID is in range");
     assert_eq!(w.state.whereabouts(next), Whereabouts::NotBegun);
-    // Late news of the first one are no error.
+    // A late outcome for the forgotten first message is not an error.
     let late = Command::FinishBranch(FinishBranch {
         xid: first,
         branch: ONLY,
@@ -155,7 +155,8 @@ fn refused_message_holds_back_later_messages_with_its_key() {
     assert_eq!(outcomes[0], Ok(()));
     assert!(matches!(outcomes[1], Err(Rejection::TooLarge { .. })));
     assert_eq!(outcomes[2..], [Err(Rejection::BehindRefused), Ok(())]);
-    // Only for one request: the sender may have dropped the large one.
+    // The key is held back only within one request, because the sender may have since dropped the
+    // oversized message.
     assert_eq!(w.publish(vec![message(SHOP, Some("a"))]), [Ok(())]);
 }
 
@@ -183,7 +184,11 @@ fn messages_with_the_same_key_are_delivered_one_at_a_time() {
     w.expire();
     assert_eq!(w.ordered(), [(second, 2)]);
     w.finish(second, stock, Outcome::Stuck(problem("no such goods")));
-    assert_eq!(w.ordered(), [], "a stuck one holds its key");
+    assert_eq!(
+        w.ordered(),
+        [],
+        "a stuck message holds back later ones with its key"
+    );
     w.finish(first, mail, Outcome::Finished);
     assert_eq!(w.ordered(), [(second, 1)], "for its subscription only");
     let skip = Command::Repair(Repair {
@@ -197,7 +202,11 @@ fn messages_with_the_same_key_are_delivered_one_at_a_time() {
     assert_eq!(w.ordered(), [(third, 2)]);
     assert_eq!(w.subscription("stock.reserve"), (3, 1, 1));
     w.finish(second, mail, Outcome::Finished);
-    assert_eq!(w.status(second), Status::Committed, "it is on record");
+    assert_eq!(
+        w.status(second),
+        Status::Committed,
+        "a repaired message is retained"
+    );
 }
 
 #[test]
@@ -206,7 +215,8 @@ fn new_leader_resends_only_deliveries_in_flight() {
     let first = w.send(Some("17"));
     w.send(Some("17"));
     w.apply(Command::TakeOffice(TakeOffice::default()));
-    w.state = State::from_snapshot(&w.state.to_snapshot()).expect("its own bytes");
+    w.state = State::from_snapshot(&w.state.to_snapshot())
+        .expect("a snapshot that was just written decodes");
     let owed = orders(&w.state.resume());
     assert_eq!(owed, [(first, 1, Action::Commit, 1)]);
 }
@@ -254,7 +264,7 @@ fn removing_a_subscription_drops_its_pending_messages() {
     w.finish(first, BranchId(1), Outcome::Finished);
     let removed = w.remove_subscription("stock.reserve");
     assert_eq!(removed, Reply::SubscriptionRemoved { dropped: 2 });
-    assert_eq!(w.ordered(), [], "nothing takes its turn");
+    assert_eq!(w.ordered(), [], "no further delivery is ordered");
     let dropped = w.branch_of(first, BranchId(2));
     assert_eq!(dropped.status(), BranchStatus::Dropped);
     assert_eq!(w.status(first), Status::Committed);
@@ -370,7 +380,7 @@ fn first_subscription_is_refused_until_a_worker_id_is_free() {
     }
     let refused = w.subscribe(SHOP, "ship");
     assert_eq!(refused, Reply::Refused(Rejection::NoWorkerLeft));
-    // This client began a transaction far ahead of the clock.
+    // Let a client begin a transaction far ahead of the clock, then free its worker id.
     let (process, worker) = (ProcessId(1_000), WorkerId(1));
     let ceiling = w.state.workers[&worker].ceiling_ms;
     let bits = (ceiling - 1) << 22 | u64::from(worker.0);
@@ -405,7 +415,7 @@ fn message_xids_increase_when_the_clock_is_set_back() {
     let messages = vec![message(SHOP, None); 2_000];
     w.publish(messages);
     let all = w.state.transactions_after(None).count();
-    assert_eq!(all, 2_006, "more than a millisecond has numbers for");
+    assert_eq!(all, 2_006, "XIDs carry over into the next millisecond");
 }
 
 #[test]

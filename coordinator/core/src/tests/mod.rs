@@ -67,7 +67,7 @@ impl World {
         world
     }
 
-    /// As in the logs that have no level.
+    /// Creates a world without a `RaiseLevel` entry, as in logs of level 5 and earlier.
     pub(super) fn at_level_5() -> Self {
         let mut world = Self::without_actions();
         for action in ["freeze", "ship"] {
@@ -112,14 +112,15 @@ impl World {
         self.apply(Command::NameAction(NameAction { action }))
     }
 
-    /// Applies one command; its effects replace those of the one before.
+    /// Applies one command and checks the invariants. `self.effects` then holds only its effects.
     pub(super) fn apply(&mut self, command: Command) -> Reply {
         let reply = self.apply_unchecked(command);
         check_invariants(&self.state);
         reply
     }
 
-    /// The same without looking at the whole state, for worlds with thousands of transactions.
+    /// Like `apply`, but skips the invariant checks, which are too slow with thousands of
+    /// transactions.
     pub(super) fn apply_unchecked(&mut self, command: Command) -> Reply {
         self.index += 1;
         let entry = Entry {
@@ -136,7 +137,7 @@ impl World {
         self.at += ms;
     }
 
-    /// Lets time pass to the next deadline and everything due happen.
+    /// Advances time to the next deadline and fires all due timers.
     pub(super) fn expire(&mut self) -> Effects {
         let due = self.state.next_deadline().expect("something is due");
         self.at = self.at.max(due.0);
@@ -220,7 +221,7 @@ impl World {
         }
     }
 
-    /// A registration without row locks.
+    /// Builds a registration with a payload and without row locks.
     pub(super) fn action(&mut self, xid: Xid, mode: Mode, action: &str) -> RegisterBranch {
         RegisterBranch {
             mode,
@@ -230,14 +231,15 @@ impl World {
         }
     }
 
-    /// A registration of one row of "a" in this mode.
+    /// Builds a registration that locks one row of database "a" in this mode.
     pub(super) fn in_mode(&mut self, xid: Xid, key: &str, mode: &LockMode) -> RegisterBranch {
         let mut registration = self.registration(xid, "a", &[key]);
         registration.locks[0].mode = mode.clone();
         registration
     }
 
-    /// A check by a local transaction outside of any global one, which holds local locks.
+    /// Builds a lock check by a local transaction that is outside any global one and holds local
+    /// locks.
     pub(super) fn check_outside(&mut self, keys: &[&str]) -> CheckLocks {
         let request = self.request();
         CheckLocks {
@@ -251,7 +253,7 @@ impl World {
         }
     }
 
-    /// Registers and expects to wait; returns who waits.
+    /// Registers a branch, asserts that the request has to wait, and returns the request.
     pub(super) fn queue(&mut self, xid: Xid, resource: &str, keys: &[&str]) -> RegisterBranch {
         let registration = self.registration(xid, resource, keys);
         let reply = self.apply(Command::RegisterBranch(registration.clone()));
@@ -314,12 +316,12 @@ impl World {
         self.state.transaction(xid).expect("it is known").status()
     }
 
-    /// The branches ordered by the last command, with what they shall do.
+    /// Returns the last command's orders as (XID, branch, action, attempt).
     pub(super) fn orders(&self) -> Vec<(Xid, u32, Action, u32)> {
         orders(&self.effects)
     }
 
-    /// What the last command answered to those who wait.
+    /// Returns the deferred replies that the last command sent to waiting callers.
     pub(super) fn answers(&self) -> Vec<(Waiter, Reply)> {
         self.effects
             .iter()
@@ -357,9 +359,10 @@ pub(super) fn problem(reason: &str) -> Problem {
     }
 }
 
-/// What holds after every entry.
+/// Asserts the invariants that must hold after every entry.
 pub(super) fn check_invariants(state: &State) {
-    let mut read_back = State::from_snapshot(&state.to_snapshot()).expect("its own bytes");
+    let mut read_back = State::from_snapshot(&state.to_snapshot())
+        .expect("a snapshot that was just written decodes");
     let mut original = state.clone();
     original.locks = original.locks.without_empty_resources();
     read_back.locks = read_back.locks.without_empty_resources();
@@ -423,7 +426,7 @@ pub(super) fn check_invariants(state: &State) {
     for (id, ticket) in state.locks.tickets() {
         assert!(
             !state.locks.is_free(&ticket.lock_request, Some(id)),
-            "nobody waits for nothing"
+            "a grantable request is not left waiting"
         );
         let xid = ticket.lock_request.xid();
         if xid.is_outside() {
@@ -433,12 +436,13 @@ pub(super) fn check_invariants(state: &State) {
         assert_eq!(
             transaction.status(),
             Status::Active,
-            "the decided do not wait"
+            "only active transactions have waiting requests"
         );
     }
 }
 
-/// Branches of 3PC hear of a commit while their transaction is pre-committed, and only then.
+/// Asserts that 3PC branches are in their pre-commit phase exactly while their transaction is
+/// pre-committed.
 fn check_pre_commit(transaction: &Transaction) {
     let early = transaction.status() == Status::PreCommitted;
     assert_eq!(transaction.pre_commit_until.is_some(), early);
@@ -447,18 +451,25 @@ fn check_pre_commit(transaction: &Transaction) {
         let notified = branch.status() == BranchStatus::PreCommitted
             || (branch.status() == BranchStatus::Finishing && branch.action == Action::PreCommit);
         assert!(!notified || branch.mode() == Mode::ThreePhase);
-        assert!(!notified || early, "the orders to commit are out");
+        assert!(
+            !notified || early,
+            "no branch is in pre-commit outside that phase"
+        );
         let open = branch.mode() == Mode::ThreePhase && !branch.status().is_over();
         assert!(
             !early || !open || notified,
-            "told before it is ordered to commit"
+            "a 3PC branch is pre-committed before it is ordered to commit"
         );
         awaits_ack |= notified && branch.status() == BranchStatus::Finishing;
     }
-    assert_eq!(early, awaits_ack, "nobody waits for nothing");
+    assert_eq!(
+        early, awaits_ack,
+        "pre-commit lasts while an acknowledgment is outstanding"
+    );
 }
 
-/// At most one branch is kept open, before any decision; one that decides does so alone.
+/// Asserts that at most one branch is kept open, and only before the decision, and that a delegated
+/// transaction has exactly one unfinished branch.
 fn check_kept_open(transaction: &Transaction) {
     let branches = transaction.branches();
     let open: Vec<_> = branches
@@ -498,8 +509,9 @@ fn check_holds_compatible(held: &[(Resource, LockKey, Xid, LockMode)]) {
     }
 }
 
-/// If everyone who waits for nothing ends, one after the other, at last nobody waits: what the
-/// search for cycles must see to, found by trying.
+/// Asserts that there is no deadlock, independently of the cycle search. It repeatedly ends a
+/// transaction that is not waiting and grants its locks; in the end, no request may be left
+/// waiting.
 fn check_no_deadlock(state: &State) {
     let mut locks = state.locks.clone();
     let mut holds: BTreeMap<Xid, Vec<(BranchId, Resource, Vec<RowLock>)>> = BTreeMap::new();
@@ -536,7 +548,8 @@ fn check_no_deadlock(state: &State) {
     assert!(waiting.is_empty(), "these wait for each other: {waiting:?}");
 }
 
-/// Took or put `delta` into a column that now holds `value`, of 0 to 10.
+/// Builds an escrow lock that added `delta` to a column, which now holds `value` and has bounds 0
+/// to 10.
 pub(super) fn escrow(delta: i64, value: i64) -> LockMode {
     LockMode::Escrow(Arc::new(alloc::vec![ColumnDelta {
         column: "count".into(),

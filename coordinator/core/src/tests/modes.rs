@@ -128,7 +128,7 @@ fn name_cannot_be_both_a_database_and_an_action() {
         assert_eq!(
             refused(&mut w, registration),
             why,
-            "a repeat hears the same"
+            "a retry gets the same reply"
         );
     }
     let bind = BindResource {
@@ -144,7 +144,7 @@ fn name_cannot_be_both_a_database_and_an_action() {
     assert_eq!(
         w.name_action("freeze"),
         Reply::Ok,
-        "once more is no mistake"
+        "naming an action is idempotent"
     );
     let check = CheckLocks {
         resource: "freeze".into(),
@@ -223,7 +223,7 @@ fn each_mode_is_undone_in_its_own_order() {
         branch
     });
     let tcc = [0, 1].map(|_| done_branch(&mut w, xid, Mode::Tcc, "freeze"));
-    // Different actions, and yet one after the other.
+    // Saga steps are compensated one at a time, even if their actions differ.
     let saga =
         ["ship", "freeze", "ship"].map(|action| done_branch(&mut w, xid, Mode::Saga, action));
     let asked = [0, 1].map(|_| done_branch(&mut w, xid, Mode::ThreePhase, "ship"));

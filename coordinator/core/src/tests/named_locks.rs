@@ -73,7 +73,9 @@ fn lock_is_granted_in_order_with_increasing_tokens_despite_clock_changes() {
     let before = w.token(first);
     w.clock_set_back = 3_000;
     assert_eq!(w.commit(first), COMMITTED);
-    let token = w.token(second).expect("it is its turn");
+    let token = w
+        .token(second)
+        .expect("the first waiter is granted the lock");
     assert_eq!(
         w.answers(),
         [(
@@ -85,7 +87,7 @@ fn lock_is_granted_in_order_with_increasing_tokens_despite_clock_changes() {
     assert_eq!(
         w.state.whereabouts(first),
         Whereabouts::Forgotten,
-        "it takes no room from others"
+        "a released lock is not retained"
     );
     let again = TakeLock {
         xid: second,

@@ -19,7 +19,7 @@ fn kept(reply: &Reply) -> bool {
     }
 }
 
-/// A transaction whose only branch is kept open.
+/// Creates a world with a transaction whose only branch is kept open.
 fn alone() -> (World, Xid, BranchId) {
     let mut w = World::new();
     let xid = w.begin();
@@ -57,7 +57,7 @@ fn one_phase_commit_decides_the_transaction_and_answers_the_caller() {
     assert_eq!(w.status(xid), Status::Committed);
     assert!(w.branch_of(xid, branch).was_done());
     assert_eq!(w.commit(xid), reply);
-    // Late news changes nothing.
+    // A late refusal does not change the decision.
     assert_eq!(
         w.finish(xid, branch, Outcome::Refused(problem("late"))),
         Reply::Ok
@@ -105,7 +105,7 @@ fn only_its_branch_can_decide_a_delegated_transaction() {
     assert_eq!(late, Reply::Refused(Rejection::CommitAsked));
     assert_eq!(w.status(xid), Status::Delegated);
     w.finish(xid, branch, Outcome::Finished);
-    // Who wanted it rolled back hears as well.
+    // The caller that requested the rollback also receives the decision.
     assert_eq!(w.answers().len(), 1);
     assert_eq!(w.status(xid), Status::Committed);
 }
@@ -123,7 +123,7 @@ fn failed_one_phase_commit_is_retried_forever_and_never_stuck() {
         assert!(w.branch_of(xid, branch).problem().is_some());
         w.expire();
         while w.orders().is_empty() {
-            // It was the lease that ended.
+            // The timer that fired was the lease's, so continue to the retry timer.
             w.expire();
         }
         let again = (xid, 1, Action::CommitOnePhase, attempt + 1);
@@ -151,7 +151,7 @@ fn failed_one_phase_commit_is_retried_forever_and_never_stuck() {
 fn new_leader_resends_the_order_and_accepts_an_old_success() {
     let (mut w, xid, branch) = delegated();
     let bytes = w.state.to_snapshot();
-    w.state = State::from_snapshot(&bytes).expect("its own bytes");
+    w.state = State::from_snapshot(&bytes).expect("a snapshot that was just written decodes");
     w.apply(Command::TakeOffice(TakeOffice::default()));
     let owed: Vec<_> = orders(&w.state.resume());
     assert_eq!(owed, [(xid, 1, Action::CommitOnePhase, 1)]);
@@ -186,7 +186,7 @@ fn kept_open_branch_withdrawn_before_the_commit_is_ignored() {
     let request = registration.request;
     let withdraw = WithdrawBranch { xid, request };
     assert_eq!(w.apply(Command::WithdrawBranch(withdraw)), Reply::Ok);
-    // The next one may be kept open.
+    // The next branch can be kept open, because the first one was withdrawn.
     let (_, reply) = open(&mut w, xid);
     assert!(kept(&reply));
     w.commit(xid);
@@ -201,7 +201,7 @@ fn second_branch_makes_the_first_prepare_and_commit_awaits_its_vote() {
     assert_eq!(w.orders(), [(xid, 1, Action::Prepare, 1)]);
     assert_eq!(w.done(xid, BranchId(2)), Reply::Ok);
     assert_eq!(w.commit(xid), Reply::Waiting(Waiter::Commit(xid)));
-    // Longer than for a "done" that is under way.
+    // The commit waits longer for a vote than it would for a `BranchDone` in flight.
     w.pass(limits::DONE_WAIT_MS * 2);
     w.expire_now();
     assert_eq!(w.status(xid), Status::Active);
@@ -234,7 +234,7 @@ fn branch_of_any_mode_makes_the_kept_open_branch_prepare() {
     let plan = w.plan(xid, vec![super::saga::step("a", &[])], false);
     w.apply(Command::StartSaga(plan));
     assert!(w.orders().contains(&(xid, 1, Action::Prepare, 1)));
-    // With a plan there is another branch already.
+    // No branch is kept open in a transaction with a saga, whose step is already another branch.
     let xid = w.begin();
     let plan = w.plan(xid, vec![super::saga::step("a", &[])], false);
     w.apply(Command::StartSaga(plan));
@@ -267,7 +267,7 @@ fn refused_or_timed_out_prepare_rolls_the_transaction_back() {
     assert_eq!(reason, Some(RollBackReason::TimedOut));
     let undo = [(xid, 2, Action::RollBack, 1), (xid, 1, Action::RollBack, 2)];
     assert_eq!(orders(&effects), undo);
-    // The vote comes late: the rollback knows.
+    // A vote that arrives after the rollback decision is recorded for the rollback order.
     w.finish(xid, BranchId(1), Outcome::Prepared);
     assert!(w.branch_of(xid, BranchId(1)).was_done());
     assert_eq!(status(&w, xid, 1), BranchStatus::Finishing);
@@ -283,7 +283,7 @@ fn failed_prepare_is_retried() {
     w.finish(xid, branch, Outcome::Unavailable(problem("down")));
     w.expire();
     assert_eq!(w.orders(), [(xid, 1, Action::Prepare, 3)]);
-    // What can never be prepared is rolled back, which shows whether that works.
+    // A permanent failure to prepare rolls the transaction back instead of making it stuck.
     w.finish(xid, branch, Outcome::Stuck(problem("odd")));
     assert_eq!(w.status(xid), Status::RollingBack);
     assert!(w.orders().contains(&(xid, 1, Action::RollBack, 4)));

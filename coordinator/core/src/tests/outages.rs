@@ -1,4 +1,4 @@
-//! Tests that a subscriber's outage is told apart from a message that it cannot handle.
+//! Tests that a subscriber's outage is distinguished from a message that it cannot handle.
 
 use std::vec;
 
@@ -19,7 +19,7 @@ impl World {
         }))
     }
 
-    /// Fails the attempt, and waits for the next one.
+    /// Fails the current delivery attempt, and advances time until the next one is ordered.
     pub(super) fn fail(&mut self, xid: Xid) {
         self.finish(xid, ONLY, Outcome::Failed(problem("500")));
         self.pass(limits::BACKOFF_CAP_MS);

@@ -25,7 +25,7 @@ fn check_waits_for_the_commit_decision_and_acquires_nothing() {
     assert_eq!(
         check_locks(&mut w, &check),
         Reply::Waiting(waiter_of(&check)),
-        "a repeat joins"
+        "a retry waits with the original request"
     );
     assert_eq!(w.state.counts().waiting, 1);
     w.commit(t1);
@@ -33,7 +33,7 @@ fn check_waits_for_the_commit_decision_and_acquires_nothing() {
     assert_eq!(
         check_locks(&mut w, &check),
         Reply::LocksFree,
-        "and later checks again"
+        "a later retry checks the rows again"
     );
     w.finish(t1, branch, Outcome::Finished);
     let counts = w.state.counts();
@@ -49,7 +49,7 @@ fn check_is_refused_when_the_holder_rolls_back() {
     let refused = Reply::Refused(Rejection::HolderRollingBack { holder: t1 });
     w.roll_back(t1);
     assert_eq!(w.answers(), [(waiter_of(&check), refused.clone())]);
-    // Until the undo is durable, whoever comes with local locks is sent away at once.
+    // Until the undo is durable, a new check that holds local locks is refused immediately.
     assert_eq!(check_locks(&mut w, &check), refused);
     let no_local_locks = CheckLocks {
         holds_local_locks: false,
@@ -109,7 +109,7 @@ fn waiting_check_can_be_withdrawn() {
     assert_eq!(
         withdraw(&mut w, &unknown),
         Reply::Ok,
-        "there is nothing to bar"
+        "withdrawing an unknown check succeeds"
     );
     assert_eq!(withdraw(&mut w, &check), Reply::Ok);
     let withdrawn = Reply::Refused(Rejection::Withdrawn);
@@ -143,13 +143,13 @@ fn check_keeps_its_queue_position_and_takes_part_in_deadlock_detection() {
     let (t1, t2) = (w.begin(), w.begin());
     w.branch(t1, "a", &["1"]);
     let check = waits(&mut w, &["1", "2"]);
-    // Nobody holds the second row, but the local transaction looks at it first.
+    // Row 2 is not held, but the local transaction's check is ahead in its queue.
     let behind = w.queue(t2, "a", &["2"]);
     let closing = w.try_register(t1, "a", &["2"]);
     let cycle = alloc::vec![t1, t2, check.xid];
     assert_eq!(closing, Reply::Refused(Rejection::Deadlock { cycle }));
     let bytes = w.state.to_snapshot();
-    w.state = State::from_snapshot(&bytes).expect("its own bytes");
+    w.state = State::from_snapshot(&bytes).expect("a snapshot that was just written decodes");
     w.commit(t1);
     let served: Vec<_> = w.answers().into_iter().map(|(waiter, _)| waiter).collect();
     assert_eq!(served, [waiter_of(&check), waiter(&behind)]);

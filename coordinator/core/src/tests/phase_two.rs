@@ -165,7 +165,7 @@ fn new_leader_resends_outstanding_orders() {
     assert_eq!(
         orders(&owed),
         [(ordered, 1, Action::Commit, 1)],
-        "the other waits for its time"
+        "the failed branch waits for its backoff"
     );
     let Effect::Order(order) = &owed[0] else {
         panic!("an order")

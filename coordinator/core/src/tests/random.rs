@@ -350,7 +350,8 @@ impl Run {
         }
     }
 
-    /// With one of eight keys: as TCC, as a message, or as a prepared one.
+    /// Begins a keyed transaction with one of eight keys. `shape` selects TCC, a message or a
+    /// prepared message.
     fn begin_keyed(&mut self, shape: u8, timeout: u32) {
         let mut begin = keyed::sample_begin(
             self.world.next_xid(),
@@ -385,7 +386,7 @@ impl Run {
         self.xids.push(xid);
     }
 
-    /// Up to four messages, of two keys or none.
+    /// Publishes up to four messages, each with one of two keys or with none.
     fn publish(&mut self, keys: u8) {
         let keys = (0..=keys % 4).map(|at| match keys >> (2 * at) & 3 {
             0 => None,
@@ -404,7 +405,7 @@ impl Run {
     }
 
     fn plan(&mut self, xid: Xid, shape: u8, timeout: u32) -> StartSaga {
-        // A chain, all at once, a fan, and a diamond.
+        // The dependency graphs: a chain, independent steps, a fan-out and a diamond.
         let shapes: [&[&[u16]]; 4] = [
             &[&[], &[0], &[1]],
             &[&[], &[]],
@@ -465,13 +466,14 @@ proptest! {
         let mut run = Run { world: World::new(), xids: Vec::new() };
         for (i, step) in steps.iter().enumerate() {
             if i == cut {
-                // From here on a replica that was restored from a snapshot.
+                // Continue with a replica that was restored from a snapshot.
                 let bytes = run.world.state.to_snapshot();
-                run.world.state = State::from_snapshot(&bytes).expect("its own bytes");
+                run.world.state = State::from_snapshot(&bytes).expect("a snapshot that was just written decodes");
             }
             run.take(step);
         }
-        // When everybody answers, everything comes to an end, the messages of a key one by one.
+        // If every order succeeds, every transaction must end. Messages with the same key need one
+        // round each.
         for _ in 0..40 + run.world.state.counts().committing {
             run.world.pass(limits::BACKOFF_CAP_MS);
             let mut owed = run.world.expire_now();
@@ -483,7 +485,7 @@ proptest! {
                     Action::Prepare => Outcome::Prepared,
                     _ => Outcome::Finished,
                 };
-                // A message that was delivered is forgotten.
+                // Skip messages that were already delivered, and therefore forgotten.
                 if run.world.state.whereabouts(xid) == Whereabouts::Known {
                     run.world.finish(xid, BranchId(branch), outcome);
                 }

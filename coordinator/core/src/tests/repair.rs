@@ -91,7 +91,7 @@ fn a_branch_whose_database_is_gone_is_skipped_by_its_number() {
             Some(decision)
         );
         assert!(w.status(xid).has_ended());
-        // The agent had it in hand after all.
+        // A late success from an agent that had the order after all leaves the branch skipped.
         w.finish(xid, gone, Outcome::Finished);
         assert_eq!(w.branch_of(xid, gone).status(), BranchStatus::Skipped);
     }
@@ -120,7 +120,7 @@ fn failed_repair_leaves_the_branch_stuck() {
     assert_eq!(
         w.orders(),
         [(xid, branch.0, Action::RollBack, 3)],
-        "not accept any more"
+        "a retry orders a plain rollback, not the failed accept"
     );
 }
 

@@ -17,7 +17,7 @@ fn bind(w: &mut World, name: &str, id: u8) -> Reply {
     }))
 }
 
-/// Refused, because of this transaction.
+/// Returns the refusal to forget a resource that this transaction needs.
 fn needed(by: Xid) -> Reply {
     Reply::Refused(Rejection::ResourceNeeded { by })
 }
@@ -34,7 +34,7 @@ fn unused_name_can_be_forgotten_and_reused() {
     assert_eq!(w.name_action("a"), Reply::Ok);
     assert_eq!(forget(&mut w, "a"), Reply::Ok);
     assert_eq!(bind(&mut w, "a", 9), Reply::Ok);
-    // An action's, too, and the former database under another name.
+    // An action's name can be reused too, here for the database that was formerly named "a".
     assert_eq!(forget(&mut w, "freeze"), Reply::Ok);
     assert_eq!(bind(&mut w, "freeze", 1), Reply::Ok);
 }
@@ -55,7 +55,11 @@ fn name_cannot_be_forgotten_while_it_has_unfinished_branches() {
     assert_eq!(forget(&mut w, "a"), needed(xid), "an order is owed");
     w.finish(xid, BranchId(1), Outcome::Stuck(problem("changed")));
     assert_eq!(forget(&mut w, "a"), needed(xid), "stuck, with its row lock");
-    assert_eq!(forget(&mut w, "b"), Reply::Ok, "it has nothing there");
+    assert_eq!(
+        forget(&mut w, "b"),
+        Reply::Ok,
+        "the transaction has no branch on b"
+    );
     w.finish(xid, BranchId(1), Outcome::Finished);
     assert_eq!(forget(&mut w, "a"), Reply::Ok);
 }

@@ -49,12 +49,12 @@ fn lower_retention_limit_forgets_the_oldest_transactions_in_batches() {
     let mut w = World::new();
     let more = limits::EXPIRE_BATCH + 10;
     let known = limits::MIN_RETENTION_TRANSACTIONS as usize;
-    // Checking everything after each of so many entries would take long.
+    // Use `apply_unchecked`: checking the invariants after so many entries would be slow.
     let mut last = w.begin();
     w.commit(last);
     let mut all = alloc::vec![last];
     for _ in 1..known + more {
-        last = Xid::new(last.get() + (1 << 13)).expect("it is small");
+        last = Xid::new(last.get() + (1 << 13)).expect("the XID is in range");
         let commands = [
             Command::Begin(Begin {
                 process: CLIENT,
@@ -82,8 +82,8 @@ fn lower_retention_limit_forgets_the_oldest_transactions_in_batches() {
     assert_eq!(w.state.counts().committed as usize, known);
     assert_eq!(w.state.whereabouts(all[more - 1]), Whereabouts::Forgotten);
     assert_eq!(w.state.whereabouts(all[more]), Whereabouts::Known);
-    // One that ends takes the place of one.
-    let next = Xid::new(last.get() + (1 << 13)).expect("it is small");
+    // At the limit, each transaction that ends evicts the oldest one.
+    let next = Xid::new(last.get() + (1 << 13)).expect("the XID is in range");
     assert_eq!(w.begin_reply(next, 60_000, None), Reply::Ok);
     w.commit(next);
     assert_eq!(w.state.counts().committed as usize, known);
@@ -119,11 +119,12 @@ fn entry_without_retention_settings_decodes_to_the_legacy_values() {
 
     let mut w = World::new();
     take_office(&mut w, 30_000, 2_000);
-    let back = State::from_snapshot(&w.state.to_snapshot()).expect("its own bytes");
+    let back = State::from_snapshot(&w.state.to_snapshot())
+        .expect("a snapshot that was just written decodes");
     assert_eq!(back.retention(), w.state.retention());
 }
 
-/// What was going on when the snapshots of versions 1 and 2 were taken.
+/// Builds the state from which the golden snapshots of versions 1 and 2 were taken.
 fn as_in_version_2() -> World {
     let mut w = World::without_actions();
     let (t1, t2, t3) = (w.begin(), w.begin(), w.begin());
@@ -136,7 +137,7 @@ fn as_in_version_2() -> World {
     w
 }
 
-/// The same with what only the present version has.
+/// Extends the version 2 state with an action and a payload, which version 3 added.
 fn as_in_version_3() -> World {
     let mut w = as_in_version_2();
     assert_eq!(w.name_action("freeze"), Reply::Ok);
@@ -166,7 +167,7 @@ fn a_snapshot_of_version_3_is_read() {
     );
 }
 
-/// The same with what version 4 brought.
+/// Extends the version 3 state with a pre-committed 3PC branch, which version 4 added.
 fn as_in_version_4() -> World {
     let mut w = as_in_version_3();
     let xid = w.begin();
@@ -187,7 +188,7 @@ fn a_snapshot_of_version_4_is_read() {
     );
 }
 
-/// The same with what version 5 brought.
+/// Extends the version 4 state with subscriptions and messages, which version 5 added.
 fn as_in_version_5() -> World {
     let mut w = as_in_version_4();
     for name in ["ship", "mail.send"] {
@@ -219,7 +220,7 @@ fn as_in_version_6() -> World {
     w
 }
 
-/// Versions before 7 kept none.
+/// Clears the timelines, which snapshots before version 7 did not contain.
 fn without_times(mut w: World) -> State {
     for xid in w
         .state
@@ -285,7 +286,7 @@ fn a_snapshot_of_version_10_is_read() {
     let mut w = as_in_version_6();
     w.apply(Command::RaiseLevel(6));
     let (begun, early) = (w.begin(), w.next_xid());
-    // One is granted, one waits for its row, and one for its begin.
+    // The first request is granted, the second waits for its row, and the third is parked.
     for (xid, row) in [(begun, "9"), (begun, "1"), (early, "8")] {
         let register = w.registration(xid, "a", &[row]);
         w.owned(register);

@@ -56,7 +56,7 @@ fn branches_that_are_not_done_are_undone_too() {
     assert_eq!(
         w.done(xid, branch),
         Reply::Ok,
-        "a message that the rollback overtook"
+        "a report that arrives after the rollback decision is accepted"
     );
     assert!(w.branch_of(xid, branch).was_done());
     w.finish(xid, branch, Outcome::Finished);

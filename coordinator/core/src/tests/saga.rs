@@ -4,7 +4,7 @@ use std::{format, vec};
 
 use super::*;
 
-/// A step of the action "ship" that is tried three times.
+/// Builds a step for the action "ship" with three attempts.
 pub(super) fn step(name: &str, after: &[u16]) -> StepPlan {
     StepPlan {
         name: name.into(),
@@ -17,7 +17,7 @@ pub(super) fn step(name: &str, after: &[u16]) -> StepPlan {
     }
 }
 
-/// `a`, then `b`, then `c`.
+/// Builds a plan that runs the steps `a`, `b` and `c` in sequence.
 fn chain() -> Vec<StepPlan> {
     vec![step("a", &[]), step("b", &[0]), step("c", &[1])]
 }
@@ -99,7 +99,7 @@ fn steps_run_in_sequence_and_the_saga_commits_automatically() {
     w.ran(xid, 2, "");
     let order = w.order_of("c");
     let step = order.step.expect("it is a step");
-    // Those before the one before, too.
+    // The order includes the results of indirect dependencies too.
     assert_eq!(step.results, results(&[("a", "one"), ("b", "")]));
     assert_eq!((step.attempt_timeout_ms, step.result), (2_000, None));
     w.ran(xid, 3, "three");
@@ -110,7 +110,7 @@ fn steps_run_in_sequence_and_the_saga_commits_automatically() {
     assert_eq!(w.answers(), [(awaited(&plan), done.clone())]);
     assert_eq!(w.orders(), [], "a commit leaves steps nothing to do");
     assert_eq!(w.status(xid), Status::Committed);
-    assert_eq!(w.again(&plan), done, "whoever asks again hears the same");
+    assert_eq!(w.again(&plan), done, "a retry gets the same reply");
     assert_eq!(w.state.counts().payload_bytes, 8, "the results are kept");
 }
 
@@ -135,7 +135,7 @@ fn independent_steps_run_concurrently() {
     assert_eq!(step.results, results(&[("a", "A"), ("c", "C")]));
     w.ran(xid, 2, "B");
     assert_eq!(w.ordered_steps(), runs(&["d"]));
-    // In the reverse order of their starts: d, e, c, b, a.
+    // Steps are compensated in the reverse of their start order: d, e, c, b, a.
     w.finish(xid, BranchId(5), Outcome::Refused(problem("sold out")));
     let mut compensated = vec![];
     while let [(_, branch, action, _)] = w.orders()[..] {
@@ -174,7 +174,7 @@ fn refused_step_compensates_the_completed_steps() {
     assert_eq!(
         w.state.counts().payload_bytes,
         3,
-        "the result alone is left"
+        "only the step's result is retained"
     );
 }
 
@@ -284,7 +284,8 @@ fn late_success_of_a_step_does_not_end_its_compensation() {
     w.start(xid, steps, false);
     w.roll_back(xid);
     assert_eq!(w.ordered_steps(), [("b".into(), Action::RollBack, 2)]);
-    // Neither that of the one whose turn has come, nor that of the one in line.
+    // A late success ends neither the compensation in flight (branch 2) nor the one that is waiting
+    // (branch 1).
     for branch in [2, 1] {
         let late = FinishBranch {
             xid,
@@ -590,12 +591,13 @@ fn second_plan_is_refused_and_the_first_is_unaffected() {
     let mut w = World::new();
     let xid = w.begin();
     let first = w.start(xid, chain(), false);
-    // Under way, and when it is done: whether the steps are the same or not.
+    // A second plan is refused both while the first runs and after it is done, whether or not it
+    // has the same steps.
     for round in 0..2 {
         for steps in [chain(), vec![step("d", &[])]] {
             let second = w.plan(xid, steps, false);
             assert_eq!(w.again(&second), Reply::Refused(Rejection::OtherSaga));
-            assert_eq!(w.ordered_steps(), [], "nothing of it is done");
+            assert_eq!(w.ordered_steps(), [], "no step of the second plan runs");
         }
         if round == 0 {
             assert_eq!(w.again(&first), Reply::Waiting(awaited(&first)));

@@ -18,7 +18,8 @@ fn statuses(w: &World, xid: Xid) -> Vec<BranchStatus> {
     branches.iter().map(Branch::status).collect()
 }
 
-/// Two promises, decided to commit; neither has heard of it yet.
+/// Creates a transaction with two 3PC branches that is decided to commit. Neither branch has
+/// acknowledged the pre-commit yet.
 fn decided() -> (World, Xid) {
     let mut w = World::new();
     let xid = w.begin();
@@ -74,7 +75,7 @@ fn unreachable_branch_delays_the_others_only_until_the_timeout() {
         owed,
         [(xid, 1, Action::Commit, 2), (xid, 2, Action::Commit, 2)]
     );
-    // It says so late: that changes nothing, and is no commit.
+    // A late pre-commit acknowledgment changes nothing, and does not count as a commit.
     let finish = FinishBranch {
         xid,
         branch: BranchId(2),
@@ -143,8 +144,9 @@ fn new_leader_resends_unacknowledged_pre_commits() {
     w.finish(xid, BranchId(1), Outcome::PreCommitted);
     w.apply(Command::TakeOffice(TakeOffice::default()));
     assert_eq!(orders(&w.state.resume()), [(xid, 2, Action::PreCommit, 1)]);
-    // The wait goes on where it was.
-    let state = State::from_snapshot(&w.state.to_snapshot()).expect("its own bytes");
+    // The pre-commit timeout survives a snapshot unchanged.
+    let state = State::from_snapshot(&w.state.to_snapshot())
+        .expect("a snapshot that was just written decodes");
     assert_eq!(state.next_deadline(), w.state.next_deadline());
 }
 
@@ -231,7 +233,7 @@ fn rollback_has_no_pre_commit_phase() {
     prepared_branch(&mut w, xid);
     w.roll_back(xid);
     assert_eq!(w.orders(), [(xid, 1, Action::RollBack, 1)]);
-    // What was never ordered does not come true.
+    // A pre-commit acknowledgment that was never ordered is ignored.
     w.finish(xid, BranchId(1), Outcome::PreCommitted);
     assert_eq!(statuses(&w, xid), [BranchStatus::Finishing]);
 }

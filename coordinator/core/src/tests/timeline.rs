@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// A traced transaction that waits for a row, fails once in phase two, and ends: a step each 10 ms.
+/// Runs a traced transaction that waits for a row, fails once in phase two, and ends. Its events
+/// are 10 ms apart.
 pub(super) fn run_traced_transaction(w: &mut World) -> Xid {
     let (holder, xid, branch) = (w.begin(), w.begin(), BranchId(1));
     let parent = TraceParent {

@@ -13,7 +13,8 @@ impl World {
         })))
     }
 
-    /// Decides, and finishes all that is ordered. The branches that were out together, round by round.
+    /// Decides the transaction and finishes all its orders. Returns the branches that were ordered
+    /// concurrently, round by round.
     fn rounds(&mut self, xid: Xid, decision: Decision) -> Vec<Vec<u32>> {
         match decision {
             Decision::Commit => self.commit(xid),
@@ -31,7 +32,8 @@ impl World {
         rounds
     }
 
-    /// TCC, AT, XA and a saga's step of an application, then TCC of a plain agent.
+    /// Begins a transaction with TCC, AT, XA and saga branches of a Seata application, followed by
+    /// a TCC branch of an ordinary agent.
     fn begin_with_all_modes(&mut self) -> Xid {
         let xid = self.begin();
         for (mode, resource) in [

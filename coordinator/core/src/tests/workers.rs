@@ -88,7 +88,7 @@ fn leases_get_disjoint_worker_ids_or_ranges() {
     assert_eq!(
         granted(lease(&mut w, 10, None)).worker,
         first.worker,
-        "a lost answer"
+        "a retry after a lost reply gets the same worker id"
     );
     let second = granted(lease(&mut w, 11, None));
     assert_ne!(first.worker, second.worker);
@@ -105,7 +105,7 @@ fn leases_get_disjoint_worker_ids_or_ranges() {
     assert_eq!(next.worker, first.worker);
     assert!(
         next.floor_ms >= first.ceiling_ms,
-        "above all that the first could have made"
+        "the new range starts above the previous holder's"
     );
 }
 
@@ -123,7 +123,7 @@ fn renewal_extends_the_range_and_the_lease() {
     assert_eq!(
         w.state.worker_name(first.worker),
         Some("front"),
-        "counted from the renewal"
+        "the lease duration restarts at the renewal"
     );
 }
 
@@ -161,7 +161,7 @@ fn lease_end_rolls_back_undecided_transactions() {
     assert_eq!(
         w.renew(),
         Reply::Refused(Rejection::LeaseEnded),
-        "its ids must not go on"
+        "an ended lease cannot be renewed"
     );
     let late = w.next_xid();
     assert_eq!(
@@ -192,7 +192,7 @@ fn xids_must_be_within_the_lease_and_increase() {
     assert_eq!(
         begin(11, xid(lease.floor_ms, 0)),
         Reply::Refused(Rejection::LeaseEnded),
-        "not its"
+        "the worker id belongs to another process"
     );
     assert_eq!(begin(10, xid(lease.floor_ms, 5)), Reply::Ok);
     let back = begin(10, xid(lease.floor_ms, 4));

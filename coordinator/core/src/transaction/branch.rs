@@ -23,16 +23,16 @@ pub struct Branch {
     pub(crate) application: Option<Arc<str>>,
     pub(crate) status: BranchStatus,
     pub(crate) was_done: bool,
-    /// The row locks it holds; empty once they are released.
+    /// The row locks that the branch holds; empty once they are released.
     pub(crate) locks: Vec<RowLock>,
-    /// For its orders; empty once nothing is owed to it.
+    /// The data sent with each order; empty once the branch has ended.
     pub(crate) payload: Payload,
-    /// What the newest order asked for.
+    /// The action of the latest order.
     pub(crate) action: Action,
     pub(crate) attempt: Attempt,
     /// Failures in a row that count against the retry budget.
     pub(crate) failures: u32,
-    /// Times in a row that the database could not be reached.
+    /// The number of consecutive attempts in which the database was unreachable.
     pub(crate) outages: u32,
     pub(crate) next_attempt_at: Option<Timestamp>,
     pub(crate) problem: Option<Box<Problem>>,
@@ -40,7 +40,7 @@ pub struct Branch {
 }
 
 impl Branch {
-    /// One that has just joined, for any agent of its resource.
+    /// Creates a newly registered branch that any agent of its resource can finish.
     pub(crate) fn new(
         id: BranchId,
         resource: Resource,
@@ -148,7 +148,7 @@ impl Branch {
         self.problem.as_deref()
     }
 
-    /// Changes the status; panics where the transition does not exist, which is a bug.
+    /// Applies `event` to the status. Panics on an invalid transition, which is a bug.
     pub(crate) fn transition(&mut self, event: BranchEvent) {
         let Some(next) = self.status.next(event) else {
             panic!(
@@ -159,31 +159,32 @@ impl Branch {
         self.status = next;
     }
 
-    /// One more attempt in a row has failed, while the database was up. How many those are.
+    /// Counts a failed attempt in which the database was reachable. Returns the number of
+    /// consecutive failures.
     pub(crate) fn count_failure(&mut self) -> u32 {
         self.failures = self.failures.saturating_add(1);
         self.outages = 0;
         self.failures
     }
 
-    /// An order is out, or owed to an agent that is not attached.
+    /// Returns whether an order is in flight, or is waiting for an agent to connect.
     pub(crate) fn is_ordered(&self) -> bool {
         let owed =
             self.status == BranchStatus::Finishing || self.is_running() || self.is_preparing();
         owed && self.next_attempt_at.is_none()
     }
 
-    /// Of XA: its local transaction waits for what comes next.
+    /// XA only: returns whether the local transaction is open and has not been ordered to prepare.
     pub(crate) fn is_kept_open(&self) -> bool {
         self.status == BranchStatus::KeptOpen && self.action != Action::Prepare
     }
 
-    /// Of XA: it was kept open, and has been told to prepare.
+    /// XA only: returns whether the branch was kept open and has been ordered to prepare.
     pub(crate) fn is_preparing(&self) -> bool {
         self.status == BranchStatus::KeptOpen && self.action == Action::Prepare
     }
 
-    /// A step of a saga that is started and not done.
+    /// Returns whether this is a saga step that has started and is not done.
     pub(crate) fn is_running(&self) -> bool {
         self.status == BranchStatus::Registered && self.action == Action::Run
     }

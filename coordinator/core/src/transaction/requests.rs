@@ -1,4 +1,4 @@
-//! The requests of a transaction, kept so that a repeat gets the same answer.
+//! The requests of a transaction, remembered so that a retry gets the same reply.
 
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
@@ -9,14 +9,14 @@ use crate::{
     row_lock::TicketId,
 };
 
-/// Up to this many, a scan is faster than an index and needs no memory.
+/// Up to this many requests, a linear scan is faster than an index and needs no memory.
 const MAX_SCANNED: usize = 64;
 
-/// What became of a register or check.
+/// A remembered branch registration or lock check, with its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Request {
     pub(crate) id: RequestId,
-    /// Digest of what was asked.
+    /// A digest of the request's content, used to recognize retries.
     pub(crate) content: u64,
     pub(crate) answer: Answer,
 }
@@ -26,21 +26,22 @@ pub(crate) enum Answer {
     Waiting(TicketId),
     Registered {
         branch: BranchId,
-        /// As it was when it was first given: an answer does not change.
+        /// The value from the first reply, so that a retry gets an identical one.
         give_up_ms: u32,
         keep_open: bool,
     },
     LocksFree,
     Refused(Rejection),
-    /// Taken back; the content may never have been seen.
+    /// The request was withdrawn, possibly before it arrived, in which case its content is unknown.
     Withdrawn,
 }
 
-/// In order of arrival.
+/// A transaction's remembered requests, in order of arrival.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
     list: Vec<Request>,
-    /// The positions of those after the first [`MAX_SCANNED`]. Boxed, because few transactions have any.
+    /// An index of the requests after the first [`MAX_SCANNED`]. Boxed, because few transactions
+    /// have that many.
     later: Option<Box<Positions>>,
 }
 

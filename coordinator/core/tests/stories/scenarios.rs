@@ -19,7 +19,7 @@ fn every_scenario_matches_its_recorded_output() {
     let bless = std::env::var_os("BLESS").is_some();
     let mut failures = String::new();
     for path in &paths {
-        let recorded = fs::read_to_string(path).expect("a scenario is a text");
+        let recorded = fs::read_to_string(path).expect("a scenario file is readable text");
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let blocks = blocks(&recorded);
         let actuals = run_blocks(&blocks);
@@ -59,15 +59,15 @@ fn scenarios() -> Vec<PathBuf> {
         .collect()
 }
 
-/// A line of a scenario with what is recorded below it.
+/// A scenario line and the output recorded below it.
 struct Block<'a> {
-    /// From 1.
+    /// The line number, starting at 1.
     number: usize,
     line: &'a str,
     recorded: Vec<&'a str>,
 }
 
-/// What a line brought this time.
+/// The output or error that a line produced in this run.
 #[derive(Default)]
 struct Actual {
     recorded: Vec<String>,
@@ -94,8 +94,8 @@ fn blocks(text: &str) -> Vec<Block<'_>> {
     blocks
 }
 
-/// Tells the story up to its first error. After every step the state goes through its bytes and
-/// is read from the log again: a restart would change nothing.
+/// Runs a scenario up to its first error. After every step, it checks that both a snapshot round
+/// trip and a log replay reproduce the state, so that a restart would change nothing.
 fn run_blocks(blocks: &[Block<'_>]) -> Vec<Actual> {
     let mut world = World::new();
     let mut actuals = Vec::new();

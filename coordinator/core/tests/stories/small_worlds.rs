@@ -33,7 +33,8 @@ fn invariants_hold_in_every_interleaving() {
     println!("{states:>7} states {runs:>22} runs: all together");
 }
 
-/// What is told first of each bug that small worlds show; the simulator finds the others.
+/// The planted bugs that this search detects, each with text that its first counterexample must
+/// contain. The simulator finds the other bugs.
 #[cfg(feature = "planted-bugs")]
 const FINDINGS: [(Bug, &str); 20] = [
     (Bug::LockLostInSnapshot, "broken: "),
@@ -55,14 +56,14 @@ const FINDINGS: [(Bug, &str); 20] = [
     (Bug::CompensatedInStartOrder, "is undone before later ones"),
     (Bug::StepTooEarly, "is run too early"),
     (Bug::StepInFlightForgotten, "is never compensated"),
-    // Its own message, come once more, ends another compensation.
+    // The step's duplicated result wrongly ends a compensation.
     (
         Bug::LateStepEndsCompensation,
         "outcome: Ran(Payload(0 bytes)) }) repeated: ",
     ),
 ];
 
-/// A bug is planted in the whole process: nothing else runs beside this.
+/// A planted bug affects the whole process, so no other test may run concurrently with this one.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn planted_bugs_are_found() {

@@ -13,7 +13,8 @@ use crate::{
     saga::{OnTrouble, StepPlan},
 };
 
-/// Version 1, command by command. These bytes are in logs: they may be added to, never changed.
+/// The version 1 encoding of each command. Existing logs contain these bytes, so add cases but
+/// never change them.
 fn golden() -> Vec<(Command, &'static str)> {
     let xid = Xid::new(0x0123_4567_89ab_cdef).unwrap();
     let parent = Xid::new(0x0123_4567_89ab_cdee).unwrap();
@@ -531,7 +532,7 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn commands_match_their_golden_bytes() {
-    // at 1000, wall 1_767_225_600_000, one command.
+    // The batch header: version 1, at 1000, wall 1_767_225_600_000, one command.
     let head = "01e80780d0eab6b73301";
     for (command, expected) in [
         golden(),

@@ -62,7 +62,7 @@ pub(super) fn get_request_record(r: &mut Reader<'_>) -> Get<Request> {
     })
 }
 
-/// Only the refusals that are remembered have a byte form.
+/// Encodes a refusal. Only the refusals that are remembered for retries have an encoding.
 fn put_rejection(w: &mut Writer, rejection: &Rejection) {
     match rejection {
         Rejection::CommitAsked => w.u8(1),

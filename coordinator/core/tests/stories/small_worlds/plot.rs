@@ -1,24 +1,25 @@
 //! Defines the configurations to explore.
 
-/// Two transactions and what may befall them, each at any point.
+/// A configuration to explore: two transactions, and the faults that may occur at any point.
 pub(crate) struct Plot {
     pub(crate) name: &'static str,
     pub(crate) parts: [Part; 2],
-    /// One order is answered with a failure.
+    /// One order may fail.
     pub(crate) fails: bool,
-    /// One step of a saga cannot be done.
+    /// One saga step may be refused.
     pub(crate) refuses: bool,
-    /// How often time passes until something is due.
+    /// How many times the clock may advance to the next deadline.
     pub(crate) passes: u8,
 }
 
-/// What a transaction's client and its two agents do.
+/// The behavior of one transaction's client and its two agents.
 pub(crate) struct Part {
     pub(crate) timeout: &'static str,
-    /// Resource and rows of each branch, and how it wants them; or [`SAGA`] and its plan; or
-    /// nothing.
+    /// For each branch: its resource, rows and options in scenario syntax, or [`SAGA`] followed by
+    /// a plan, or an empty string for no branch.
     pub(crate) branches: [&'static str; 2],
-    /// The second agent is called when the first has registered, else both at once.
+    /// If true, the second branch starts only after the first has registered. Otherwise both start
+    /// concurrently.
     pub(crate) in_turn: bool,
     pub(crate) ends: Ends,
     pub(crate) exception: Exception,
@@ -29,22 +30,22 @@ pub(crate) struct Part {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ends {
     Commits,
-    /// At any point after its begin.
+    /// The client rolls back at any point after its begin.
     RollsBack,
-    /// It leaves it to its saga.
+    /// The client does nothing, and the saga decides the transaction.
     LeavesToSaga,
 }
 
-/// How the line of a saga begins, whose plan follows.
+/// The prefix that marks a branch description as a saga plan.
 pub(crate) const SAGA: &str = "saga ";
 
 /// What one of the two agents does instead of committing its branch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exception {
     None,
-    /// It takes the request of this branch back, at any point.
+    /// The agent withdraws this branch's request, at any point.
     Withdraws(usize),
-    /// It cannot tell whether this branch has committed.
+    /// The agent cannot tell whether this branch has committed locally.
     OutcomeUnknown(usize),
 }
 
@@ -76,7 +77,7 @@ const SAME_ROW_TWICE: Part = Part {
     ..COMMITS
 };
 
-/// Reads a row and later writes it.
+/// A transaction that reads a row and later writes it.
 const READS_FIRST: Part = Part {
     branches: [
         "stock: apple shared wait 8s local",
@@ -84,7 +85,7 @@ const READS_FIRST: Part = Part {
     ],
     ..COMMITS
 };
-/// Puts two in, then takes one, of which there were none.
+/// A transaction that adds 2 to an escrow column that was 0. `DECREMENTS` then takes 1 of them.
 const INCREMENTS: Part = Part {
     branches: [
         "stock: apple +2 to 2 wait 8s local",
@@ -100,7 +101,7 @@ const DECREMENTS: Part = Part {
     ..COMMITS
 };
 
-/// Two promises, and one with a branch of AT.
+/// A transaction with two 3PC branches.
 const THREE_PHASE: Part = Part {
     branches: ["pay in 3PC with \"five\"", "pay in 3PC with \"six\""],
     ..COMMITS
@@ -110,7 +111,7 @@ const AT_AND_THREE_PHASE: Part = Part {
     ..COMMITS
 };
 
-/// One step after the other.
+/// A saga with two sequential steps.
 const SEQUENTIAL_SAGA: Part = Part {
     branches: [
         "saga commits: flight on ship, hotel on ship after flight",
@@ -119,7 +120,7 @@ const SEQUENTIAL_SAGA: Part = Part {
     ends: Ends::LeavesToSaga,
     ..COMMITS
 };
-/// Two side by side, and one when both are done.
+/// A saga with two concurrent steps, and a third that depends on both.
 const PARALLEL_SAGA: Part = Part {
     branches: [
         "saga commits: flight on ship, hotel on ship, car on ship after flight after hotel",
@@ -127,7 +128,7 @@ const PARALLEL_SAGA: Part = Part {
     ],
     ..SEQUENTIAL_SAGA
 };
-/// A saga beside a branch of AT, in a transaction that its client ends.
+/// A transaction with an AT branch and a saga, which its client commits.
 const AT_AND_SAGA: Part = Part {
     branches: [
         "stock: apple wait 8s local",
@@ -135,7 +136,7 @@ const AT_AND_SAGA: Part = Part {
     ],
     ..COMMITS
 };
-/// Nothing to wait for.
+/// A transaction with one branch that conflicts with no other.
 const UNCONTENDED: Part = Part {
     branches: ["stock: pear wait 8s local", ""],
     ..COMMITS
@@ -152,7 +153,7 @@ const fn plot(name: &'static str, parts: [Part; 2]) -> Plot {
     }
 }
 
-/// Every one of them is looked at whole.
+/// The configurations, each of which is explored exhaustively.
 pub(crate) const PLOTS: &[Plot] = &[
     plot("both commit, locks in the same order", [COMMITS, COMMITS]),
     plot(

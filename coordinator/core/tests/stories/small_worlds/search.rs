@@ -13,11 +13,11 @@ use crate::{
     story::{ScenarioResult, World},
 };
 
-/// How much was seen.
+/// The size of a completed search.
 pub(crate) struct Seen {
-    /// States of the coordinator and all who talk to it, none twice.
+    /// The number of distinct combined states of the coordinator, clients and agents.
     pub(crate) states: usize,
-    /// Orders of moves that lead from the beginning to an end.
+    /// The number of distinct move sequences from the initial state to a final one.
     pub(crate) runs: u128,
 }
 
@@ -26,19 +26,20 @@ struct Node {
     world: World,
     stage: Stage,
     runs: u128,
-    /// The last move, in the list of all.
+    /// The index in [`Traces`] of the move that led to this state.
     trace: Option<usize>,
 }
 
-/// Moves with the one before each.
+/// All explored moves, each with the index of its predecessor.
 type Traces = Vec<(Option<usize>, Move)>;
-/// States that are one move further than others.
+/// The states at one depth of the breadth-first search.
 type Layer = HashMap<(Vec<u8>, Stage), Node>;
 
-/// Goes through all orders of a plot's moves.
+/// Explores every interleaving of a plot's moves.
 ///
 /// # Errors
-/// The shortest story that breaks what must hold.
+///
+/// The shortest scenario that violates an invariant.
 pub(crate) fn explore(plot: &Plot) -> ScenarioResult<Seen> {
     let mut traces = Traces::new();
     let mut seen = Seen { states: 0, runs: 0 };
@@ -101,7 +102,7 @@ fn explore_move(
     Ok(())
 }
 
-/// What must hold in every state, besides what the ledger sees.
+/// Checks the invariants of a state that the ledger does not cover.
 fn check_state(world: &mut World, stage: &Stage, bytes: &[u8]) -> ScenarioResult<()> {
     let owed = world.state.resume();
     let mut orders = 0;
@@ -127,7 +128,8 @@ fn check_state(world: &mut World, stage: &Stage, bytes: &[u8]) -> ScenarioResult
     check_duplicates_are_harmless(world, bytes)
 }
 
-/// Every message that was sent so far comes once more: same answer, no effect.
+/// Redelivers every command sent so far, and checks that each gets the same reply and has no
+/// effect.
 fn check_duplicates_are_harmless(world: &World, bytes: &[u8]) -> ScenarioResult<()> {
     let mut state = world.state.clone();
     let mut effects = Effects::new();
@@ -136,7 +138,7 @@ fn check_duplicates_are_harmless(world: &World, bytes: &[u8]) -> ScenarioResult<
         if entry.command.xid().is_none() {
             continue;
         }
-        // It gave up waiting for its begin: another try.
+        // This request timed out waiting for its begin, so resending it would be a new attempt.
         if *answer == Reply::Refused(Rejection::NotBegun) {
             continue;
         }
@@ -144,7 +146,7 @@ fn check_duplicates_are_harmless(world: &World, bytes: &[u8]) -> ScenarioResult<
         (repeat.index, repeat.at, repeat.wall) = (state.epoch().0, state.now(), last.wall);
         let reply = state.apply(repeat, &mut effects);
         let withdrawn = reply == Reply::Refused(Rejection::Withdrawn);
-        // Whoever asks again for a saga's end hears how far it is now.
+        // A repeated `StartSaga` reports the saga's current progress, so its reply may differ.
         let asked_again = matches!(entry.command, Command::StartSaga(_));
         if reply != *answer && !withdrawn && !asked_again {
             return Err(format!(
@@ -162,7 +164,8 @@ fn check_duplicates_are_harmless(world: &World, bytes: &[u8]) -> ScenarioResult<
     Ok(())
 }
 
-/// When nobody has anything to do but to answer orders, everything comes to its end.
+/// Checks that, from a state with no moves left, every transaction ends and is forgotten if time
+/// passes and all orders succeed.
 fn check_termination(plot: &Plot, node: &Node) -> ScenarioResult<()> {
     let (mut world, mut stage) = (node.world.clone(), node.stage.clone());
     let open = |world: &World| {
@@ -209,7 +212,7 @@ fn check_termination(plot: &Plot, node: &Node) -> ScenarioResult<()> {
     }
 }
 
-/// Whatever a step's agent did or still does, its compensation finds out.
+/// Checks that every step that was ordered in a rolled-back saga was also compensated.
 fn check_compensations(stage: &Stage, world: &mut World) -> ScenarioResult<()> {
     let back = |t: &&Transaction| t.decision() == Some(Decision::RollBack);
     let ended = world.state.transactions_after(None).filter(back);
@@ -222,7 +225,7 @@ fn check_compensations(stage: &Stage, world: &mut World) -> ScenarioResult<()> {
     Ok(())
 }
 
-/// The story up to a move, as a scenario would tell it.
+/// Formats the moves that led to an error as a scenario.
 fn counterexample(plot: &Plot, traces: &Traces, mut trace: Option<usize>, error: &str) -> String {
     let mut moves = Vec::new();
     while let Some((before, step)) = trace.map(|at| traces[at]) {

@@ -9,10 +9,10 @@ use crate::{
     story::{StepOutput, World},
 };
 
-/// Transactions and the clients that begin them.
+/// The names of the two transactions and of the clients that begin them.
 const PARTS: [(&str, &str); 2] = [("A", "front"), ("B", "back")];
 
-/// What may happen next.
+/// One action of a client, an agent or the environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Move {
     Begin(usize),
@@ -29,7 +29,7 @@ pub(crate) enum Move {
     Pass,
 }
 
-/// An order that an agent has, with the epoch in which it came first.
+/// An order that an agent has received, with the epoch in which it first arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Delivery {
     part: usize,
@@ -39,13 +39,13 @@ pub(crate) struct Delivery {
     kind: OrderKind,
 }
 
-/// What an order asks for.
+/// The kind of work that an order requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum OrderKind {
     Finish,
-    /// To pre-commit.
+    /// Pre-commit a 3PC branch.
     PreCommit,
-    /// To do a step.
+    /// Run a saga step.
     Run,
 }
 
@@ -67,15 +67,15 @@ impl fmt::Display for Delivery {
     }
 }
 
-/// All that the clients and agents know.
+/// The combined state of the clients and agents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Stage {
     parts: [Part; 2],
     /// Orders that their agents have not answered yet.
     orders: BTreeSet<Delivery>,
-    /// Steps of sagas that were ordered, by their transactions and branches.
+    /// The saga steps that were ordered to run, as (transaction index, branch).
     steps: BTreeSet<(usize, u32)>,
-    /// Those among them whose compensation was answered.
+    /// The subset of `steps` whose compensation has finished.
     compensated: BTreeSet<(usize, u32)>,
     restarted: bool,
     failed: bool,
@@ -91,7 +91,7 @@ struct Part {
     withdrawn: [bool; 2],
 }
 
-/// How far the local transaction of a branch is.
+/// The progress of a branch's local transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Phase {
     #[default]
@@ -120,10 +120,12 @@ impl Part {
 }
 
 impl Stage {
-    /// The world before the first move.
+    /// Creates the coordinator, clients and agents as they are before the first move.
     pub(crate) fn new() -> (World, Self) {
         let mut world = World::new();
-        world.execute("lease back").expect("there are ids for two");
+        world
+            .execute("lease back")
+            .expect("a second worker id is free");
         for action in ["pay", "ship"] {
             let line = format!("name action {action}");
             world.execute(&line).expect("a new name");
@@ -144,7 +146,7 @@ impl Stage {
         (world, stage)
     }
 
-    /// All that may happen next.
+    /// Returns every move that is possible in this state.
     pub(crate) fn moves(&self, plot: &Plot, world: &World) -> Vec<Move> {
         let mut moves = Vec::new();
         for p in 0..PARTS.len() {
@@ -157,7 +159,7 @@ impl Stage {
                 ..*order
             };
             moves.push(Move::Finished(now));
-            // The answer to the order of a former leader comes late.
+            // The response to a former leader's order may also arrive late.
             let late = (order.epoch != present).then_some(Move::Finished(*order));
             moves.extend(late);
             if plot.fails && !self.failed {
@@ -174,7 +176,8 @@ impl Stage {
         if !self.restarted {
             moves.push(Move::Restart);
         }
-        // Earlier there is little that could become due.
+        // Advance time only after both transactions have begun, because few timers exist before
+        // then.
         let begun = self.parts.iter().all(|part| part.begun);
         if begun && self.passed < plot.passes && world.state.next_deadline().is_some() {
             moves.push(Move::Pass);
@@ -208,7 +211,8 @@ impl Stage {
         if part.ended || !part.begun {
             return;
         }
-        // What was refused, and a branch in doubt, the client hears as an error.
+        // The client sees an error if a registration was refused or a local commit's outcome is
+        // unknown.
         let failed = |i: usize| {
             let (phase, withdrawn) = (part.branches[i], part.withdrawn[i]);
             phase == Phase::Doomed || phase == Phase::RolledBack && !withdrawn
@@ -225,7 +229,7 @@ impl Stage {
         }
     }
 
-    /// A move in the words of a story.
+    /// Formats a move as a scenario line.
     pub(crate) fn line(plot: &Plot, step: Move) -> String {
         let name = |p: usize| PARTS[p].0;
         match step {
@@ -278,7 +282,7 @@ impl Stage {
         }
     }
 
-    /// What everybody knows after a move.
+    /// Updates the clients and agents with a move and its output.
     pub(crate) fn take(&mut self, step: Move, output: &StepOutput, world: &mut World) {
         match step {
             Move::Begin(p) => self.parts[p].begun = true,
@@ -312,7 +316,8 @@ impl Stage {
                 self.orders.retain(|o| !o.is_same(&order));
                 let present = world.state.epoch().0;
                 if order.epoch != present {
-                    // That says nothing about the present leader's order.
+                    // A failure from an old epoch is ignored, so the current leader's order stays
+                    // outstanding.
                     self.orders.insert(Delivery {
                         epoch: present,
                         ..order
@@ -342,7 +347,7 @@ impl Stage {
                 waiter: Waiter::Request(xid, id),
                 reply,
             } => {
-                // The last byte of a request's name is the digit of its branch.
+                // The last byte of a request's name is its branch number, as an ASCII digit.
                 let i = (id.sequence as u8 - b'1') as usize;
                 self.answered(part_of(world, *xid), i, Some(reply));
             }
@@ -361,20 +366,20 @@ impl Stage {
         }
     }
 
-    /// Whether what the coordinator would order again is what its agents have.
+    /// Returns whether an agent already has this order, which a new leader would resend.
     pub(crate) fn has(&self, order: &Order, world: &mut World) -> bool {
         let order = delivery(order, world);
         self.orders.iter().any(|o| o.is_same(&order))
     }
 
-    /// A step that was ordered and not compensated, of the transaction of this name.
+    /// Returns a step of this transaction that was ordered to run but not compensated.
     pub(crate) fn uncompensated_step(&self, xid: Xid, world: &mut World) -> Option<u32> {
         let part = part_of(world, xid);
         let mut steps = self.steps.difference(&self.compensated);
         steps.find_map(|(of, branch)| (*of == part).then_some(*branch))
     }
 
-    /// Every order is answered with success.
+    /// Returns the moves that finish every outstanding order successfully.
     pub(crate) fn answer_all(&mut self) -> Vec<Move> {
         let orders = std::mem::take(&mut self.orders);
         orders.into_iter().map(Move::Finished).collect()

@@ -7,17 +7,17 @@ use accede_core::*;
 
 use super::{ScenarioResult, name_of};
 
-/// The books.
+/// An independent model of decisions, lock holders and waiting requests.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     decisions: BTreeMap<Xid, Decision>,
     holds: Vec<Hold>,
-    /// Those who wait for rows, in the order in which they came.
+    /// The requests that are waiting for rows, in order of arrival.
     queue: Vec<LockRequest>,
-    /// Those who wait for their transaction to begin.
+    /// The requests that are waiting for their transaction to begin.
     parked: Vec<LockRequest>,
     answered: BTreeSet<(Xid, RequestId)>,
-    /// Those who wait for a saga's end.
+    /// The `StartSaga` requests that are waiting for their saga to end.
     plans: BTreeSet<(Xid, RequestId)>,
 }
 
@@ -33,7 +33,7 @@ struct LockRequest {
     xid: Xid,
     request: RequestId,
     rows: Rows,
-    /// Its local transaction holds the database's locks.
+    /// The requester's local transaction holds database locks.
     local: bool,
 }
 
@@ -56,7 +56,7 @@ impl Rows {
 }
 
 impl LockRequest {
-    /// Whether who comes later and wants this lock must wait for this one.
+    /// Returns whether a later request for this lock must wait behind this request.
     fn is_before(&self, resource: &Resource, lock: &RowLock) -> bool {
         let mode = self.rows.mode(resource, &lock.key);
         mode.is_some_and(|mode| (mode, &lock.mode) != (&LockMode::Shared, &LockMode::Shared))
@@ -64,7 +64,8 @@ impl LockRequest {
 }
 
 impl Ledger {
-    /// Enters what one command did; refuses what must never happen.
+    /// Updates the model with one command's reply and effects, and fails if an invariant is
+    /// violated.
     pub(super) fn check_entry(
         &mut self,
         state: &State,
@@ -77,7 +78,7 @@ impl Ledger {
         for effect in effects {
             self.enter_effect(state, effect)?;
         }
-        // What was granted and taken back by the same entry.
+        // Drop the locks that this same entry both granted and released.
         self.forget_released(state)?;
         for lock_request in &self.queue {
             self.must_be_blocked(lock_request)?;
@@ -88,7 +89,8 @@ impl Ledger {
         self.check_counts(state)
     }
 
-    /// A hold ends with the decision to commit, else when its branch is over.
+    /// Removes released locks from the model. A lock may be released only by the commit decision or
+    /// the end of its branch.
     fn forget_released(&mut self, state: &State) -> ScenarioResult<()> {
         let (held, released): (_, Vec<_>) = self.holds.drain(..).partition(|hold: &Hold| {
             let branch = branch_of(state, hold.xid, hold.branch);
@@ -215,7 +217,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// A wish that had `place` others before it in the queue.
+    /// Checks and records the grant of a request that had `place` other requests ahead of it in the
+    /// queue.
     fn grant(
         &mut self,
         lock_request: LockRequest,
@@ -253,7 +256,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Every hold of a row.
+    /// Returns the holders of a row with their modes, once per branch.
     fn holds_of(&self, resource: &Resource, key: &LockKey) -> Vec<(Xid, &LockMode)> {
         let holds = self.holds.iter();
         let holds = holds.filter_map(|hold| Some((hold.xid, hold.rows.mode(resource, key)?)));
@@ -265,7 +268,7 @@ impl Ledger {
         holds.iter().any(|(holder, _)| *holder == xid)
     }
 
-    /// The holders because of whom `xid` may not have a row in this mode.
+    /// Returns the holders that conflict with a request of `xid` for this lock.
     fn conflicting_holders(
         &self,
         xid: Xid,
@@ -353,8 +356,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// All branches go the same way, backwards when they are undone: those of AT on one resource,
-    /// those of Saga everywhere.
+    /// Checks that an order matches the decision, and that rollbacks run newest first: AT branches
+    /// within each resource, and saga steps across all resources.
     pub(super) fn check_order(&self, state: &State, order: &Order) -> ScenarioResult<()> {
         let (xid, branch) = (order.xid, order.branch.0);
         if order.epoch != state.epoch() {
@@ -394,7 +397,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Branches of 3PC hear of a commit before any of them is ordered to commit.
+    /// Checks that the pre-commit phase ends before any 3PC branch is ordered to commit.
     fn check_pre_commit_order(
         &self,
         transaction: Option<&Transaction>,
@@ -413,8 +416,8 @@ impl Ledger {
         }
     }
 
-    /// A branch that is kept open is told to prepare because of another one, or to commit because
-    /// there is none; before any decision.
+    /// Checks an order for a kept-open branch. It must precede the decision, and may be a one-phase
+    /// commit only if no other branch is unfinished.
     fn check_kept_open_order(&self, state: &State, order: &Order) -> ScenarioResult<()> {
         let (xid, branch) = (order.xid, order.branch.0);
         let transaction = state.transaction(xid);
@@ -434,7 +437,8 @@ impl Ledger {
         }
     }
 
-    /// A step is done before any decision, after all that it waits for, and once.
+    /// Checks that a saga step is run only before the decision, after its dependencies, and while
+    /// it is not done.
     fn check_step_order(&self, state: &State, order: &Order) -> ScenarioResult<()> {
         let (xid, branch) = (order.xid, order.branch.0);
         if self.decisions.contains_key(&xid) {
@@ -481,8 +485,8 @@ fn branch_of(state: &State, xid: Xid, branch: BranchId) -> Option<&Branch> {
     transaction.branches().get(branch.0 as usize - 1)
 }
 
-/// Whether a number could leave its bounds if each transaction undid any number of its last
-/// changes, or `xid` the one that it asks for.
+/// Returns whether an escrow column could exceed its bounds if each transaction undid any number of
+/// its latest changes, including the change that `xid` is requesting.
 fn may_exceed_bounds(xid: Xid, wanted: &LockMode, holds: &[(Xid, &LockMode)]) -> bool {
     let LockMode::Escrow(mine) = wanted else {
         return false;

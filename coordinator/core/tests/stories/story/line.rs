@@ -4,14 +4,14 @@ use accede_core::{LockKey, LockMode, OnTrouble, Payload, RowLock, StepPlan};
 
 use super::ScenarioResult;
 
-/// What is left of a line.
+/// A cursor over the words of a scenario line.
 pub(super) struct Line<'a> {
     words: Vec<&'a str>,
     at: usize,
 }
 
 impl<'a> Line<'a> {
-    /// Words end at spaces, commas and colons; quoted text is one word.
+    /// Splits a line into words at spaces, commas and colons. Quoted text is one word.
     pub(super) fn new(line: &'a str) -> Self {
         let mut words = Vec::new();
         let mut rest = line.trim();
@@ -33,14 +33,14 @@ impl<'a> Line<'a> {
         self.words.get(self.at).copied()
     }
 
-    /// The next word, whatever it is; `what` says what it should be.
+    /// Consumes the next word. `what` describes the expected word for the error message.
     pub(super) fn word(&mut self, what: &str) -> ScenarioResult<&'a str> {
         let word = self.peek().ok_or_else(|| format!("{what} is missing"))?;
         self.at += 1;
         Ok(word)
     }
 
-    /// Takes these words if they are next.
+    /// Consumes these words if they come next, and returns whether they did.
     pub(super) fn eat(&mut self, words: &str) -> bool {
         let wanted = words.split(' ').count();
         let found = self.words[self.at..].iter().take(wanted);
@@ -56,7 +56,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// The quoted text, if that is next.
+    /// Consumes the next word if it is quoted text, and returns it without the quotes.
     pub(super) fn text(&mut self) -> Option<&'a str> {
         let text = self.peek()?.strip_prefix('"')?.strip_suffix('"')?;
         self.at += 1;
@@ -68,7 +68,7 @@ impl<'a> Line<'a> {
         word.parse().map_err(|_| format!("{word:?} is no {what}"))
     }
 
-    /// `2s`, `250ms` or `10min`, in milliseconds.
+    /// Parses a duration such as `2s`, `250ms` or `10min` into milliseconds.
     pub(super) fn duration(&mut self) -> ScenarioResult<u64> {
         let word = self.word("a duration")?;
         let units = [("ms", 1), ("s", 1_000), ("min", 60_000)];
@@ -79,7 +79,7 @@ impl<'a> Line<'a> {
         ms.ok_or_else(|| format!("{word:?} is not a duration such as 250ms, 2s or 10min"))
     }
 
-    /// `apple, pear shared, plum -3 to 7`
+    /// Parses a list of row locks, such as `apple, pear shared, plum -3 to 7`.
     pub(super) fn row_locks(&mut self) -> ScenarioResult<Vec<RowLock>> {
         let mut locks = vec![self.row_lock()?];
         while self.eat(",") {
@@ -105,7 +105,9 @@ impl<'a> Line<'a> {
         Ok(RowLock { key, mode })
     }
 
-    /// `hotel on ship after flight after car attempts 2 within 5s with "LIS"`, or `… forward`
+    /// Parses a saga step, such as
+    /// `hotel on ship after flight after car attempts 2 within 5s with "LIS"`. With `forward`, the
+    /// step is retried until the deadline.
     pub(super) fn step(&mut self, earlier: &[StepPlan]) -> ScenarioResult<StepPlan> {
         let name = self.word("a step")?;
         self.expect("on")?;

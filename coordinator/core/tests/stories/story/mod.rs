@@ -1,6 +1,6 @@
 //! Interprets scenarios for the state machine, one step per line.
 //!
-//! [`World::execute`] executes a line and returns its output; `docs/internals/testing.md` describes
+//! [`World::execute`] runs a line and returns its output; `docs/internals/testing.md` describes
 //! scenarios. The [`Ledger`] checks the invariants after every log entry.
 
 mod ledger;
@@ -18,22 +18,22 @@ use accede_core::*;
 
 use self::ledger::Ledger;
 
-/// Why a step cannot be told or must not have happened, in one sentence.
+/// A result whose error is one sentence about an invalid step or a violated invariant.
 pub(crate) type ScenarioResult<T> = Result<T, String>;
 
-/// The client that begins transactions unless a story names another.
+/// The client that begins transactions unless a scenario names another.
 pub(crate) const FRONT: &str = "front";
 /// The agent that registers all branches.
 pub(crate) const AGENT: &str = "agent";
 
-/// What came of a step.
+/// The output of one scenario step.
 #[derive(Debug, Default)]
 pub(crate) struct StepOutput {
-    /// The answer, for steps that are one entry.
+    /// The reply, if the step is a single command.
     pub(crate) reply: Option<Reply>,
-    /// What must happen outside, each with the milliseconds that had passed.
+    /// The effects, each with the milliseconds elapsed since the step began.
     pub(crate) effects: Vec<(u64, Effect)>,
-    /// What an operator is told.
+    /// The lines printed by a `show` step.
     pub(crate) shown: Vec<String>,
 }
 
@@ -41,19 +41,20 @@ pub(crate) struct StepOutput {
 #[derive(Clone, Debug)]
 struct Client {
     lease: Lease,
-    /// XIDs made under this name.
+    /// How many XIDs this client has generated.
     made: u64,
     renews: bool,
 }
 
-/// One coordinator with its log, its clients and those who watch.
+/// One coordinator with its log, its clients and the invariant checker.
 #[derive(Clone, Debug)]
 pub(crate) struct World {
     pub(crate) state: State,
-    /// All that was applied, with what was answered last.
+    /// Every applied entry with its latest reply.
     pub(crate) log: Vec<(Arc<Entry>, Reply)>,
     ledger: Ledger,
-    /// Log index of the next entries; only a new leader needs a new one.
+    /// The log index of the next entries. It advances only for a new leader, which needs a new
+    /// epoch.
     index: u64,
     at: u64,
     clock_set_back_ms: u64,
@@ -64,8 +65,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// A leader whose grace period is over, the client `front`, and the resources `stock`,
-    /// `orders` and `account`.
+    /// Creates a world with a leader whose grace period is over, the client `front`, and the
+    /// resources `stock`, `orders` and `account`.
     pub(crate) fn new() -> Self {
         let mut world = Self {
             state: State::new(),
@@ -87,12 +88,12 @@ impl World {
             "bind orders to database 2",
             "bind account to database 3",
         ] {
-            world.execute(line).expect("a world begins soundly");
+            world.execute(line).expect("the setup steps are valid");
         }
         world
     }
 
-    /// Applies one command and looks at what that did.
+    /// Applies one command and checks the invariants.
     fn apply(&mut self, command: Command) -> ScenarioResult<(Reply, Effects)> {
         let entry = Entry {
             index: self.index,
@@ -101,7 +102,7 @@ impl World {
             command,
         };
         let mut effects = Effects::new();
-        // An assertion that fails is told like all else that must not happen.
+        // Report a failed assertion in the state machine like any other violated invariant.
         let apply = AssertUnwindSafe(|| self.state.apply(entry.clone(), &mut effects));
         let reply =
             panic::catch_unwind(apply).map_err(|_| "the state machine panics, see above")?;
@@ -118,7 +119,7 @@ impl World {
         Ok((reply, effects))
     }
 
-    /// Those who were told to wait have their answer now.
+    /// Replaces the logged `Waiting` replies of this waiter with its final reply.
     fn resolve_waiters(&mut self, answered: Waiter, answer: &Reply) {
         for (_, reply) in &mut self.log {
             if *reply == Reply::Waiting(answered) {
@@ -127,7 +128,7 @@ impl World {
         }
     }
 
-    /// The state that a process has which reads the whole log again.
+    /// Returns the state that results from replaying the whole log.
     pub(crate) fn replayed(&self) -> State {
         let mut state = State::new();
         for (entry, _) in &self.log {
@@ -136,7 +137,7 @@ impl World {
         state
     }
 
-    /// The state that a process has which starts from the snapshot.
+    /// Returns the state that results from a snapshot round trip.
     pub(crate) fn restored(&self) -> ScenarioResult<State> {
         let bytes = self.state.to_snapshot();
         let state = State::from_snapshot(&bytes).map_err(|e| e.to_string())?;
@@ -146,7 +147,7 @@ impl World {
         Ok(state)
     }
 
-    /// The XID of a name, made by `client` when it is new.
+    /// Returns the XID of a transaction name. If the name is new, `client` generates the XID.
     pub(crate) fn xid(&mut self, name: &str, client: &str) -> ScenarioResult<Xid> {
         if let Some(xid) = self.names.get(name) {
             return Ok(*xid);
@@ -163,7 +164,7 @@ impl World {
         Ok(xid)
     }
 
-    /// Every XID in a text by its name.
+    /// Replaces every XID in a text with its transaction's name.
     pub(crate) fn named(&self, text: &str) -> String {
         let name =
             |text: String, (name, xid): (&Arc<str>, &Xid)| text.replace(&xid.to_string(), name);
@@ -171,8 +172,8 @@ impl World {
     }
 }
 
-/// Names of requests and processes are their numbers: at most eight bytes, so that a story needs
-/// no tables and the same name means the same in every order of steps.
+/// Encodes a request or process name of at most eight bytes as its id. Scenarios therefore need no
+/// lookup tables, and a name has the same id in every interleaving.
 fn number(name: &str) -> ScenarioResult<u64> {
     let bytes = name.as_bytes();
     if bytes.len() > 8 {
@@ -181,14 +182,15 @@ fn number(name: &str) -> ScenarioResult<u64> {
     Ok(bytes.iter().fold(0, |n, byte| n << 8 | u64::from(*byte)))
 }
 
-/// The name that [`number`] was made from.
+/// Decodes a name that [`number`] encoded.
 fn name_of(number: u64) -> String {
     let bytes = number.to_be_bytes();
     let letters = bytes.iter().filter(|byte| **byte != 0);
     letters.map(|byte| char::from(*byte)).collect()
 }
 
-/// Took or put `delta` into a row's column, which now holds `value` and may hold 0 to 10.
+/// Builds an escrow lock that added `delta` to a column, which now holds `value` and has bounds 0
+/// to 10.
 fn escrow(delta: i64, value: i64) -> LockMode {
     LockMode::Escrow(Arc::new(vec![ColumnDelta {
         column: "count".into(),

@@ -5,7 +5,7 @@ use accede_core::*;
 use super::{ScenarioResult, StepOutput, World, line::Line, name_of};
 
 impl World {
-    /// What is recorded below a step.
+    /// Formats a step's output as the lines that are recorded below it.
     pub(crate) fn recorded(&self, output: &StepOutput) -> Vec<String> {
         let mut lines: Vec<String> = output.reply.iter().map(reply).collect();
         for (after, effect) in &output.effects {
@@ -19,7 +19,7 @@ impl World {
         lines.iter().map(|line| self.named(line)).collect()
     }
 
-    /// `show A`, `show locks`, `show waiting`, `show counts`
+    /// Executes `show A`, `show locks`, `show waiting` or `show counts`.
     pub(super) fn show(&mut self, words: &mut Line<'_>) -> ScenarioResult<StepOutput> {
         words.expect("show")?;
         let what = words.word("what to show")?;

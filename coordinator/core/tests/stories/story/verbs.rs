@@ -4,11 +4,11 @@ use accede_core::*;
 
 use super::{AGENT, Client, FRONT, ScenarioResult, StepOutput, World, line::Line, number};
 
-/// Milliseconds between two renewals of a lease by a client that lives.
+/// How often a live client renews its lease, in milliseconds.
 const RENEW_EVERY_MS: u64 = 5_000;
 
 impl World {
-    /// Does what a line says.
+    /// Parses and executes one scenario line.
     pub(crate) fn execute(&mut self, line: &str) -> ScenarioResult<StepOutput> {
         let words = &mut Line::new(line);
         match words.peek() {
@@ -115,7 +115,7 @@ impl World {
         Ok((xid, branch_id(words)?))
     }
 
-    /// `end lease front`
+    /// Parses a step such as `end lease front`.
     fn end_lease(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         words.expect("lease")?;
         let name = words.word("a client")?;
@@ -126,7 +126,7 @@ impl World {
         Ok(Command::EndLease(EndLease { process, worker }))
     }
 
-    /// `bind stock to database 1`
+    /// Parses a step such as `bind stock to database 1`.
     fn bind(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let resource = words.word("a resource")?.into();
         words.expect("to")?;
@@ -136,7 +136,7 @@ impl World {
         Ok(Command::BindResource(BindResource { resource, database }))
     }
 
-    /// `begin A timeout 5s inside P by back`
+    /// Parses a step such as `begin A timeout 5s inside P by back`.
     fn begin(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let name = words.word("a transaction")?;
         let (mut timeout_ms, mut parent, mut client) = (60_000, None, FRONT);
@@ -160,8 +160,9 @@ impl World {
         }))
     }
 
-    /// `register A stock: apple, pear shared, plum -3 to 7 wait 2s local as r1`, or
-    /// `register A freeze in TCC with "five"`, or `register A stock in XA open`
+    /// Parses a step such as
+    /// `register A stock: apple, pear shared, plum -3 to 7 wait 2s local as r1`,
+    /// `register A freeze in TCC with "five"` or `register A stock in XA open`.
     fn register(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let lock_request = self.lock_request(words)?;
         Ok(Command::RegisterBranch(RegisterBranch {
@@ -178,7 +179,7 @@ impl World {
         }))
     }
 
-    /// `check locks A stock: apple wait 2s local as r1`
+    /// Parses a step such as `check locks A stock: apple wait 2s local as r1`.
     fn check(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         words.expect("locks")?;
         let lock_request = self.lock_request(words)?;
@@ -200,7 +201,8 @@ impl World {
         }))
     }
 
-    /// `saga A commits as s1: flight on ship with "LIS", hotel on ship after flight attempts 2`
+    /// Parses a step such as
+    /// `saga A commits as s1: flight on ship with "LIS", hotel on ship after flight attempts 2`.
     fn saga(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let xid = self.transaction(words)?;
         let (mut commit_when_done, mut name) = (false, "saga");
@@ -230,7 +232,8 @@ impl World {
         }))
     }
 
-    /// What registers and checks have in common. A request without a name is counted: `#1`, `#2`.
+    /// Parses the arguments that registrations and lock checks share. Unnamed requests are numbered
+    /// `#1`, `#2` and so on.
     fn lock_request(&mut self, words: &mut Line<'_>) -> ScenarioResult<RegisterBranch> {
         let xid = self.transaction(words)?;
         let resource = words.word("a resource")?.into();
@@ -278,7 +281,8 @@ impl World {
         })
     }
 
-    /// `failed A 1 "lock not available" attempt 2 epoch 1`; by default of the newest order.
+    /// Parses an outcome such as `failed A 1 "lock not available" attempt 2 epoch 1`. The attempt
+    /// and epoch default to those of the latest order.
     fn outcome(&mut self, verb: &str, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let (xid, branch) = self.branch(words)?;
         let reason = words.text().unwrap_or_default().to_owned();
@@ -323,7 +327,7 @@ impl World {
         }))
     }
 
-    /// `repair A branch 1 retry by ada "the disk is back"`
+    /// Parses a step such as `repair A branch 1 retry by ada "the disk is back"`.
     fn repair(&mut self, words: &mut Line<'_>) -> ScenarioResult<Command> {
         let xid = self.transaction(words)?;
         let branch = words.eat("branch").then(|| branch_id(words)).transpose()?;
@@ -361,7 +365,8 @@ impl World {
         );
     }
 
-    /// Steps about the coordinator itself and its surroundings.
+    /// Executes a step that kills a client, sets the clock back, takes a snapshot, elects a leader
+    /// or restarts the coordinator.
     fn environment_step(&mut self, words: &mut Line<'_>) -> ScenarioResult<StepOutput> {
         if words.eat("kill") {
             let name = words.word("a client")?;
@@ -399,8 +404,8 @@ impl World {
         })
     }
 
-    /// `pass 3s` or `pass until something is due`: the leader does what becomes due, the clients
-    /// renew their leases.
+    /// Executes `pass 3s` or `pass until something is due`. As time advances, due timers fire and
+    /// live clients renew their leases.
     fn pass(&mut self, words: &mut Line<'_>) -> ScenarioResult<StepOutput> {
         words.expect("pass")?;
         let began = self.at;
@@ -463,7 +468,7 @@ fn small(number: u64) -> ScenarioResult<u32> {
     u32::try_from(number).map_err(|_| format!("{number} is too large"))
 }
 
-/// `by ada "the row is back"`
+/// Parses an operator and a reason, such as `by ada "the row is back"`.
 fn operator_and_reason(words: &mut Line<'_>) -> ScenarioResult<(String, String)> {
     let by = if words.eat("by") {
         words.word("who")?
