@@ -135,7 +135,7 @@ async fn tell(args: &Args, books: &AtPool) -> Result<()> {
     say("the month was closed by the second holder")
 }
 
-/// Takes the lock, lets `meanwhile` happen, and writes.
+/// Acquires the lock, runs `meanwhile`, and then writes.
 async fn close_month(
     args: &Args,
     books: &AtPool,

@@ -10,11 +10,12 @@ use uuid::Uuid;
 use crate::{Held, POLL};
 
 const TAKE: &str = "if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then return redis.call('INCR', KEYS[2]) end";
-/// Only its owner may delete the key: it may be another's by now.
+/// Deletes the key only if the caller still owns it, since it may have passed to another holder.
 pub(crate) const RELEASE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('DEL', KEYS[1]) end";
 
-/// A script with the keys of a lock and of its counter, which the braces keep on one shard.
+/// Builds a script call with the keys of the lock and its counter. The braces keep both on one
+/// shard.
 pub(crate) fn script(text: &str, name: &str, owner: &str) -> Cmd {
     let mut eval = redis::cmd("EVAL");
     eval.arg(text)

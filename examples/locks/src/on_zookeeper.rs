@@ -17,7 +17,8 @@ pub async fn take(zookeeper: &Client, name: &str) -> Result<Held> {
         .lock(LockPrefix::new_curator(&folder, "lock-")?, b"", options)
         .await?;
     let (path, zookeeper) = (lock.lock_path().to_owned(), zookeeper.clone());
-    // Holders are served in the order in which their nodes were created, so the number of that change grows.
+    // Holders are served in the order in which their nodes were created, so the zxid of that
+    // creation is an increasing token.
     let created = zookeeper
         .check_stat(&path)
         .await?

@@ -43,12 +43,12 @@ pub async fn take(servers: Vec<MultiplexedConnection>, name: &str, term: Duratio
             return Held { token, release };
         }
         ask_all(&servers, &release, patience).await;
-        // Of different lengths, so that rivals do not split the servers again.
+        // Add jitter, so that competing clients do not split the servers between them again.
         sleep(POLL + POLL * u32::from(owner.as_bytes()[0]) / 256).await;
     }
 }
 
-/// The numbers of those that answer with one in time.
+/// Sends a command to all servers, and returns the numbers that arrive within the timeout.
 async fn ask_all(servers: &[MultiplexedConnection], command: &Cmd, patience: Duration) -> Vec<u64> {
     let ask = |mut server| async move {
         timeout(patience, command.query_async::<Option<u64>>(&mut server))

@@ -77,7 +77,7 @@ async fn take(db: Data<AtDatabase>, name: Path<String>) -> actix_web::Result<Str
     Ok(left.ok_or_else(|| ErrorConflict("sold out"))?.to_string())
 }
 
-/// Returns how many are left, or `None` if there was none.
+/// Takes one unit of a product. Returns how many are left, or `None` if it was sold out.
 async fn take_one(db: &AtDatabase, name: &str) -> Result<Option<i32>, DbErr> {
     let tx = db.begin().await?;
     let product = product::Entity::find_by_id(name)

@@ -21,7 +21,7 @@ impl Input<'_> {
         u16::from_le_bytes([self.u8(), self.u8()])
     }
 
-    /// As many of these bytes as there are.
+    /// Reads `length` bytes, or as many as are left.
     pub(crate) fn bytes(&mut self, length: usize) -> Vec<u8> {
         let (taken, rest) = self.0.split_at(length.min(self.0.len()));
         self.0 = rest;

@@ -35,7 +35,7 @@ const TEXTS: [&str; 16] = [
     "set 0",
 ];
 
-/// The position of `set 1`.
+/// The index of `set 1` in [`TEXTS`].
 const SET_XID: u8 = 13;
 
 struct Toy;
@@ -68,7 +68,7 @@ fn number(xid: Option<Xid>) -> u64 {
 struct World {
     session: Session<Toy>,
     server: Server,
-    /// The same messages without a proxy, for as long as the answers must be the same.
+    /// A second server that gets the same messages without a proxy, while its responses must match.
     direct: Option<(Server, BytesMut)>,
     /// How many ReadyForQuery messages the client must get, for as long as that is certain.
     owed: Option<usize>,
@@ -171,7 +171,7 @@ impl World {
         if matches!(action, 0..=7) && (text == "copy" || text.starts_with("set")) || action == 14 {
             self.direct = None;
         }
-        // The model reads from the end of the message under which XID the client has sent it.
+        // Append the client's current XID to the message, where the model server reads it.
         let xid = [u8::try_from(number(self.session.xid())).unwrap_or(0)];
         let text = text.as_bytes();
         match action {
@@ -205,7 +205,7 @@ impl World {
         }
     }
 
-    /// The client must end up knowing the server's state.
+    /// Finishes the session, and checks that the client ends up knowing the server's state.
     fn finish(&mut self) -> Result<(), ErrorResponse> {
         self.send(COPY_DONE, &[], 0)?;
         self.send(SYNC, &[], 0)?;

@@ -9,7 +9,7 @@ impl Random {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let mut random = Self(seed ^ 0x5bd1_e995_9c3a_7f21);
-        // Neighbouring seeds must not look alike.
+        // Mix the seed, so that adjacent seeds do not produce similar sequences.
         random.0 = random.number();
         random
     }

@@ -14,7 +14,7 @@ pub fn check_batch(input: &[u8]) {
     match decode_batch(input) {
         Ok(batch) => {
             let written = encode_batch(batch.at, batch.wall, &batch.commands);
-            let again = decode_batch(&written).expect("it reads what it wrote");
+            let again = decode_batch(&written).expect("the encoder's output decodes");
             assert_eq!(again, batch, "the batch does not round-trip");
         }
         Err(error) => assert!(!error.to_string().is_empty()),
@@ -32,7 +32,7 @@ pub fn check_state(input: &[u8]) {
         Err(error) => return assert!(!error.to_string().is_empty()),
     };
     let written = state.to_snapshot();
-    let again = State::from_snapshot(&written).expect("it reads what it wrote");
+    let again = State::from_snapshot(&written).expect("the encoder's output decodes");
     assert_eq!(
         again.to_snapshot(),
         written,
@@ -42,7 +42,7 @@ pub fn check_state(input: &[u8]) {
     look_at(&state);
 }
 
-/// Everything that looks without changing.
+/// Calls the state's read-only methods, and checks that its counts match its transactions.
 fn look_at(state: &State) {
     let counts = state.counts();
     let known: u64 = [

@@ -43,6 +43,6 @@ fn check<M: Message + Default + PartialEq>(frame: &[u8]) {
     };
     let written = message.encode_to_vec();
     assert_eq!(written.len(), message.encoded_len());
-    let again = M::decode(written.as_slice()).expect("it reads what it wrote");
+    let again = M::decode(written.as_slice()).expect("the encoder's output decodes");
     assert!(again == message, "the message does not round-trip");
 }

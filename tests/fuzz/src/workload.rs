@@ -147,12 +147,12 @@ impl Workload {
         })
     }
 
-    /// One of the latest; sometimes one that was never begun.
+    /// Picks a recent XID, or sometimes one that was never begun.
     fn xid(&mut self) -> Xid {
         let latest = self.xids.len().saturating_sub(12);
         let at = latest + self.random.below(self.xids.len() - latest);
         let known = self.xids.get(at).copied();
-        let never = Xid::new(self.sequence + 7).expect("above zero and small");
+        let never = Xid::new(self.sequence + 7).expect("the number is a valid XID");
         match self.random.below(30) {
             0 => never,
             _ => known.unwrap_or(never),
@@ -329,7 +329,7 @@ impl Workload {
         })
     }
 
-    /// Mostly one message, which its subscriptions may get later: orders answer it.
+    /// Generates a command that subscribes, unsubscribes or publishes. Deliveries follow as orders.
     fn message(&mut self) -> Command {
         let (topic, name) = ("order.placed".into(), ACTIONS[0].into());
         match self.random.below(8) {

@@ -49,7 +49,7 @@ fn state_machine() {
     }
 }
 
-/// Programs: which bytes they are hardly matters, that there are some of each length does.
+/// Writes edit programs for the directory targets. Varied lengths matter more than the exact bytes.
 fn directories() {
     for target in ["log", "snapshot-file"] {
         let folder = folder(target);

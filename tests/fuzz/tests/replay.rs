@@ -8,11 +8,11 @@ use std::{
 
 use accede_fuzz_replay::{Random, TARGETS, Target};
 
-/// Mutations of each target, with the seeds from 0 on.
+/// The number of mutated inputs per target, with seeds starting at 0.
 const MUTATIONS: u64 = 10_000;
-/// Bytes that one input may make the program hold for each of its own: a list of empty items.
+/// The memory allowed per input byte. The worst case is a list of empty items.
 const MEMORY_PER_BYTE: u64 = 256;
-/// Bytes of all inputs that are kept.
+/// The maximum total size of the stored corpus.
 const CORPUS_BYTES: usize = 300_000;
 
 fn corpus(target: &str) -> PathBuf {
@@ -21,7 +21,7 @@ fn corpus(target: &str) -> PathBuf {
         .join(target)
 }
 
-/// The kept inputs by name.
+/// Reads a target's stored corpus, sorted by file name.
 fn kept(target: &str) -> Vec<(String, Vec<u8>)> {
     let mut found: Vec<_> = fs::read_dir(corpus(target))
         .unwrap_or_else(|error| panic!("the corpus of {target}: {error}"))
@@ -32,7 +32,7 @@ fn kept(target: &str) -> Vec<(String, Vec<u8>)> {
                 .expect("files have names")
                 .to_string_lossy()
                 .into_owned();
-            (name, fs::read(path).expect("it was listed"))
+            (name, fs::read(path).expect("a listed file exists"))
         })
         .collect();
     found.sort();
@@ -40,7 +40,7 @@ fn kept(target: &str) -> Vec<(String, Vec<u8>)> {
     found
 }
 
-/// One input; on failure it is written down where `./dev fuzz` can repeat it.
+/// Runs one input. If it fails, saves it to a file that `./dev fuzz` can replay.
 fn run(target: &Target, name: &str, input: &[u8]) {
     let check = || allocation_counter::measure(|| (target.check)(input));
     let Ok(taken) = catch_unwind(AssertUnwindSafe(check)) else {

@@ -21,7 +21,7 @@ use crate::{
     two_phase::TwoPhase,
 };
 
-/// A model and what it must come to.
+/// A model and its expected finding.
 struct Check {
     name: &'static str,
     nodes: String,

@@ -14,47 +14,48 @@ use foldhash::quality::FixedState;
 
 use crate::rules::{self, Finding, Party};
 
-/// A protocol and what may befall it.
+/// A protocol and its faults, as a state machine to explore.
 pub(crate) trait Model {
-    /// All that nodes know and messages say. Plain data.
+    /// The state of all nodes and all messages in flight, as plain data.
     type State: Clone + Eq + Hash;
-    /// What happens between two states; its text is a line of a story.
+    /// A transition between two states. It is displayed as one line of a trace.
     type Step: Copy + Eq + Display;
 
     fn start(&self) -> Self::State;
 
-    /// Everything that may happen next.
+    /// Adds every step that is possible in this state to `next`.
     fn steps(&self, state: &Self::State, next: &mut Next<Self>);
 
-    /// Those who decide, always in the same order.
+    /// Returns the nodes that decide, always in the same order.
     fn parties(&self, state: &Self::State) -> Vec<Party>;
 
-    /// States that differ only in who is who have one form. The search still follows the state
-    /// as it was reached, so that names in a story stay with their owners.
+    /// Maps states that differ only in the numbering of nodes to one form. The search continues
+    /// from the original state, so that node numbers stay consistent within a trace.
     fn canonical(&self, state: &Self::State) -> Self::State {
         state.clone()
     }
 
-    /// Whether somebody hears what cannot be.
+    /// Whether the state is one that the protocol rules out, such as an impossible message.
     fn contradicts(&self, _: &Self::State) -> bool {
         false
     }
 
-    /// Whether all have decided from whom it is expected.
+    /// Whether every node that is expected to decide has decided.
     fn has_ended(&self, state: &Self::State) -> bool;
 
-    /// Whether the step is taken some day, when nothing goes wrong any more.
+    /// Whether the step is eventually taken once faults stop.
     fn helps(&self, state: &Self::State, step: Self::Step) -> bool;
 
-    /// A state in one line, as the last line of a story.
+    /// Describes a state in one line, for the end of a trace.
     fn describe(&self, state: &Self::State) -> String;
 }
 
-/// The steps out of a state, with the states behind them.
+/// The steps that are possible in a state, each with the resulting state.
 pub(crate) struct Next<M: Model + ?Sized>(Vec<(M::Step, M::State)>);
 
 impl<M: Model + ?Sized> Next<M> {
-    /// `step` leads from this state to the one that `change` makes of it, unless that is the same.
+    /// Adds `step`, whose resulting state is `from` with `change` applied, unless it changes
+    /// nothing.
     pub(crate) fn add(
         &mut self,
         from: &M::State,
@@ -69,26 +70,27 @@ impl<M: Model + ?Sized> Next<M> {
     }
 }
 
-/// What a search saw.
+/// The result of a search.
 pub(crate) struct Explored {
-    /// States, none twice.
+    /// The number of distinct states visited.
     pub(crate) states: usize,
-    /// Steps of the longest of all shortest stories.
+    /// The number of steps on the shortest path to the deepest state.
     pub(crate) depth: usize,
-    /// Nothing was left out because of the limit. A search that ends at a partial commit is whole.
+    /// Whether the search stayed within the state limit. Stopping at a partial commit counts as
+    /// complete.
     pub(crate) whole: bool,
     pub(crate) worst: Option<Story>,
 }
 
-/// What was found and how it came about.
+/// A finding, and the steps that lead to it.
 pub(crate) struct Story {
     pub(crate) finding: Finding,
     pub(crate) steps: Vec<String>,
-    /// The state at its end.
+    /// A description of the final state.
     pub(crate) end: String,
 }
 
-/// Looks at all states, at most `limit`.
+/// Explores all states of a model, and gives up after `limit` states.
 pub(crate) fn explore<M: Model>(model: &M, limit: usize) -> Explored {
     let mut search = Search {
         model,
@@ -121,21 +123,22 @@ pub(crate) fn explore<M: Model>(model: &M, limit: usize) -> Explored {
     }
 }
 
-/// States have numbers, in the order in which they are met.
+/// A search in progress. States are numbered in the order in which they are first visited.
 struct Search<'a, M: Model> {
     model: &'a M,
     ids: HashMap<u64, u32, FixedState>,
-    /// From which state and by which step each was met first.
+    /// For each state, the predecessor and the step by which it was first reached.
     reached: Vec<Option<(u32, M::Step)>>,
     ended: Vec<bool>,
-    /// Steps that are taken some day: to, from.
+    /// The transitions that are eventually taken once faults stop, as (to, from).
     helping: Vec<(u32, u32)>,
-    /// The nearest state of each finding, and the step from it that is the finding.
+    /// For each finding, the nearest state that shows it, and the offending step if a step is at
+    /// fault.
     found: BTreeMap<Finding, (u32, Option<M::Step>)>,
 }
 
 impl<M: Model> Search<'_, M> {
-    /// The number of a state, and whether it is new.
+    /// Visits a state. Returns its number, and whether it is new.
     fn meet(&mut self, state: &M::State, from: Option<(u32, M::Step)>) -> (u32, bool) {
         let fingerprint = FixedState::default().hash_one(self.model.canonical(state));
         match self.ids.entry(fingerprint) {
@@ -150,7 +153,7 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// The states one step further than these.
+    /// Returns the new states that are one step away from this layer.
     fn go_on(&mut self, layer: &[(u32, M::State)]) -> Vec<(u32, M::State)> {
         let mut further = Vec::new();
         let mut next = Next(Vec::new());
@@ -186,10 +189,10 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// Finds the nearest state from which no helping steps lead to an end.
+    /// Finds the nearest state from which no fault-free steps lead to termination.
     ///
-    /// If from every state such steps lead to an end, then every run ends in which nothing goes
-    /// wrong any more and every step that is possible again and again is taken some day.
+    /// If such steps lead to termination from every state, then every run terminates, provided that
+    /// faults stop and that every step that is enabled infinitely often is eventually taken.
     fn look_for_blocked(&mut self) {
         self.helping.sort_unstable();
         let mut can_end = self.ended.clone();
@@ -210,7 +213,7 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// Plays the way to a state once more.
+    /// Replays the path to a state to build its trace.
     fn story(&self, finding: Finding, id: u32, last: Option<M::Step>) -> Story {
         let (mut way, mut at) = (Vec::from_iter(last), id);
         while let Some((from, step)) = self.reached[at as usize] {
@@ -238,22 +241,22 @@ mod tests {
     use super::{Explored, Finding, Model, Next, explore};
     use crate::rules::{Outcome, Party};
 
-    /// Two parties, each of which decides some day, or what a variant makes of it.
+    /// A model of two parties that eventually decide. Most variants have a flaw.
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Toy {
-        /// Each copies the other.
+        /// Each party follows the other's decision.
         Agrees,
-        /// Each decides as it likes.
+        /// Each party decides independently.
         Tears,
-        /// The second waits for one who never comes.
+        /// The second party never decides.
         Waits,
-        /// What was decided is undone.
+        /// The first party can revoke its decision.
         Reverses,
-        /// It commits before the other has said yes.
+        /// A party commits before the other has voted yes.
         Hurries,
-        /// It counts to a number for ever.
+        /// A counter grows forever, so the state space is infinite.
         Grows,
-        /// One hears what cannot be.
+        /// The model reports a contradiction once both parties have decided.
         Contradicts,
     }
 
@@ -337,7 +340,7 @@ mod tests {
     fn nothing_is_found_where_nothing_is() {
         let (finding, _, explored) = found(Toy::Agrees);
         assert_eq!(finding, None);
-        // None, either alone twice, both twice.
+        // One initial state, two for each party deciding alone, and two in which both have decided.
         assert_eq!(
             (explored.states, explored.depth, explored.whole),
             (7, 2, true)

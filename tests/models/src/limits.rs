@@ -37,15 +37,15 @@ pub(crate) struct Faults {
     pub(crate) loses_messages: bool,
     /// Maximum number of crashes of nodes that take part in elections, all nodes together.
     pub(crate) crashes: u8,
-    /// Maximum number of elections while the leader is up. It may not hear of them. While no leader
-    /// is up, there are as many elections as needed.
+    /// Maximum number of elections while the leader is up, which the leader may not notice. While
+    /// no leader is up, there are as many elections as needed.
     pub(crate) needless_elections: u8,
     /// Participants that take no part in elections can crash, any number of times.
     pub(crate) participants_crash: bool,
 }
 
-/// E3PC, when the search looks for partial commits. One requires an attempt that was superseded and
-/// another that revives it.
+/// The faults of E3PC when the search looks for partial commits. A partial commit requires an
+/// attempt that was superseded and another that revives it.
 pub(crate) const E3PC_OVERTAKEN: Faults = Faults {
     loses_messages: false,
     crashes: 0,
@@ -53,7 +53,7 @@ pub(crate) const E3PC_OVERTAKEN: Faults = Faults {
     participants_crash: false,
 };
 
-/// E3PC, when the search checks whether all participants decide.
+/// The faults of E3PC when the search checks whether all participants decide.
 pub(crate) const E3PC_CRASHED: Faults = Faults {
     loses_messages: true,
     crashes: 1,
@@ -61,7 +61,7 @@ pub(crate) const E3PC_CRASHED: Faults = Faults {
     participants_crash: false,
 };
 
-/// Accede with several coordinators, when the search looks for partial commits.
+/// The faults of Accede with several coordinators when the search looks for partial commits.
 pub(crate) const ACCEDE_OVERTAKEN: Faults = Faults {
     loses_messages: false,
     crashes: 0,
@@ -69,9 +69,9 @@ pub(crate) const ACCEDE_OVERTAKEN: Faults = Faults {
     participants_crash: false,
 };
 
-/// Accede with several coordinators, when the search checks whether all participants decide. A
-/// majority of the three is always up. The model with one coordinator covers the case that a
-/// crashed one comes back.
+/// The faults of Accede with several coordinators when the search checks whether all participants
+/// decide. A majority of the three is always up. The model with one coordinator covers the restart
+/// of a crashed coordinator.
 pub(crate) const ACCEDE_CRASHED: Faults = Faults {
     loses_messages: true,
     crashes: 1,
@@ -79,7 +79,7 @@ pub(crate) const ACCEDE_CRASHED: Faults = Faults {
     participants_crash: true,
 };
 
-/// Accede with one coordinator.
+/// The faults of Accede with one coordinator.
 pub(crate) const ACCEDE_ALONE: Faults = Faults {
     loses_messages: true,
     crashes: 3,
@@ -114,5 +114,6 @@ impl Faults {
     }
 }
 
-/// Crashes of the coordinator in the model of registrations. The second one may cut the reports short.
+/// Crashes of the coordinator in the registration model. The second crash may interrupt the
+/// reports.
 pub(crate) const REGISTRATION_CRASHES: u8 = 2;

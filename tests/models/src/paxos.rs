@@ -17,12 +17,12 @@ const MAJORITY: usize = ACCEPTORS / 2 + 1;
 
 /// Paxos or Paxos Commit.
 pub(crate) struct Paxos {
-    /// Paxos Commit.
+    /// Whether this is Paxos Commit rather than plain Paxos.
     pub(crate) votes: bool,
-    /// Numbers above 0 under which somebody proposes.
+    /// The number of ballots that proposers use, besides ballot 0.
     pub(crate) ballots: u8,
-    /// Off in a variant that must fail: a promise already overwrites what was accepted, as many
-    /// texts tell it.
+    /// Whether a promise leaves the accepted value alone. In the planted bug it overwrites that
+    /// value, as many descriptions of Paxos suggest.
     pub(crate) promises_only: bool,
 }
 
@@ -32,7 +32,7 @@ struct Accepted {
     value: Outcome,
 }
 
-/// For each value to decide.
+/// One slot for each value to decide.
 type Values<T> = [Option<T>; PARTIES];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,7 +41,7 @@ struct Acceptor {
     accepted: Values<Accepted>,
 }
 
-/// What was sent under one number.
+/// The messages sent under one ballot number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Ballot {
     begun: bool,
@@ -57,13 +57,14 @@ pub(crate) struct State {
     learned: Values<Outcome>,
 }
 
-/// All are numbered from 0 here, from 1 in what is printed; ballots are not.
+/// A state transition. Nodes and values are numbered from 0 here, and from 1 in traces. Ballot
+/// numbers are printed unchanged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Vote(usize, Outcome),
     Prepare(u8),
     Promise(usize, u8),
-    /// With the promises of the acceptors in this set of bits.
+    /// A value is proposed, based on the promises of the acceptors in this bit set.
     Propose(u8, u8),
     Accept(usize, u8, usize),
     Learn(usize, Outcome),
@@ -95,7 +96,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// The acceptors in a set of bits.
+/// Returns the acceptors in a bit set.
 fn members(set: u8) -> impl Iterator<Item = usize> {
     (0..ACCEPTORS).filter(move |a| set & (1 << a) != 0)
 }
@@ -105,7 +106,7 @@ impl Paxos {
         if self.votes { PARTIES } else { 1 }
     }
 
-    /// What is proposed where nothing was accepted before.
+    /// Returns the value that a proposer picks if no acceptor reports an accepted value.
     const fn own_value(&self, ballot: u8) -> Outcome {
         match self.votes || ballot.is_multiple_of(2) {
             true => Outcome::Aborted,
@@ -167,7 +168,8 @@ impl Paxos {
         }
     }
 
-    /// Every decision that follows from what was accepted. More than one is a partial commit.
+    /// Returns every decision that follows from the accepted values. More than one is a partial
+    /// commit.
     fn decisions(&self, state: &State) -> impl Iterator<Item = Outcome> {
         let decided = |of: usize, value| {
             let mut ballots = state.ballots.iter();
@@ -232,7 +234,7 @@ impl Model for Paxos {
         state.learned.iter().all(Option::is_some)
     }
 
-    /// The acceptors that stay up have no order.
+    /// The two acceptors that stay up are interchangeable.
     fn canonical(&self, state: &State) -> State {
         let mut swapped = state.clone();
         swapped.acceptors.swap(0, 1);
@@ -253,7 +255,7 @@ impl Model for Paxos {
         }
     }
 
-    /// Without the last acceptor, and without votes.
+    /// The protocol must terminate without the last acceptor, and without further votes.
     fn helps(&self, _: &State, step: Step) -> bool {
         match step {
             Step::Vote(..) => false,

@@ -14,7 +14,8 @@ use crate::{
 const MAJORITY: usize = MASTERS / 2 + 1;
 
 pub(crate) struct RedLock {
-    /// A counter is raised only where the key is still the attempt's own. Off in a variant that must fail.
+    /// Whether a counter is raised only where the attempt still owns the key. The planted bug omits
+    /// this.
     pub(crate) checks_owner: bool,
 }
 
@@ -26,9 +27,9 @@ struct Master {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Attempt {
-    /// The highest token that somebody held when this attempt began. `None` before that.
+    /// The highest token held when this attempt began, or `None` if it has not begun.
     above: Option<u8>,
-    /// What each master's counter said when it gave its key.
+    /// Each master's counter at the time when the attempt acquired its key.
     read: [Option<u8>; MASTERS],
     asks: Option<u8>,
     raised: [bool; MASTERS],
@@ -41,7 +42,8 @@ pub(crate) struct State {
     attempts: [Attempt; ATTEMPTS],
 }
 
-/// Attempts come first, then masters. Both are numbered from 0 here, from 1 in what is printed.
+/// A state transition. The first index is an attempt and the second a master. Both are numbered
+/// from 0 here, and from 1 in traces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Begin(usize),
@@ -126,19 +128,19 @@ impl Model for RedLock {
         }
     }
 
-    /// Nothing is committed here.
+    /// This model has no transaction, so no node decides.
     fn parties(&self, _: &State) -> Vec<Party> {
         Vec::new()
     }
 
-    /// Two hold the same token, or a later holder has a lower one.
+    /// Whether two attempts hold the same token, or a later holder has a lower token.
     fn contradicts(&self, state: &State) -> bool {
         let holders = || state.attempts.iter().filter(|a| a.holds.is_some());
         holders()
             .any(|a| a.holds <= a.above || holders().filter(|b| b.holds == a.holds).count() > 1)
     }
 
-    /// An attempt may fail.
+    /// Attempts may fail, so every state is a valid final state.
     fn has_ended(&self, _: &State) -> bool {
         true
     }

@@ -18,14 +18,14 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct Registration {
     pub(crate) answer: Answer,
-    /// All agents of a database may go away, and stay away.
+    /// Whether all agents of a database may go down permanently.
     pub(crate) agents_leave: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
     Durable,
-    /// At once; with all safeguards, or without one of them.
+    /// Registrations are acknowledged before they are durable, with all safeguards or all but one.
     Early {
         without: Option<Safeguard>,
     },
@@ -33,13 +33,13 @@ pub(crate) enum Answer {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Safeguard {
-    /// A report bars the local commits of branches that were answered before the crash.
+    /// A report fences off the local commits of branches that were acknowledged before the crash.
     Bar,
-    /// An undo record names all row locks of its branch, also those of rows that it did not change.
+    /// An undo record lists all row locks of its branch, including those on unchanged rows.
     AllLocks,
     /// A transaction that was open at a crash is not forgotten while a database has not reported.
     KeptDecisions,
-    /// Nor is it said to have ended.
+    /// Such a transaction is not reported as ended until every database has reported.
     LateEnd,
 }
 
@@ -47,7 +47,7 @@ pub(crate) enum Safeguard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Row {
     Changed,
-    /// Its undo needs this one, as the parent of a row that it deleted.
+    /// An unchanged row that the undo needs, such as the parent of a deleted row.
     Needed,
 }
 
@@ -55,13 +55,13 @@ pub(crate) enum Row {
 enum Local {
     #[default]
     Unregistered,
-    /// By the coordinator after so many crashes.
+    /// The coordinator acknowledged the registration after this many crashes.
     Answered(u8),
     Committed,
     Ended(Outcome),
 }
 
-/// What the coordinator knows of a branch.
+/// The coordinator's record of a branch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Known {
     is_durable: bool,
@@ -74,9 +74,9 @@ struct Database {
     known: Option<Known>,
     owes_report: bool,
     is_away: bool,
-    /// Answers from before so many crashes allow no local commit.
+    /// Registrations acknowledged after fewer crashes than this may no longer commit locally.
     barred_below: u8,
-    /// What the other transaction holds.
+    /// The row that the other transaction holds, if any.
     taken: Option<Row>,
 }
 
@@ -84,7 +84,8 @@ struct Database {
 pub(crate) struct State {
     databases: [Database; BRANCHES],
     decision: Option<Outcome>,
-    /// Only then can it have a branch that the coordinator does not know.
+    /// Whether the transaction was undecided at a crash. Only then can it have a branch that the
+    /// coordinator does not know.
     was_open_at_crash: bool,
     is_said_to_have_ended: bool,
     is_forgotten: bool,
@@ -206,7 +207,7 @@ impl Registration {
             return;
         }
         if state.is_forgotten {
-            // A guess; to commit would be wrong just as often.
+            // The coordinator has to guess, and committing would be wrong just as often.
             database.local = Local::Ended(Outcome::Aborted);
         } else {
             let has_all_locks = self.has(Safeguard::AllLocks);
@@ -233,7 +234,7 @@ impl Model for Registration {
         let all = |is: fn(&Database) -> bool| state.databases.iter().all(is);
         next.add(state, Step::Force, State::force);
         for outcome in [Outcome::Committed, Outcome::Aborted] {
-            // The caller asks for the commit when all its calls have succeeded.
+            // The caller requests the commit only when all its calls have succeeded.
             let may = outcome == Outcome::Aborted || all(|d| d.local == Local::Committed);
             if may && state.decision.is_none() {
                 next.add(state, Step::Decide(outcome), |s| {
@@ -275,8 +276,8 @@ impl Model for Registration {
         ended.chain([state.decision]).map(party).collect()
     }
 
-    /// A branch may still have to be undone, but another transaction holds one of its rows, or its own
-    /// is said to be rolled back.
+    /// Whether a branch may still need its undo although another transaction holds one of its rows,
+    /// or although its own transaction is reported as rolled back.
     fn contradicts(&self, state: &State) -> bool {
         let is_exposed = |d: &Database| {
             d.local == Local::Committed && (d.taken.is_some() || state.is_said_to_have_ended)
@@ -284,7 +285,7 @@ impl Model for Registration {
         state.decision != Some(Outcome::Committed) && state.databases.iter().any(is_exposed)
     }
 
-    /// A transaction may wait for a database that is away, if it has a branch there.
+    /// A transaction may wait for a database that is down, if it has a branch there.
     fn has_ended(&self, state: &State) -> bool {
         let is_over = |d: &Database| matches!(d.local, Local::Unregistered | Local::Ended(_));
         let is_missed = |d: &Database| d.is_away && d.local != Local::Unregistered;

@@ -47,7 +47,7 @@ fn verdict(report: &Report) -> &'static str {
     }
 }
 
-/// The table as it is in docs/internals/models.md.
+/// Returns the table that `docs/internals/models.md` shows.
 #[must_use]
 pub fn docs_table(reports: &[Report]) -> String {
     let mut table =

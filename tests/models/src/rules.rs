@@ -1,17 +1,17 @@
 //! The properties that must hold in every state of every protocol.
 
-/// How a transaction ends for one who takes part.
+/// How a transaction ends for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Outcome {
     Committed,
     Aborted,
 }
 
-/// What the rules look at: one who takes part and, once decided, never decides otherwise.
+/// A node as the properties see it. Once it has decided, it must never decide otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Party {
     pub(crate) decided: Option<Outcome>,
-    /// It agreed to a commit.
+    /// Whether the node voted to commit.
     pub(crate) said_yes: bool,
 }
 
@@ -46,7 +46,7 @@ impl Finding {
     }
 }
 
-/// The rule that a state breaks by itself.
+/// Returns the property that a single state violates, if any.
 pub(crate) fn broken(parties: &[Party]) -> Option<Finding> {
     let any = |outcome| parties.iter().any(|p| p.decided == Some(outcome));
     if !any(Outcome::Committed) {
@@ -60,7 +60,7 @@ pub(crate) fn broken(parties: &[Party]) -> Option<Finding> {
     }
 }
 
-/// Whether a step from one state to the next takes a decision back.
+/// Whether a step from `before` to `after` revokes a decision.
 pub(crate) fn reverses(before: &[Party], after: &[Party]) -> bool {
     let mut pairs = before.iter().zip(after);
     pairs.any(|(old, new)| old.decided.is_some() && new.decided != old.decided)

@@ -18,13 +18,13 @@ pub(crate) struct Skeen {
     pub(crate) fault: Fault,
 }
 
-/// What may happen besides crashes and restarts.
+/// The fault that may occur in addition to crashes and restarts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
-    /// The coordinator crashes when it has told some participants and not others.
+    /// The coordinator crashes after it has notified only some participants.
     CutShort,
-    /// Participants are cut off from the coordinator, once, and may be joined again.
+    /// Participants are partitioned from the coordinator at most once, and the partition may heal.
     Partition,
 }
 
@@ -41,7 +41,7 @@ struct Coordinator {
     phase: Phase,
 }
 
-/// Voting is the coordinator's Waiting.
+/// A node's phase. For the coordinator, `Waiting` means that it is collecting votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Phase {
     Working,
@@ -54,20 +54,22 @@ pub(crate) enum Phase {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Participant {
     is_up: bool,
-    /// It was down; what it missed it must ask for, and timeouts tell it nothing.
+    /// Whether the participant has restarted. It must then ask for what it missed, and cannot act
+    /// on timeouts.
     is_back: bool,
-    /// It is on the other side of a partition.
+    /// Whether the participant is partitioned from the coordinator.
     is_cut_off: bool,
     phase: Phase,
-    /// Under way to it, in order: the phase that the coordinator wants it to take.
+    /// The orders in flight to the participant, oldest first. Each names a phase to enter.
     orders: Vec<Phase>,
-    /// Under way from it: the phase that it has taken.
+    /// The participant's reply in flight, which names the phase that it has entered.
     reply: Option<Phase>,
-    /// The coordinator knows of its yes, then of its pre-commit.
+    /// The participant's phase as the coordinator knows it: first its yes vote, then its
+    /// pre-commit.
     known: Phase,
 }
 
-/// Participants are numbered from 0 here, from 1 in what is printed.
+/// A state transition. Participants are numbered from 0 here, and from 1 in traces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     VoteYes(usize),
@@ -75,7 +77,8 @@ pub(crate) enum Step {
     Follow(usize, Phase),
     HearReply(usize, Phase),
     Advance(Phase),
-    /// As above, but only those in this set of bits are told before a crash.
+    /// Like `Advance`, but the coordinator crashes after notifying only the participants in this
+    /// bit set.
     AdvanceInPart(Phase, u8),
     TimeOut(usize, Phase),
     AskPeers(usize),
@@ -83,7 +86,7 @@ pub(crate) enum Step {
     RestartCoordinator,
     Crash(usize),
     Restart(usize),
-    /// Those in this set of bits are cut off.
+    /// The participants in this bit set are partitioned from the coordinator.
     CutOff(u8),
     Heal,
 }
@@ -166,7 +169,7 @@ impl Phase {
         }
     }
 
-    /// What one does alone who hears nothing any more.
+    /// Returns the phase that a node enters on its own after a timeout.
     fn alone(self) -> Self {
         match self {
             Self::Working | Self::Waiting | Self::Aborted => Self::Aborted,
@@ -176,7 +179,7 @@ impl Phase {
 }
 
 impl Participant {
-    /// The coordinator does not wait for it any more.
+    /// Whether the coordinator has stopped waiting for this participant.
     fn is_gone(&self) -> bool {
         !self.is_up || self.is_back || (self.is_cut_off && self.reply.is_none())
     }
@@ -196,7 +199,7 @@ impl Participant {
 }
 
 impl State {
-    /// The coordinator takes a phase and sends it to the participants in the set of bits.
+    /// Moves the coordinator to a phase, and sends that phase to the participants in the bit set.
     fn advance(&mut self, phase: Phase, told: u8) {
         self.coordinator.phase = phase;
         for (at, p) in self.participants.iter_mut().enumerate() {
@@ -211,7 +214,7 @@ impl State {
         (1 << self.participants.len()) - 1
     }
 
-    /// The phases into which the coordinator may go on.
+    /// Returns the phases that the coordinator may enter next.
     fn next_phases(&self) -> Vec<Phase> {
         let heard = |wanted| self.participants.iter().all(|p| p.known == wanted);
         let missed = |wanted| {
@@ -407,7 +410,8 @@ impl Model for Skeen {
         state
     }
 
-    /// One who was down and is back may have nobody left to ask; all others must decide.
+    /// A restarted participant may have no node left to ask, but all other running ones must
+    /// decide.
     fn has_ended(&self, state: &State) -> bool {
         let mut participants = state.participants.iter();
         participants.all(|p| !p.is_up || p.is_back || p.phase.outcome().is_some())

@@ -16,7 +16,7 @@ use crate::{
 
 /// Two-phase commit with presumed abort and cooperative termination.
 pub(crate) struct TwoPhase {
-    /// A coordinator that is down comes back some day. Else nothing but its crash goes wrong.
+    /// Whether a crashed coordinator eventually restarts. If not, its crash is the only fault.
     pub(crate) comes_back: bool,
 }
 
@@ -29,22 +29,22 @@ pub(crate) struct State {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Coordinator {
     is_up: bool,
-    /// Counts votes; after a restart it does not any more.
+    /// Whether the coordinator is counting votes. It stops for good when it crashes.
     counts: bool,
-    /// Durable.
+    /// The decision, which survives crashes.
     decided: Option<Outcome>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Participant {
     is_up: bool,
-    /// Durable.
+    /// The participant's phase, which survives crashes.
     phase: Phase,
-    /// Under way to it: the request to vote.
+    /// Whether a vote request is in flight to the participant.
     asked: bool,
-    /// Under way from it: its yes.
+    /// Whether the participant's yes vote is in flight.
     yes: bool,
-    /// Under way to it.
+    /// The decision that is in flight to the participant, if any.
     told: Option<Outcome>,
 }
 
@@ -55,7 +55,7 @@ enum Phase {
     Decided(Outcome),
 }
 
-/// Participants are numbered from 0 here, from 1 in what is printed.
+/// A state transition. Participants are numbered from 0 here, and from 1 in traces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     VoteYes(usize),
@@ -63,7 +63,7 @@ pub(crate) enum Step {
     RepeatYes(usize),
     Decide(Outcome),
     Tell,
-    /// The first asks the second.
+    /// The first participant asks the second for the decision.
     AskPeer(usize, usize),
     Hear(usize),
     LoseMessages,
@@ -148,7 +148,8 @@ impl TwoPhase {
             return;
         }
         if !p.is_open() {
-            // It only answers any more; who cannot be asked is one whose answers come late.
+            // A decided participant only answers queries, and its crash would look like a delayed
+            // response.
             return;
         }
         if self.comes_back {

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use accede_models::{Finding, Report, alone_table, docs_table, explore_all, text};
 
-/// The part of the page between its marks is this table.
+/// Checks that the generated section of a manual page matches this table.
 #[track_caller]
 fn assert_on_page(name: &str, table: &str) {
     let test = "-p accede-models --test models -- --test-threads=1";
@@ -27,7 +27,7 @@ fn every_model_comes_to_what_it_must() {
     let wrong: Vec<&Report> = reports.iter().filter(|r| !r.as_expected).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
     for report in &reports {
-        // A story is there whenever something was found, and only then.
+        // A report has a trace if and only if it has a finding.
         assert_eq!(report.found.is_some(), report.end.is_some());
         assert_eq!(report.found.is_some(), !report.trace.is_empty());
     }

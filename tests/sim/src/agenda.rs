@@ -10,7 +10,7 @@ use crate::{
     message::{Address, Message},
 };
 
-/// One thing that will happen. What is for an earlier life of a process is void.
+/// A scheduled event. Events for an earlier incarnation of a process are ignored.
 #[derive(Debug)]
 pub(crate) enum Event {
     Deliver {
@@ -27,7 +27,7 @@ pub(crate) enum Event {
     Fault(Fault),
 }
 
-/// The queue of events. Events of the same millisecond happen in the order they were planned in.
+/// The event queue. Events in the same millisecond run in the order in which they were scheduled.
 #[derive(Debug, Default)]
 pub(crate) struct Agenda {
     events: BTreeMap<(u64, u64), Event>,
@@ -40,7 +40,7 @@ impl Agenda {
         self.events.insert((at, self.planned), event);
     }
 
-    /// The next event and its time.
+    /// Removes the next event and returns it with its time.
     pub(crate) fn next(&mut self) -> Option<(u64, Event)> {
         let ((at, _), event) = self.events.pop_first()?;
         Some((at, event))

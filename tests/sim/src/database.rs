@@ -13,26 +13,26 @@ use accede_core::{
 
 use crate::work::{CHILD, Change, PARENT, key_of, reference_lock};
 
-/// What the last row of each database may hold.
+/// The allowed values of the last row in each database.
 pub(crate) const BOUNDS: RangeInclusive<i64> = 0..=40;
 
-/// Names a local transaction.
+/// Identifies a local transaction.
 pub(crate) type LocalId = u64;
-/// Names a branch in the undo log.
+/// Identifies a branch in the undo log.
 pub(crate) type BranchKey = (Xid, BranchId);
 
-/// One row's part of an undo record.
+/// The before and after images of one row in an undo record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Image {
     pub(crate) row: usize,
     pub(crate) before: Option<i64>,
     pub(crate) after: Option<i64>,
-    /// What was added in escrow: undone by its inverse, whatever the row holds by then.
+    /// The amount added in escrow. The undo subtracts it from the row's value at that time.
     pub(crate) delta: Option<i64>,
 }
 
 impl Image {
-    /// What the undo makes of a row that holds `found`.
+    /// Returns the value that the undo writes to a row that currently holds `found`.
     pub(crate) fn restored(&self, found: Option<i64>) -> Option<i64> {
         match self.delta {
             Some(delta) => found.map(|value| value - delta),
@@ -55,13 +55,13 @@ fn escrow(delta: i64, value: i64) -> LockMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     Undo(Vec<Image>),
-    /// A branch that was undone, or one that must never commit.
+    /// Marks a branch that was undone, or that must never commit.
     Marker {
         made_at: u64,
     },
 }
 
-/// How far a branch is that promised something, since when.
+/// The phase of a 3PC, TCC or XA branch, and when the branch entered it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Promise {
     pub(crate) mode: Mode,
@@ -70,7 +70,7 @@ pub(crate) struct Promise {
 }
 
 impl Promise {
-    /// Neither kept nor taken back.
+    /// Whether the branch is prepared but has neither committed nor aborted.
     fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Prepared | Phase::PreCommitted)
     }
@@ -85,20 +85,20 @@ struct Row {
 
 #[derive(Debug)]
 struct Local {
-    /// Agent, its life, its job: told when a lock is granted.
+    /// The agent, incarnation and job to notify when a lock is granted.
     owner: (usize, u32, u64),
     began_at: u64,
     changed: BTreeMap<usize, Option<i64>>,
-    /// What was added to rows that were changed in no other way.
+    /// The escrow additions to rows that the transaction has not changed in any other way.
     escrow: BTreeMap<usize, i64>,
-    /// Rows that were read to be relied on.
+    /// Rows read under a shared lock.
     read: BTreeSet<usize>,
 }
 
-/// A lock that was granted after a wait: agent, its life, its job.
+/// The agent, incarnation and job that acquired a local lock after waiting.
 pub(crate) type Granted = (usize, u32, u64);
 
-/// Why a local commit did not happen, for certain.
+/// Why a local commit definitely failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotCommitted {
     /// The give-up time has passed.
@@ -107,40 +107,40 @@ pub(crate) enum NotCommitted {
     Defended,
 }
 
-/// Why phase two did not work.
+/// Why a branch could not be undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotFinished {
     /// A local transaction holds locks on the rows.
     Locked,
     /// The undo record is missing although the branch reported its commit.
     NoRecord,
-    /// A row is not as the branch left it.
+    /// A row has changed since the branch wrote it.
     Dirty {
         row: usize,
         expected: Option<i64>,
         found: Option<i64>,
     },
-    /// The row would leave its bounds.
+    /// The undo would move a row outside its bounds.
     OutOfBounds { row: usize, value: i64 },
-    /// A row would refer to one that is not there.
+    /// The undo would violate the foreign key.
     Unreferenced,
 }
 
-/// What became of a saga's step.
+/// The recorded state of a saga step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fence {
-    /// It was done.
+    /// The step has run.
     Done,
-    /// It was compensated, or must never be done.
+    /// The step was compensated, or must never run.
     Barred,
 }
 
-/// The action of what is promised in a database, or done permanently.
+/// Returns the name of a database's action, which serves its 3PC, TCC, saga and message branches.
 pub(crate) fn action_of(database: usize) -> Resource {
     Resource::from(format!("promise{database}"))
 }
 
-/// One database.
+/// A model database.
 #[derive(Debug)]
 pub(crate) struct Database {
     pub(crate) resource: Resource,
@@ -148,23 +148,24 @@ pub(crate) struct Database {
     pub(crate) up: bool,
     rows: Vec<Row>,
     pub(crate) undo: BTreeMap<BranchKey, Record>,
-    /// The action by which something is promised here, or done permanently.
+    /// The action that serves this database's 3PC, TCC, saga and message branches.
     pub(crate) action: Resource,
     pub(crate) promises: BTreeMap<BranchKey, Promise>,
-    /// What became of steps: fences their repeats, and steps that come after their compensation.
+    /// The fences of saga steps, which block duplicates and steps that arrive after their
+    /// compensation.
     steps: BTreeMap<BranchKey, Fence>,
     locals: BTreeMap<LocalId, Local>,
     last_local: LocalId,
 }
 
 impl Database {
-    /// Does a step, once; the answer says what it finds or leaves.
+    /// Runs a saga step at most once. Returns the step's fence, and whether this call ran the step.
     pub(crate) fn run_step(&mut self, key: BranchKey) -> (Fence, bool) {
         let fresh = !self.steps.contains_key(&key);
         (*self.steps.entry(key).or_insert(Fence::Done), fresh)
     }
 
-    /// Undoes a step if it was done, and bars it; what it found.
+    /// Compensates a saga step and blocks it from running later. Returns its previous fence.
     pub(crate) fn compensate(&mut self, key: BranchKey) -> Option<Fence> {
         self.steps.insert(key, Fence::Barred)
     }
@@ -216,7 +217,7 @@ impl Database {
         self.last_local
     }
 
-    /// True: the local lock is held. False: the transaction is in its queue.
+    /// Acquires a local lock and returns true, or queues the transaction for it and returns false.
     pub(crate) fn lock(&mut self, id: LocalId, row: usize) -> bool {
         let row = &mut self.rows[row];
         match row.holder {
@@ -234,7 +235,7 @@ impl Database {
         }
     }
 
-    /// Carries out one statement on a row whose lock is held; false if the row is not as needed.
+    /// Executes one statement on a locked row. Returns false if it violates a constraint.
     pub(crate) fn change(&mut self, id: LocalId, row: usize, change: Change) -> bool {
         if self.breaks_reference(id, row, change) {
             return false;
@@ -249,7 +250,7 @@ impl Database {
             // No row matches: the statement changes nothing.
             (Change::Add(_) | Change::Escrow(_) | Change::Delete, None) => return true,
             (Change::Read, _) => {
-                // Who relies on a row does not let others add to it.
+                // A transaction that reads a row must not let others add to it in escrow.
                 local.read.insert(row);
                 local.escrow.remove(&row);
                 return true;
@@ -271,7 +272,7 @@ impl Database {
         true
     }
 
-    /// What a row holds for a local transaction.
+    /// Returns a row's value as this local transaction sees it.
     fn seen(&self, id: LocalId, row: usize) -> Option<i64> {
         let own = self
             .locals
@@ -280,8 +281,8 @@ impl Database {
         own.copied().unwrap_or(self.rows[row].value)
     }
 
-    /// Whether the statement would leave a child without its parent, now or if another open local
-    /// transaction commits. (A real database would let it wait for that one.)
+    /// Whether the statement would leave a child row without its parent, now or if another open
+    /// local transaction commits. A real database would wait for that transaction instead.
     fn breaks_reference(&self, id: LocalId, row: usize, change: Change) -> bool {
         let (other_row, harmful) = match (row, change) {
             (CHILD, Change::Insert(_)) => (PARENT, None),
@@ -295,12 +296,12 @@ impl Database {
             || to_be.any(|value| presence(*value) == harmful)
     }
 
-    /// Only the last row has bounds, and only that one is changed in escrow.
+    /// Whether this is the last row, the only one that has bounds and is changed in escrow.
     pub(crate) fn is_bounded(&self, row: usize) -> bool {
         row + 1 == self.rows.len()
     }
 
-    /// The row locks that the branch needs for what it did so far, sorted.
+    /// Returns the sorted row locks that the branch needs for its statements so far.
     pub(crate) fn row_locks(&self, id: LocalId) -> Vec<RowLock> {
         let Some(local) = self.locals.get(&id) else {
             return Vec::new();
@@ -328,7 +329,7 @@ impl Database {
         locks
     }
 
-    /// The rows that a branch read and relies on.
+    /// Returns the rows that a local transaction has read under a shared lock.
     pub(crate) fn read(&self, id: LocalId) -> Vec<usize> {
         let local = self.locals.get(&id);
         local.map_or_else(Vec::new, |local| local.read.iter().copied().collect())
@@ -366,7 +367,8 @@ impl Database {
         (result, self.end(id))
     }
 
-    /// Ends a local transaction; what it had not committed is void.
+    /// Ends a local transaction and discards its uncommitted changes. Returns the jobs that get its
+    /// locks.
     pub(crate) fn end(&mut self, id: LocalId) -> Vec<Granted> {
         self.locals.remove(&id);
         let mut granted = Vec::new();
@@ -381,7 +383,7 @@ impl Database {
         granted
     }
 
-    /// Ends the local transactions of an agent, or of all.
+    /// Ends the local transactions of one agent, or of all agents if `agent` is `None`.
     pub(crate) fn end_all(&mut self, agent: Option<usize>) -> Vec<Granted> {
         let of_agent = |local: &Local| agent.is_none_or(|agent| local.owner.0 == agent);
         let ids: Vec<LocalId> = self
@@ -396,13 +398,13 @@ impl Database {
         granted
     }
 
-    /// How far a participant's branch is.
+    /// Returns the phase of a 3PC, TCC or XA branch.
     pub(crate) fn phase(&self, key: BranchKey) -> Phase {
         let promise = self.promises.get(&key);
         promise.map_or(Phase::Working, |promise| promise.phase)
     }
 
-    /// Makes a promise, in time and unless it was barred.
+    /// Prepares a branch, unless its give-up time has passed or it was fenced off.
     pub(crate) fn promise(
         &mut self,
         key: BranchKey,
@@ -420,20 +422,20 @@ impl Database {
         Ok(())
     }
 
-    /// Notes how far a participant's branch is now.
+    /// Records the new phase of a 3PC, TCC or XA branch.
     pub(crate) fn turn(&mut self, key: BranchKey, mode: Mode, phase: Phase, since: u64) {
         let promise = Promise { mode, phase, since };
         self.promises.insert(key, promise);
     }
 
-    /// A promise that is neither kept nor taken back.
+    /// Returns a branch that is prepared but has neither committed nor aborted, if there is one.
     pub(crate) fn open_promise(&self) -> Option<(BranchKey, Phase)> {
         let mut promises = self.promises.iter();
         let (key, promise) = promises.find(|(_, promise)| promise.is_open())?;
         Some((*key, promise.phase))
     }
 
-    /// Promises of 3PC that nobody has spoken of since then.
+    /// Returns the unfinished 3PC branches whose phase last changed earlier than `before`.
     pub(crate) fn unheard_promises(&self, before: u64) -> Vec<BranchKey> {
         let of_three_phase = |p: &Promise| p.mode == Mode::ThreePhase;
         let promises = self.promises.iter();
@@ -443,7 +445,7 @@ impl Database {
         old.map(|(key, _)| *key).collect()
     }
 
-    /// Phase two of a commit. The images that can no longer be undone, if they were still there.
+    /// Runs phase two of a commit by deleting the undo record. Returns whether the record existed.
     pub(crate) fn drop_record(&mut self, key: BranchKey) -> bool {
         let there = matches!(self.undo.get(&key), Some(Record::Undo(_)));
         if there {
@@ -452,7 +454,8 @@ impl Database {
         there
     }
 
-    /// Phase two of a rollback. What was restored: empty if there was nothing to undo.
+    /// Runs phase two of a rollback. Returns the restored images, or none if there was nothing to
+    /// undo.
     pub(crate) fn roll_back(
         &mut self,
         key: BranchKey,
@@ -516,8 +519,8 @@ impl Database {
         Ok(images)
     }
 
-    /// Whether an undo would make or remove the parent or the child while an open local transaction
-    /// has done so with the other one, and holds the lock of its foreign key.
+    /// Whether the undo would insert or delete the parent or the child row while an open local
+    /// transaction has inserted or deleted the other row, and so holds the foreign key's lock.
     fn meets_open_reference(&self, images: &[Image]) -> bool {
         let mut moves = [false; 2];
         let mut open = [false; 2];
@@ -534,7 +537,8 @@ impl Database {
         moves[PARENT] && open[CHILD] || moves[CHILD] && open[PARENT]
     }
 
-    /// Branches whose marker is older than this, if no older local transaction is open.
+    /// Returns the branches whose marker is older than both `made_before` and every open local
+    /// transaction.
     pub(crate) fn old_markers(&self, made_before: u64) -> Vec<BranchKey> {
         let oldest = self.locals.values().map(|local| local.began_at).min();
         let limit = oldest.map_or(made_before, |began_at| began_at.min(made_before));

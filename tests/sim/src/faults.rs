@@ -2,38 +2,38 @@
 
 use crate::{message::Address, random::Random};
 
-/// A fault that strikes at a planned moment.
+/// A fault that is injected at a scheduled time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
     /// The coordinator's process is killed; the machine stays up.
     Kill,
     /// The coordinator's machine loses power: what was not fsynced is lost or torn.
     PowerLoss,
-    /// The power goes after so many more operations on the disk.
+    /// The power fails after this many more disk operations.
     PowerLossAtOperation(u64),
     /// The next fsync fails.
     SyncError,
     /// The coordinator loses its leadership and wins it back.
     Reelection,
-    /// Another member takes over, and the leader notices that so many milliseconds later.
+    /// Another member takes over, and the old leader notices this many milliseconds later.
     Deposed(u64),
-    /// The coordinator's wall clock jumps by so many milliseconds.
+    /// The coordinator's wall clock jumps by this many milliseconds.
     ClockJump(i64),
-    /// Nothing gets through between the coordinator and this process.
+    /// This process is partitioned from the coordinator.
     Cut(Address),
-    /// It gets through again.
+    /// The partition between this process and the coordinator heals.
     Heal(Address),
     /// A connection to the coordinator breaks.
     Reset(Address),
     /// An agent dies and is started again.
     KillAgent(usize),
-    /// A client dies in the middle of what it does; another takes its place.
+    /// A client crashes with its transactions open, and restarts.
     KillClient(usize),
     /// A database stops.
     DatabaseDown(usize),
     /// A database starts.
     DatabaseUp(usize),
-    /// From here on nothing goes wrong any more.
+    /// Fault injection stops for the rest of the run.
     Calm,
 }
 
@@ -44,17 +44,17 @@ pub(crate) struct Rates {
     pub(crate) drop: u64,
     /// Messages that arrive twice.
     pub(crate) repeat: u64,
-    /// Messages that take seconds, and so are overtaken.
+    /// Messages that are delayed by seconds, and so reordered.
     pub(crate) slow: u64,
-    /// Orders whose first attempts fail.
+    /// Attempts of an order that fail and must be retried.
     pub(crate) failed_order: u64,
-    /// Orders that an agent calls stuck.
+    /// Orders that an agent reports as stuck.
     pub(crate) stuck_order: u64,
     /// Orders and local commits that take seconds.
     pub(crate) slow_agent: u64,
-    /// Local commits whose answer gets lost.
+    /// Local commits whose response is lost.
     pub(crate) lost_commit_answer: u64,
-    /// The coordinator dies between two of the answers of one entry.
+    /// Crashes of the coordinator between two responses of the same entry.
     pub(crate) crash_between_answers: u64,
 }
 
@@ -80,11 +80,11 @@ impl Rates {
     }
 }
 
-/// The shape of one run.
+/// The randomly chosen parameters of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) rates: Rates,
-    /// Faults with the time at which they strike.
+    /// The scheduled faults, each with its time.
     pub(crate) faults: Vec<(u64, Fault)>,
     /// When faults stop, in milliseconds.
     pub(crate) calm_at: u64,
@@ -92,22 +92,23 @@ pub(crate) struct Plan {
     pub(crate) agents: usize,
     pub(crate) databases: usize,
     pub(crate) rows: usize,
-    /// Most branches register first and want several of the few rows: long queues of requests,
-    /// whose transactions hold some of these rows already.
+    /// Whether the run has high lock contention. Most branches then register first and lock several
+    /// of very few rows, which creates long queues of requests whose transactions already hold
+    /// locks.
     pub(crate) crowded: bool,
     pub(crate) transactions_per_client: u64,
-    /// Messages that are published of each key; none in some runs.
+    /// The number of messages to publish per key, which is zero in some runs.
     pub(crate) messages_per_key: u64,
     pub(crate) entries_per_snapshot: u64,
-    /// Milliseconds that a fsync takes.
+    /// The duration of an fsync, in milliseconds.
     pub(crate) flush_ms: u64,
-    /// Queued commands from which new work is refused.
+    /// The queue length at which the coordinator refuses new work.
     pub(crate) queue_limit: usize,
-    /// Goes on until everything is forgotten.
+    /// Whether the run continues until the coordinator has forgotten every ended transaction.
     pub(crate) until_forgotten: bool,
 }
 
-/// One run of so many is without faults.
+/// One in this many runs has no faults.
 pub(crate) const HARMLESS_SHARE: u64 = 25;
 
 impl Plan {
@@ -134,7 +135,7 @@ impl Plan {
             transactions_per_client: random.between(10, 60),
             messages_per_key: random.below(3) * random.between(1, 15),
             entries_per_snapshot: match random.below(3) {
-                // Rarely, so that the log grows over several segments.
+                // Snapshot rarely, so that the log grows to several segments.
                 0 => random.between(150, 800),
                 _ => random.between(8, 150),
             },

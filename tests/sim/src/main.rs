@@ -16,7 +16,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // A run that panics has broken a rule; it is reported as such.
+    // Silence the panic message, because a panic is reported as a violation.
     std::panic::set_hook(Box::new(|_| {}));
     let result = match arguments {
         Arguments::Seeds { from, count, json } => seeds(from, count, json),
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
         Arguments::Planted { json } => planted(json),
         Arguments::Help => writeln!(io::stdout(), "{USAGE}").map(|()| ExitCode::SUCCESS),
     };
-    // Whoever closed stdout does not want to know the rest.
+    // If stdout was closed, fail without a message.
     result.unwrap_or(ExitCode::FAILURE)
 }
 
@@ -100,7 +100,7 @@ fn planted(json: bool) -> io::Result<ExitCode> {
     Ok(exit_code(hits == found.len()))
 }
 
-/// Names of bugs and invariants hold no character that JSON would escape.
+/// Formats one result as JSON. The names of bugs and invariants need no escaping.
 fn detail(bug: &Found) -> String {
     let (seed, invariant) = match &bug.by {
         Some((seed, violation)) => (seed.to_string(), format!("\"{}\"", violation.invariant)),
@@ -113,7 +113,7 @@ fn detail(bug: &Found) -> String {
     )
 }
 
-/// How many broken runs are told in full.
+/// The maximum number of failed runs to report in detail.
 const TOLD: usize = 20;
 
 fn report(summary: &Summary) {
@@ -127,7 +127,8 @@ fn report(summary: &Summary) {
     }
 }
 
-/// On a terminal a line that changes, else a line now and then.
+/// Prints progress: one updating line on a terminal, and otherwise a line for every tenth of the
+/// runs.
 fn progress(shown: &AtomicU64, done: u64, count: u64, broken: u64) {
     let step = if io::stderr().is_terminal() {
         count.div_ceil(200)

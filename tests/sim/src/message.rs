@@ -8,7 +8,7 @@ use accede_core::{
 
 use crate::work::{Work, WorkError};
 
-/// A place where processes live, one after the other.
+/// The network address of a process, which stays the same across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Address {
     Coordinator,
@@ -31,49 +31,49 @@ impl fmt::Display for Address {
     }
 }
 
-/// One life of a process. What is sent to an earlier life does not arrive.
+/// One incarnation of a process. Messages to an earlier incarnation are not delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: Address,
     pub(crate) life: u32,
-    /// The random number by which the coordinator knows this life.
+    /// The random id by which the coordinator knows this incarnation.
     pub(crate) process: ProcessId,
-    /// Counts its connections to the coordinator.
+    /// The number of the process's current connection to the coordinator.
     pub(crate) session: u64,
 }
 
-/// A resource that an agent shows: a database, or an action.
+/// A resource that an agent serves: a database with its id, or an action.
 pub(crate) type Shown = (Resource, Option<DatabaseId>);
 
-/// What is asked of the coordinator.
+/// A request to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
-    /// To be logged.
+    /// A command to append to the log.
     Command(Command),
-    /// The first frame of a client's connection: asks for a lease.
+    /// The first frame of a client's connection, which requests a lease.
     Open(Command),
     /// The first frame of an agent's connection.
     Attach(Vec<Shown>),
-    /// An order is being worked on.
+    /// The agent is still executing the order for this branch.
     InProgress(Xid, accede_core::BranchId),
-    /// Which of these have ended.
+    /// Asks which of these transactions have ended.
     Ended(Vec<Xid>),
-    /// How these stand, for participants of 3PC.
+    /// Asks for the state of these transactions, on behalf of 3PC participants.
     Standing(Vec<Xid>),
-    /// How this was decided.
+    /// Asks for this transaction's outcome.
     Outcome(Xid),
-    /// Which transactions are stuck.
+    /// Asks which transactions are stuck.
     Stuck,
 }
 
-/// What the coordinator answers.
+/// A response from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     Reply(Reply),
     Attached,
-    /// Too much to do; nothing was logged.
+    /// The coordinator's queue is full, and the command was not logged.
     Overloaded,
-    /// Nobody here can say what became of it: ask again.
+    /// The coordinator does not know the request's result, so the caller must retry.
     Unknown,
     Ended(Vec<Xid>),
     Standing(Vec<Standing>),
@@ -81,7 +81,7 @@ pub(crate) enum Answer {
     Stuck(Vec<Xid>),
 }
 
-/// How a transaction stands.
+/// The response to a query for a transaction's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Active,
@@ -90,7 +90,7 @@ pub(crate) enum Outcome {
     Forgotten,
 }
 
-/// What travels.
+/// A message on the simulated network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
     Ask {
@@ -103,7 +103,7 @@ pub(crate) enum Message {
         answer: Answer,
     },
     Order(Order),
-    /// A client has an agent do its part of a transaction.
+    /// A client asks an agent to run a branch of a transaction.
     Work {
         from: Peer,
         tag: u64,
@@ -117,7 +117,7 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    /// Begins are sent over one connection, in order.
+    /// Whether this is a begin. The network keeps the begins of one connection in order.
     pub(crate) fn is_begin(&self) -> bool {
         matches!(
             self,

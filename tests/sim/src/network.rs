@@ -10,30 +10,30 @@ use crate::{
     random::Random,
 };
 
-/// What may happen to messages. The begins of one connection stay in order, as on a stream: when
-/// one is lost, the rest of the connection is lost with it.
+/// The state of the network. The begins of one connection stay in order, as on a stream: once a
+/// begin is lost, so are all later begins on that connection.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
-    /// Who is cut off from the coordinator.
+    /// The processes that are partitioned from the coordinator.
     pub(crate) cut: BTreeSet<Address>,
     /// The connections in which a begin was lost.
     broken: BTreeMap<Address, u64>,
-    /// When the last begin of a process arrives.
+    /// The arrival time of each process's latest begin.
     begins_until: BTreeMap<Address, u64>,
 }
 
-/// What became of a message.
+/// What the network did with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Sent,
-    /// Late by seconds.
+    /// The message is delayed by up to several seconds.
     Slow,
     Repeated,
     Lost,
 }
 
 impl Network {
-    /// Sends a message on its way.
+    /// Schedules the delivery of a message, which may be lost, delayed or duplicated.
     pub(crate) fn send(
         &mut self,
         (agenda, random, rates): (&mut Agenda, &mut Random, &Rates),
@@ -60,7 +60,7 @@ impl Network {
             return Fate::Lost;
         }
         let mut fate = Fate::Sent;
-        // Nobody repeats the calls between client and agent.
+        // Calls between a client and an agent are never duplicated.
         let through_coordinator = to == Address::Coordinator || from == Address::Coordinator;
         if through_coordinator && random.chance(rates.repeat) {
             fate = Fate::Repeated;

@@ -8,10 +8,10 @@ use crate::{
     outside::Outside,
 };
 
-/// Milliseconds between two looks.
+/// How often the operator looks for stuck transactions.
 const LOOK_MS: u64 = 3_000;
 
-/// The operator. Never dies.
+/// A model operator, which never crashes.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
     last_tag: u64,
@@ -37,7 +37,7 @@ impl Operator {
         }
     }
 
-    /// Agents recreate it when they reconnect.
+    /// Removes a random subscription. Agents recreate it when they reconnect.
     fn remove_subscription(&mut self, out: &mut Outside) {
         let database = out.random.below(out.databases.len() as u64) as usize;
         let name = out.databases[database].action.clone();

@@ -16,7 +16,7 @@ use crate::{
     trace::Trace,
 };
 
-/// What every process may use.
+/// The environment that all simulated processes share.
 pub(crate) struct Outside {
     pub(crate) now: u64,
     pub(crate) random: Random,
@@ -26,7 +26,7 @@ pub(crate) struct Outside {
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
     pub(crate) plan: Plan,
-    /// What goes wrong now: nothing, once it is calm.
+    /// The current fault rates, which are zero once faults have stopped.
     pub(crate) rates: Rates,
     pub(crate) calm: bool,
     pub(crate) faults: u64,
@@ -56,17 +56,17 @@ impl Outside {
         }
     }
 
-    /// A line of the trace.
+    /// Adds a line to the trace.
     pub(crate) fn note(&self, who: Address, xid: Option<Xid>, what: impl FnOnce() -> String) {
         self.trace.line(self.now, who, xid, what);
     }
 
-    /// Tells the oracle.
+    /// Reports an event to the oracle.
     pub(crate) fn tell(&mut self, news: &News<'_>) {
         self.oracle.hear(self.now, news);
     }
 
-    /// Plans an event so many milliseconds from now.
+    /// Schedules an event `ms` milliseconds from now.
     pub(crate) fn later(&mut self, ms: u64, event: Event) {
         self.agenda.plan(self.now + ms, event);
     }
@@ -83,27 +83,27 @@ impl Outside {
         }
     }
 
-    /// A fresh random number for a process.
+    /// Returns a new random process id.
     pub(crate) fn new_process(&mut self) -> ProcessId {
         self.processes += 1;
         ProcessId((self.random.next() << 8) | (self.processes & 255))
     }
 
-    /// Some agent that serves a database.
+    /// Picks a random agent that serves this database.
     pub(crate) fn agent_of(&mut self, database: usize) -> Address {
         let agents = self.serving.get(database);
         let chosen = agents.and_then(|agents| self.random.pick(agents));
         Address::Agent(chosen.copied().unwrap_or(0))
     }
 
-    /// True as often as a rate says, which is a fault.
+    /// Returns true `rate` times in a thousand, and counts each such result as an injected fault.
     pub(crate) fn goes_wrong(&mut self, rate: u64) -> bool {
         let wrong = self.random.chance(rate);
         self.faults += u64::from(wrong);
         wrong
     }
 
-    /// Asks the coordinator.
+    /// Sends a request to the coordinator.
     pub(crate) fn ask(&mut self, from: Peer, tag: u64, ask: Ask) {
         let message = Message::Ask { from, tag, ask };
         self.send(from.address, Address::Coordinator, None, message);
@@ -114,7 +114,7 @@ impl Outside {
         self.send(Address::Coordinator, to.address, Some(to.life), message);
     }
 
-    /// Sends a message; what becomes of it is the network's affair.
+    /// Sends a message over the network, which may lose, delay or duplicate it.
     pub(crate) fn send(&mut self, from: Address, to: Address, life: Option<u32>, message: Message) {
         let begin = match &message {
             Message::Ask { from, .. } if message.is_begin() => Some(*from),
@@ -126,7 +126,7 @@ impl Outside {
             .send(parts, self.now, (from, to, life), message);
         self.faults += u64::from(fate != Fate::Sent);
         if let (Fate::Lost, Some(client)) = (fate, begin) {
-            // A stream that lost a part of itself ends; its process notices soon.
+            // Losing a begin breaks its connection, which the client notices shortly afterward.
             let ms = self.random.between(5, 500);
             self.client_later(ms, client, ClientEvent::ConnectionLost(client.session));
         }

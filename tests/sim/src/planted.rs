@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use crate::Violation;
 
-/// A bug in the model of the driver.
+/// A bug that can be planted in the model of the coordinator's driver.
 #[derive(Clone, Copy)]
 pub(crate) enum Bug {
     SessionsOutliveTheOffice = 1,

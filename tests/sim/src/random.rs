@@ -6,7 +6,7 @@ pub(crate) struct Random(u64);
 
 impl Random {
     pub(crate) fn new(seed: u64) -> Self {
-        // Neighbouring seeds must not make similar worlds.
+        // Mix the seed, so that adjacent seeds do not produce similar runs.
         let mut random = Self(seed ^ 0x5bd1_e995_9c3a_7f21);
         random.0 = random.next();
         random
@@ -20,17 +20,17 @@ impl Random {
         x ^ (x >> 31)
     }
 
-    /// From 0 up to and without `end`; 0 if there is nothing below it.
+    /// Returns a number in `0..end`, or 0 if that range is empty.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.next() % end.max(1)
     }
 
-    /// Both ends are possible.
+    /// Returns a number in `least..=most`.
     pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
         least + self.below(most.saturating_sub(least) + 1)
     }
 
-    /// True this many times in a thousand.
+    /// Returns true `per_mille` times in a thousand.
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }

@@ -4,8 +4,8 @@ use std::{cell::RefCell, fmt::Write as _, rc::Rc};
 
 use accede_core::Xid;
 
-/// Lines of time, who, XID and what; nothing is formatted unless somebody wants to read it. The
-/// text stays readable when the run panics.
+/// Collects lines of time, actor, XID and event. Nothing is formatted unless tracing is enabled,
+/// and the text survives a panic of the run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trace(Option<Rc<RefCell<String>>>);
 

@@ -2,11 +2,11 @@
 
 use accede_core::{LockKey, LockMode, Mode, RowLock};
 
-/// What happens to one row.
+/// A statement on one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Add(i64),
-    /// The same, but undone by its inverse, so that others may add meanwhile.
+    /// An addition that is undone by subtraction, so that other transactions may add concurrently.
     Escrow(i64),
     /// SELECT … FOR SHARE in a branch that keeps the row locks until its transaction is decided.
     Read,
@@ -14,28 +14,28 @@ pub(crate) enum Change {
     Delete,
 }
 
-/// One branch to be: its statements, in order.
+/// The work of one branch: its statements, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Work {
     pub(crate) database: usize,
-    /// Rows, each with its change. For a locking read the changes count for nothing.
+    /// The rows and their changes. A locking read ignores the changes.
     pub(crate) rows: Vec<(usize, Change)>,
-    /// Touches no rows, but promises something that the decision keeps or takes back: by 3PC, by the
-    /// try of TCC, or as a transaction that the database prepares for XA.
+    /// If set, the branch touches no rows. It makes a promise in this mode, which the decision
+    /// commits or rolls back: a 3PC vote, a TCC try or a prepared XA transaction.
     pub(crate) promises: Option<Mode>,
-    /// SELECT … FOR UPDATE: only checks the row locks.
+    /// Whether this is a SELECT … FOR UPDATE, which only checks the row locks.
     pub(crate) only_reads: bool,
-    /// Registers before it takes local locks. Nobody is told to, but then a mixed deadlock, one lock
-    /// here and one there, must end by the local lock timeout.
+    /// Whether the branch registers before it takes local locks. This is not recommended, but the
+    /// local lock timeout must then resolve any deadlock between a row lock and a local lock.
     pub(crate) registers_first: bool,
-    /// Milliseconds to wait in the lock queues.
+    /// How long the branch may wait for row locks, in milliseconds.
     pub(crate) wait_limit_ms: u32,
-    /// Milliseconds between the answer to the registration and the local commit.
+    /// The delay between the response to the registration and the local commit, in milliseconds.
     pub(crate) pause_ms: u64,
 }
 
 impl Work {
-    /// The row locks of a branch that does not know yet what it will find.
+    /// Returns the row locks for a branch that registers before it has read any rows.
     pub(crate) fn row_locks(&self) -> Vec<RowLock> {
         let keys = self.keys().into_iter();
         let locks = keys.map(|key| {
@@ -59,7 +59,7 @@ impl Work {
         locks
     }
 
-    /// The rows: sorted, none twice.
+    /// Returns the lock keys of the rows, sorted and deduplicated.
     pub(crate) fn keys(&self) -> Vec<LockKey> {
         let mut keys: Vec<LockKey> = self.rows.iter().map(|(row, _)| key_of(*row)).collect();
         keys.sort_unstable();
@@ -73,13 +73,14 @@ pub(crate) fn key_of(row: usize) -> LockKey {
     LockKey::from(format!("row {row}").as_bytes())
 }
 
-/// In each database a foreign key refers from this row …
+/// The row in each database whose foreign key refers to [`PARENT`].
 pub(crate) const CHILD: usize = 1;
-/// … to this one.
+/// The row to which the foreign key of [`CHILD`] refers.
 pub(crate) const PARENT: usize = 0;
 
-/// The lock on whether the parent is there: for whoever makes or removes it alone, and shared by
-/// those who make or remove the child. Other changes of the parent disturb nobody.
+/// Returns the lock on the parent row's existence. It is exclusive for inserting or deleting the
+/// parent, and shared for inserting or deleting the child. Other changes to the parent need no such
+/// lock.
 pub(crate) fn reference_lock(parent: bool, child: bool) -> Option<RowLock> {
     #[cfg(feature = "planted-bugs")]
     let (parent, child) = {
@@ -100,20 +101,20 @@ pub(crate) fn reference_lock(parent: bool, child: bool) -> Option<RowLock> {
     })
 }
 
-/// Why a part of a transaction was not done.
+/// Why a call within a transaction failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkError {
     /// The database could not be reached.
     DatabaseDown,
-    /// A row was not as the statement needs it.
+    /// A statement violated a constraint.
     WrongRow,
-    /// The database's own lock timeout.
+    /// The database's lock timeout expired.
     LocalLockTimeout,
     /// The coordinator refused to register the branch.
     Refused,
     /// The coordinator did not answer in time; the request was withdrawn.
     NoAnswer,
-    /// The local commit came too late.
+    /// The local commit came after the give-up time, or after the branch was fenced off.
     TooLate,
     /// Whether the local commit happened is unknown; the transaction is doomed.
     Unknown,

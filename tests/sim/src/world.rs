@@ -15,13 +15,13 @@ use crate::{
     trace::Trace,
 };
 
-/// Simulated milliseconds after the last fault within which everything must be over.
+/// The simulated time after the last fault within which all work must finish.
 pub(crate) const END_WITHIN_MS: u64 = 240_000;
-/// Milliseconds between two looks whether everything is over.
+/// How often the run checks whether all work has finished.
 const LOOK_MS: u64 = 1_000;
-/// How long ended transactions are known, with some room.
+/// How long the coordinator remembers ended transactions, plus a margin.
 const FORGOTTEN_WITHIN_MS: u64 = accede_core::limits::RETENTION_MS + 60_000;
-/// A run with more events than this does not come to an end at all.
+/// A run with more events than this is considered endless.
 const MOST_EVENTS: u64 = 2_000_000;
 
 /// The result of a run.
@@ -37,7 +37,7 @@ pub struct Run {
     pub ended_at_ms: u64,
 }
 
-/// Everything there is.
+/// All the processes of one run, and their environment.
 pub(crate) struct World {
     out: Outside,
     coordinator: Coordinator,
@@ -48,7 +48,7 @@ pub(crate) struct World {
     events: u64,
     next_look: u64,
     quiet_since: Option<u64>,
-    /// Everything was over at some time, only not forgotten.
+    /// Whether all work has finished at some point, even if transactions were not yet forgotten.
     was_over: bool,
 }
 
@@ -116,7 +116,7 @@ impl World {
         out.agenda.plan(plan.calm_at, Event::Fault(Fault::Calm));
     }
 
-    /// Runs to the end, or to the first broken rule.
+    /// Runs until all work has finished or an invariant is violated.
     pub(crate) fn run(mut self) -> Run {
         while let Some((at, event)) = self.out.agenda.next() {
             self.out.now = at;
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// Those that are not with a deposed leader.
+    /// Returns the agents and clients that are not connected to a deposed leader.
     fn peers(&self) -> Vec<Peer> {
         let agents = self.agents.iter().map(Agent::me);
         let all = agents.chain(self.clients.iter().map(Client::me));
@@ -194,7 +194,7 @@ impl World {
         }
     }
 
-    /// The coordinator's process is gone, and all connections with it.
+    /// Breaks every connection to the coordinator, as when its process exits.
     fn break_all(&mut self) {
         for peer in self.peers() {
             let ms = self.out.random.between(1, 60);
@@ -216,7 +216,7 @@ impl World {
         if let Fault::Reset(address) | Fault::Cut(address) = fault
             && let Some(peer) = self.peer(address)
         {
-            // After a cut both ends notice only by and by that the other one is silent.
+            // Unlike a reset, a partition is noticed only after a delay.
             let reset = matches!(fault, Fault::Reset(_));
             let ms = if reset {
                 0
@@ -271,10 +271,10 @@ impl World {
             agent.database_stopped(out, number);
         }
         let granted = out.databases[number].end_all(None);
-        debug_assert!(granted.is_empty(), "nobody is left to get a lock");
+        debug_assert!(granted.is_empty(), "a stopped database grants no locks");
     }
 
-    /// From here on nothing goes wrong any more.
+    /// Stops injecting faults, and repairs the network, the databases and the disk.
     fn calm(&mut self) {
         let out = &mut self.out;
         out.calm = true;
@@ -287,12 +287,12 @@ impl World {
         self.break_all();
     }
 
-    /// What is not over yet, if anything.
+    /// Describes what still keeps the run from ending, if anything.
     fn unfinished(&self) -> Option<String> {
         self.open().or_else(|| self.known())
     }
 
-    /// Ended transactions that are still known, if the run goes on until there are none.
+    /// Describes the ended transactions that are not yet forgotten, if the run must wait for that.
     fn known(&self) -> Option<String> {
         let counts = self.out.oracle.facts.witness.counts();
         let known = counts.committed + counts.rolled_back;
@@ -332,7 +332,7 @@ impl World {
         said.or(open).or(left).or(promised)
     }
 
-    /// Whether the run is over; the invariants look at everything once more then.
+    /// Whether the run is over. If so, the invariants run their final checks.
     fn is_over(&mut self) -> bool {
         if !self.out.calm || self.out.now < self.next_look {
             return self.events > MOST_EVENTS;
@@ -340,7 +340,7 @@ impl World {
         self.next_look = self.out.now + LOOK_MS;
         let calm_for = self.out.now - self.out.plan.calm_at;
         let Some(what) = self.unfinished() else {
-            // Late messages may still be on their way.
+            // Wait for delayed messages that may still be in flight.
             let since = *self.quiet_since.get_or_insert(self.out.now);
             if self.out.now < since + 7_000 {
                 return false;
@@ -350,7 +350,7 @@ impl World {
             return true;
         };
         self.quiet_since = None;
-        // While the rest is being forgotten, leases are still renewed.
+        // Leases are still renewed while the run waits for transactions to be forgotten.
         self.was_over |= self.open().is_none();
         let within = if self.was_over {
             FORGOTTEN_WITHIN_MS

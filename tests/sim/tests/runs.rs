@@ -47,7 +47,7 @@ fn a_trace_says_time_who_and_what_and_ends_in_the_verdict() {
     let begins = story
         .lines()
         .find(|line| line.contains("begins"))
-        .expect("some begin");
+        .expect("the trace has a begin");
     let words: Vec<&str> = begins.split_whitespace().collect();
     assert!(
         words[0].parse::<f64>().is_ok() && words[1] == "client",

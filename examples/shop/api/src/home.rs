@@ -10,8 +10,8 @@ use accede_rm_agent::{
 
 use crate::database::DatabaseKind;
 
-/// In XA rows stay locked in the database until the order is decided. Two orders that wait for each
-/// other give in after this time.
+/// The database's lock timeout. In XA, rows stay locked until the order is decided, so two orders
+/// that wait for each other fail after this time.
 const LOCK_WAIT: Duration = Duration::from_secs(3);
 
 /// A service's database.

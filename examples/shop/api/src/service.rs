@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 use tonic_health::server::HealthReporter;
 use tracing_subscriber::EnvFilter;
 
-/// How often a service looks whether it can still take part in transactions.
+/// How often a service checks whether it can still take part in transactions.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Logs to stderr at the level in `RUST_LOG`, or at `info` by default.

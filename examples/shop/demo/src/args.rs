@@ -77,7 +77,7 @@ pub(crate) struct DatabaseUrls {
     pub(crate) account: String,
 }
 
-/// What the demo runs on.
+/// The validated configuration that the demo runs with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Chosen {
     pub(crate) kind: DatabaseKind,
@@ -117,12 +117,12 @@ fn wrong(text: String) -> clap::Error {
     Args::command().error(ErrorKind::ValueValidation, text)
 }
 
-/// Kind, host, port and name of the database at this URL, or its file.
+/// Returns the kind, host, port and name (or file) of the database at this URL.
 fn place(
     name: &str,
     url: &str,
 ) -> Result<(DatabaseKind, String, u16, Option<String>), clap::Error> {
-    // The URL may hold a password, so it is not repeated.
+    // The error omits the URL, which may contain a password.
     let refuse = |error: &dyn Display| wrong(format!("invalid {name}: {error}"));
     let kind = DatabaseKind::of(url).map_err(|error| refuse(&error))?;
     let (host, port, database) = match kind {
@@ -174,7 +174,8 @@ impl Args {
         }
     }
 
-    /// The database to use. The user's own are all three, different ones and of one kind.
+    /// Validates the arguments. If the user gives database URLs, there must be three different ones
+    /// of the same kind.
     pub(crate) fn chosen(&self) -> Result<Chosen, clap::Error> {
         self.check_scenarios()?;
         let given = [
@@ -228,7 +229,7 @@ impl Args {
             ));
         }
         let kind = self.database.unwrap_or(places[0].0);
-        // A URL does not tell MySQL from MariaDB.
+        // MySQL and MariaDB use the same URL scheme.
         let of_url = match kind {
             DatabaseKind::MySql => DatabaseKind::MariaDb,
             kind => kind,

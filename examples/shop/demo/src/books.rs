@@ -12,13 +12,13 @@ pub(crate) struct Product {
     pub(crate) name: &'static str,
     pub(crate) unit_price: i64,
     pub(crate) count: i64,
-    /// In mixed modes it is promised in 3PC; other goods are taken in AT.
+    /// Whether mixed mode reserves this product with 3PC. Other products are deducted with AT.
     pub(crate) promised: bool,
 }
 
 pub(crate) const TEAPOT: Product = product(1, "teapot", 2_450, 100);
 pub(crate) const CUP: Product = product(2, "cup", 690, 5_000);
-/// Fewer than the customers who compete for it.
+/// A product with less stock than there are customers competing for it.
 pub(crate) const LAST_TICKETS: Product = product(3, "ticket", 5_000, 48);
 pub(crate) const SEAT: Product = Product {
     promised: true,
@@ -36,34 +36,34 @@ const fn product(number: i64, name: &'static str, unit_price: i64, count: i64) -
     }
 }
 
-/// Customers with enough money, 1 to this.
+/// Customers 1 to this number have enough money for any order.
 pub(crate) const RICH_USERS: i64 = 64;
 const RICH: i64 = 1_000_000;
 /// A customer who cannot pay.
 pub(crate) const POOR_USER: i64 = 100;
 const POOR: i64 = 500;
 
-/// What one order took.
+/// The customer, price and items of one order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ordered {
     pub(crate) user: i64,
     pub(crate) paid: i64,
-    /// Product and count, in the order's own sequence.
+    /// The product and quantity of each item, in the sequence in which they were ordered.
     pub(crate) items: Vec<(i64, i64)>,
 }
 
-/// What the three databases hold at one moment.
+/// The contents of the three databases at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Books {
     pub(crate) stock: BTreeMap<i64, i64>,
     pub(crate) balances: BTreeMap<i64, i64>,
-    /// By the customer's reference.
+    /// The orders, by their reference.
     pub(crate) orders: BTreeMap<String, Ordered>,
-    /// Pieces in each order's parcel; orders have parcels in mixed modes only.
+    /// The number of items in each order's parcel. Orders have parcels only in mixed mode.
     pub(crate) parcels: Option<BTreeMap<String, i64>>,
 }
 
-/// Customers with their money at the beginning.
+/// Returns each customer with their initial balance.
 pub(crate) fn users() -> impl Iterator<Item = (i64, i64)> {
     (1..=RICH_USERS)
         .map(|user| (user, RICH))
@@ -71,9 +71,9 @@ pub(crate) fn users() -> impl Iterator<Item = (i64, i64)> {
 }
 
 impl Books {
-    /// What must always hold once nothing is under way: goods = remaining +
-    /// ordered, money = balances + paid, every order cost what its items cost, and
-    /// if there are parcels every order has one.
+    /// Checks the invariants that hold when no transaction is in progress: initial stock =
+    /// remaining + ordered, initial money = balances + paid, each order paid the price of its
+    /// items, and each order has a parcel if the mode uses parcels.
     pub(crate) fn check(&self) -> Result<()> {
         let mut ordered: BTreeMap<i64, i64> = BTreeMap::new();
         let mut paid: BTreeMap<i64, i64> = BTreeMap::new();
@@ -130,7 +130,7 @@ impl Books {
         Ok(())
     }
 
-    /// The books after one more order.
+    /// Returns the expected contents after one more order.
     pub(crate) fn with(mut self, reference: &str, user: i64, items: &[Item]) -> Self {
         let items: Vec<(i64, i64)> = items
             .iter()
@@ -168,7 +168,7 @@ fn price(product: i64) -> i64 {
 pub(crate) mod tests {
     use super::*;
 
-    /// Before the first order.
+    /// Returns the contents of the databases before the first order.
     pub(crate) fn full() -> Books {
         Books {
             stock: PRODUCTS.iter().map(|one| (one.number, one.count)).collect(),
@@ -217,7 +217,7 @@ pub(crate) mod tests {
             ..full()
         };
         let mut cheap = whole.clone();
-        cheap.orders.get_mut("a").expect("there").paid -= 1;
+        cheap.orders.get_mut("a").expect("the order exists").paid -= 1;
         let mut unpacked = whole.clone();
         unpacked.parcels = Some(BTreeMap::new());
         let mut stranger = full();

@@ -10,7 +10,7 @@ use crate::{
     server::{run, script},
 };
 
-/// Starts it with the data that it has below `home`. The services wait for it by themselves.
+/// Starts Redis with its data under `home`. The services wait for it to be ready on their own.
 pub(crate) fn start(home: &Path, port: u16) -> Result<Process> {
     run(script("broker-server").args(["install", "redis"]))?;
     let mut command = script("broker-server");

@@ -7,7 +7,7 @@ use shop_api::mode::ShopMode;
 
 use crate::shop::Part;
 
-/// Whose library the services use.
+/// The client library that the services use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Clients {
     /// Services for Apache Seata, in Java with AT.
@@ -27,7 +27,8 @@ impl Clients {
         }
     }
 
-    /// Opens the coordinator's port for them, if they need one of their own.
+    /// Returns the flag that opens the coordinator's port for these clients, if they need their
+    /// own.
     pub(crate) fn flag(self) -> Option<&'static str> {
         match self {
             Self::Seata => Some("--seata-listen"),
@@ -36,7 +37,8 @@ impl Clients {
         }
     }
 
-    /// What they add to the order, stock and account databases.
+    /// Returns the SQL for the tables that these clients add to the order, stock and account
+    /// databases.
     pub(crate) fn tables(self) -> [&'static str; 3] {
         match self {
             Self::Seata => [include_str!("../../java/undo_log.sql"); 3],
@@ -49,7 +51,8 @@ impl Clients {
         }
     }
 
-    /// Where `./dev demo` has built them, beside the programs in Rust.
+    /// Returns the directory, next to the Rust binaries, in which `./dev demo` builds these
+    /// services.
     pub(crate) fn folder(self) -> &'static str {
         match self {
             Self::Seata => "seata-shop",
@@ -58,7 +61,7 @@ impl Clients {
         }
     }
 
-    /// The command that starts this service. Its address follows.
+    /// Returns the command that starts this service. The caller appends the listen address.
     pub(crate) fn command(self, programs: &Path, part: Part) -> Command {
         let folder = programs.join(self.folder());
         let mut command;
@@ -66,7 +69,7 @@ impl Clients {
             (Self::Seata, _) => {
                 command = Command::new("java");
                 let classes = format!("{0}:{0}/jars/*", folder.display());
-                // Four of them start concurrently.
+                // Keep each JVM small, because four of them start concurrently.
                 command
                     .args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"])
                     .args(["-cp", &classes, "Shop", part.name()]);

@@ -12,11 +12,11 @@ use tokio::{
 
 use crate::shop::{Part, free_ports};
 
-/// Everything is in the order of [`Part::MEMBERS`].
+/// The proxies of a cluster. The lists are in the order of [`Part::MEMBERS`].
 #[derive(Clone)]
 pub(crate) struct Cluster {
     names: Arc<[String]>,
-    /// Where the members really listen.
+    /// The ports on which the members listen behind their proxies.
     ports: [u16; 3],
     cut_off: watch::Sender<Option<Part>>,
 }
@@ -53,7 +53,7 @@ impl Cluster {
         ]
     }
 
-    /// The member that a text names first.
+    /// Returns the member whose name appears first in the text.
     pub(crate) fn named_in(&self, text: &str) -> Option<Part> {
         let named = Part::MEMBERS
             .into_iter()
@@ -61,13 +61,13 @@ impl Cluster {
         named.min_by_key(|(place, _)| *place).map(|(_, part)| part)
     }
 
-    /// Nothing passes between this member and the others, and nobody is told.
+    /// Silently blocks all traffic between this member and the others. `None` heals the partition.
     pub(crate) fn cut_off(&self, member: Option<Part>) {
         self.cut_off.send_replace(member);
     }
 
     async fn carry(self, mut caller: TcpStream, to: Part) -> Result<()> {
-        // A member begins with its own name.
+        // A member's first message starts with its own name.
         let mut hello = Vec::with_capacity(1024);
         caller.read_buf(&mut hello).await?;
         let from = self.named_in(&String::from_utf8_lossy(&hello));

@@ -13,8 +13,7 @@ use crate::{
     shop::Part,
 };
 
-/// The tables that the demo needs to have for itself, in an order in which they
-/// can be dropped.
+/// The tables that the demo owns, in an order in which they can be dropped.
 const TABLES: [&str; 18] = [
     "order_items",
     "orders",
@@ -36,12 +35,13 @@ const TABLES: [&str; 18] = [
     "accede_sequence",
 ];
 
-/// Rows that are there only while something is under way. What is over leaves marks with other statuses.
+/// Rows that exist only while work is in progress, as table, condition and description. Finished
+/// work leaves rows with other statuses.
 const LEFT_OVER: [(&str, &str, &str); 6] = [
     ("accede_outbox", "TRUE", "unsent messages"),
     ("accede_parked", "TRUE", "parked messages"),
     ("undo_log", "log_status = 0", "undo records"),
-    // 0: tried or promised, 4: pre-committed.
+    // Status 0 is a TCC try or a 3PC vote, and 4 is pre-committed.
     (
         "accede_fence",
         "status IN (0, 4)",
@@ -51,15 +51,15 @@ const LEFT_OVER: [(&str, &str, &str); 6] = [
     ("accounts", "frozen <> 0", "accounts with reserved money"),
 ];
 
-/// Reference, user, paid, and one of its products with its count.
+/// An order's reference, user and price, joined with one item's product and quantity.
 type OrderRow = (String, i64, i64, Option<i64>, Option<i64>);
 
-/// The demo's own look into the three databases.
+/// The demo's direct connections to the three databases.
 pub(crate) struct Databases {
     order: Pool,
     stock: Pool,
     account: Pool,
-    /// Orders have parcels.
+    /// Whether orders have parcels, as in mixed mode.
     packs: bool,
 }
 
@@ -121,7 +121,7 @@ impl Databases {
         Ok(())
     }
 
-    /// For services that do not make their own: the shop's tables, and those that they add.
+    /// Creates the shop's tables and the `added` ones, for services that do not create their own.
     pub(crate) async fn create_tables(&self, kind: DatabaseKind, added: [&str; 3]) -> Result<()> {
         let scripts = migrations(kind).into_iter().zip(added);
         for ((_, pool), (own, added)) in self.each().into_iter().zip(scripts) {
@@ -130,7 +130,7 @@ impl Databases {
         Ok(())
     }
 
-    /// Puts goods on the shelves and money on the accounts.
+    /// Inserts the initial stock and account balances.
     pub(crate) async fn fill(&self) -> Result<()> {
         let goods: Vec<String> = PRODUCTS
             .iter()
@@ -164,7 +164,7 @@ impl Databases {
             .account
             .rows("SELECT user_id, balance FROM accounts")
             .await?;
-        // In one statement, so that no order is seen without its items.
+        // Use one statement, so that no order is seen without its items.
         let rows: Vec<OrderRow> = self
             .order
             .rows(
@@ -207,13 +207,13 @@ impl Databases {
         Ok(all)
     }
 
-    /// Whether a branch of the stock is prepared and not ended.
+    /// Whether the stock database has a prepared XA transaction.
     pub(crate) async fn stock_is_prepared(&self) -> Result<bool> {
         Ok(prepared(&self.stock).await? > 0)
     }
 
-    /// Fails while some branch's undo record, try or promise is left over, or one is prepared, or
-    /// goods or money are frozen, or a message waits.
+    /// Fails if any work is unfinished: an undo record, a TCC or 3PC branch, a prepared
+    /// transaction, reserved stock or money, or a waiting message.
     pub(crate) async fn nothing_left(&self) -> Result<()> {
         for (name, pool) in self.each() {
             let tables = pool.tables().await?;
@@ -242,7 +242,7 @@ impl Databases {
     }
 }
 
-/// What the three services run when they start.
+/// Returns the migrations that the three services run at startup.
 fn migrations(kind: DatabaseKind) -> [&'static str; 3] {
     match kind {
         DatabaseKind::Postgres => [
@@ -263,14 +263,14 @@ fn migrations(kind: DatabaseKind) -> [&'static str; 3] {
     }
 }
 
-/// Transactions that are prepared in this database.
+/// Counts the prepared transactions in this database.
 async fn prepared(pool: &Pool) -> Result<i64> {
     let count: Vec<(i64,)> = match pool {
         Pool::Postgres(_) => {
             let sql = "SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()";
             pool.rows(sql).await?
         }
-        // The list is of the whole server; a name has the database's own id in it.
+        // XA RECOVER covers the whole server, so count only names that contain this database's id.
         Pool::MariaDb(pool) => {
             let id: Option<String> =
                 sqlx::query_scalar("SELECT CAST(MAX(database_id) AS CHAR) FROM accede_meta")
@@ -302,7 +302,7 @@ pub(crate) mod tests {
         process::Process,
     };
 
-    /// Three empty databases.
+    /// A temporary server with three empty databases.
     pub(crate) struct TemporaryServer {
         pub(crate) urls: DatabaseUrls,
         process: Option<Process>,
@@ -312,10 +312,11 @@ pub(crate) mod tests {
     impl TemporaryServer {
         pub(crate) async fn start(kind: DatabaseKind) -> Self {
             let home = tempfile::tempdir().expect("a folder");
-            // The server runs as another user and must reach its folder in here.
+            // The database server runs as another user, and must reach its directory inside this
+            // one.
             let open = Command::new("chmod").arg("711").arg(home.path()).status();
             assert!(open.expect("runs").success());
-            let port = crate::shop::free_port().expect("one is free");
+            let port = crate::shop::free_port().expect("a port is free");
             let (process, urls) = crate::server::start(kind, home.path(), port, false)
                 .await
                 .expect("starts");
@@ -372,7 +373,7 @@ pub(crate) mod tests {
         assert_eq!(server.process.is_none(), kind == DatabaseKind::Sqlite);
         if let Some(mut server) = server.process {
             server.signal(Signal::CONT).expect("runs");
-            server.stop().await.expect("stops in order");
+            server.stop().await.expect("the server stops cleanly");
         }
     }
 

@@ -12,7 +12,7 @@ use tonic::{
 
 use crate::gateway::TOKEN;
 
-/// Longer than any order may take.
+/// The request timeout, which is longer than any order may take.
 const ORDER_LIMIT: Duration = Duration::from_secs(90);
 
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl Front {
         self.place_order_as(TOKEN, None, order).await
     }
 
-    /// Only a gateway looks at the token and the key.
+    /// Places an order with a bearer token and an idempotency key, which only a gateway checks.
     pub(crate) async fn place_order_as(
         self,
         token: &str,
@@ -78,7 +78,7 @@ impl Front {
     }
 }
 
-/// For the shop's own processes, which are killed now and then.
+/// Builds an HTTP client that keeps no idle connections, since the shop's processes get killed.
 pub(crate) fn http() -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .no_proxy()

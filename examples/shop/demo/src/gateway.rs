@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{front, plan::Plan, shop::Part};
 
-/// What the demo's customers show.
+/// The bearer token of the demo's customers.
 pub(crate) const TOKEN: &str = "demo-token";
 
 pub(crate) struct Gateway {
@@ -23,11 +23,11 @@ impl Gateway {
         }
     }
 
-    /// Writes the example's file for the demo's token, with one text in it replaced.
+    /// Writes the example routes file with the demo's token, and with `from` replaced by `to`.
     pub(crate) fn write_routes(&self, from: &str, to: &str) -> Result<()> {
         let text = include_str!("../../gateway/routes.toml")
             .replace(&"0".repeat(64), &format!("{:x}", Sha256::digest(TOKEN)));
-        // The gateway must not see half of it.
+        // Write and rename, so that the gateway never reads a partial file.
         let new = self.file.with_extension("new");
         fs::write(&new, text.replace("20s", "8s").replace(from, to))?;
         Ok(fs::rename(new, &self.file)?)

@@ -12,21 +12,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{shop::Shop, wait::until};
 
-/// Which processes a folder belongs to.
+/// The file that lists the processes of a shop that was left running.
 const FILE: &str = "processes.json";
-/// How long one may take to stop in order before it is killed.
+/// How long a process may take to stop cleanly before it is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Kept {
     name: String,
     pid: i32,
-    /// Tells it from another process that got the same id since, with its id.
+    /// The process's start time, which distinguishes it from a later process with the same id.
     started: u64,
     signal: i32,
 }
 
-/// Writes down what runs and leaves it; returns the folder.
+/// Records the shop's processes and leaves them running. Returns the shop's directory.
 pub(crate) fn leave(shop: Shop) -> Result<PathBuf> {
     let mut all = Vec::new();
     for process in shop.running() {
@@ -42,7 +42,7 @@ pub(crate) fn leave(shop: Shop) -> Result<PathBuf> {
     Ok(shop.leave())
 }
 
-/// Stops what was left running there and removes the folder.
+/// Stops the shop that was left running in this directory, and removes the directory.
 pub(crate) async fn stop(folder: &Path) -> Result<()> {
     let file = folder.join(FILE);
     let text = fs::read(&file).with_context(|| {
@@ -53,7 +53,7 @@ pub(crate) async fn stop(folder: &Path) -> Result<()> {
     })?;
     let kept: Vec<Kept> =
         serde_json::from_slice(&text).with_context(|| format!("{} is corrupt", file.display()))?;
-    // In the order in which they were written: the services before what they need.
+    // The file lists the services before their dependencies, so stop them in that order.
     for process in &kept {
         process.stop().await?;
     }
@@ -99,7 +99,7 @@ impl Kept {
     }
 }
 
-/// When a process started, in the kernel's ticks; nothing if it runs no more.
+/// Returns a process's start time in kernel ticks, or `None` if it is no longer running.
 fn started(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name is in parentheses and may contain any character.
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn processes_are_told_apart() {
-        let own = i32::try_from(std::process::id()).expect("small");
+        let own = i32::try_from(std::process::id()).expect("a process id fits in i32");
         assert_eq!(started(own), started(own));
         assert!(started(own).is_some());
         assert_eq!(started(i32::MAX), None);

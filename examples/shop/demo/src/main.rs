@@ -37,7 +37,7 @@ use report::{Detail, Progress, Report, rounded};
 use scenarios::Scenario;
 use shop::{Choices, Shop};
 
-// One thread: child processes die with the thread that started them.
+// Runs the demo on a single thread, because child processes die with the thread that started them.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = Args::parse();
@@ -53,7 +53,7 @@ async fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Without stderr there is nobody else to tell.
+            // If stderr is closed, there is no other place to report to.
             let _ = writeln!(io::stderr(), "error: {error:#}");
             ExitCode::FAILURE
         }
@@ -123,7 +123,7 @@ async fn run(args: &Args, on: Chosen) -> Result<bool> {
     Ok(report.all_passed())
 }
 
-/// Runs the scenarios; one that fails does not keep the others from running.
+/// Runs the scenarios, and continues with the next one after a failure.
 async fn play(shop: &mut Shop, chosen: &[&Scenario], report: &mut Report, progress: &Progress) {
     let mut books_hold = true;
     for scenario in chosen {
@@ -163,7 +163,7 @@ async fn play(shop: &mut Shop, chosen: &[&Scenario], report: &mut Report, progre
     report.invariants_hold = books_hold && !chosen.is_empty();
 }
 
-/// Prints the addresses and how to stop what is left running.
+/// Leaves the shop running, and prints its addresses and how to stop it.
 fn tell_how_to_stop(shop: Shop) -> Result<()> {
     let mut text = String::from("The shop is still running:\n");
     for (name, address) in shop.addresses() {
@@ -175,7 +175,7 @@ fn tell_how_to_stop(shop: Shop) -> Result<()> {
     writeln!(io::stderr(), "{text}").context("stderr")
 }
 
-/// Resolves when somebody wants the demo to end.
+/// Resolves when the demo receives SIGINT, SIGTERM or SIGHUP.
 fn interrupted() -> Result<impl Future<Output = &'static str>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

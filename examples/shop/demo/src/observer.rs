@@ -35,20 +35,20 @@ const STEP_LIMIT: Duration = Duration::from_secs(30);
 
 type Watched = Arc<Mutex<HashMap<String, mpsc::Sender<Held>>>>;
 
-/// The server that fronts tell about their steps.
+/// The server to which the front reports each step of an order.
 pub(crate) struct Observers {
     watched: Watched,
     address: SocketAddr,
     server: JoinHandle<()>,
 }
 
-/// An order that stands between two steps. Dropping this lets it go on.
+/// An order that is paused between two steps. Dropping this resumes it.
 pub(crate) struct Held {
     pub(crate) step: Step,
     _go_on: oneshot::Sender<()>,
 }
 
-/// The steps of one order as they come.
+/// Receives the steps of one order as they happen.
 pub(crate) struct Watch {
     steps: mpsc::Receiver<Held>,
 }
@@ -74,7 +74,7 @@ impl Observers {
                 post(async move |Json(step)| service.hold(step).await),
             );
         let server = tokio::spawn(async move {
-            // It ends with the demo; the steps that then fail say so.
+            // The server runs until the demo ends. If it fails earlier, the steps report errors.
             let _ = axum::serve(listener, routes).await;
         });
         Ok(Self {
@@ -84,12 +84,12 @@ impl Observers {
         })
     }
 
-    /// What an order names as its observer.
+    /// The URL that an order passes as its observer.
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// What the coordinator must be allowed to call.
+    /// The callback URL that the coordinator must be allowed to call.
     pub(crate) fn callback(&self) -> String {
         format!("grpc://{}", self.address)
     }
@@ -111,13 +111,13 @@ impl Drop for Observers {
 }
 
 impl Watch {
-    /// Lets the order go on by itself from now on.
+    /// Stops pausing the order.
     pub(crate) fn leave(&mut self) {
         self.steps.close();
         while self.steps.try_recv().is_ok() {}
     }
 
-    /// Lets the order go on until it has done its step `number`.
+    /// Lets the order run until it has completed step `number`, and pauses it there.
     pub(crate) async fn reach(&mut self, number: u32) -> Result<Held> {
         let mut reached = 0;
         loop {
@@ -143,7 +143,7 @@ impl Watch {
 }
 
 impl Service {
-    /// Returns when the order shall go on.
+    /// Reports a step to its watcher, and returns when the order may continue.
     async fn hold(&self, step: Step) {
         let (go_on, told) = oneshot::channel::<()>();
         let watching = self
@@ -159,7 +159,7 @@ impl Service {
         if let Some(watch) = watching
             && watch.send(held).await.is_ok()
         {
-            // Ends when the other side is dropped.
+            // This resolves when the watcher drops the paused order.
             let _ = told.await;
         }
     }
@@ -177,7 +177,7 @@ impl Observer for Service {
 impl SagaStep for Service {
     async fn run(&self, request: Request<StepCall>) -> Result<Response<StepResult>, Status> {
         let call = request.into_inner();
-        // There is nothing to take back.
+        // An observer step has nothing to compensate.
         if call.direction() == Direction::Run {
             let seen: Seen = serde_json::from_slice(&call.input)
                 .map_err(|error| Status::failed_precondition(error.to_string()))?;

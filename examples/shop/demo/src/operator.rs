@@ -16,18 +16,17 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::wait::{InVain, until};
 
-/// How long a transaction may take to get where it must: longer than its
-/// timeout and the coordinator's grace period after a restart. Seata's clients may
-/// take over a minute to connect again.
+/// How long a transaction may take to reach an expected status. This exceeds its timeout plus the
+/// coordinator's grace period after a restart. Seata's clients may take over a minute to reconnect.
 const STAND_LIMIT: Duration = Duration::from_secs(120);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// Whether it is a step of a saga that only tells the observer.
+/// Whether the branch is a saga step that only notifies the observer.
 pub(crate) fn is_observers(branch: &BranchDetail) -> bool {
     branch.resource.starts_with("grpc://")
 }
 
-/// The coordinator's operator interface.
+/// A client for the coordinator's operator API.
 #[derive(Clone)]
 pub(crate) struct Operator {
     client: OperatorClient<Channel>,
@@ -60,7 +59,7 @@ impl Operator {
             .members)
     }
 
-    /// A front for DTM knows only the gid.
+    /// Resolves an XID, or the gid that a DTM front reports instead, to a numeric XID.
     async fn number(&self, xid: &str) -> Result<u64> {
         if let Ok(xid) = xid.parse::<Xid>() {
             return Ok(xid.as_u64());
@@ -92,7 +91,7 @@ impl Operator {
         Ok(detail)
     }
 
-    /// Fails while a transaction is not ended, a lock is held or a request waits.
+    /// Fails if a transaction has not ended, a row lock is held or a request is waiting.
     pub(crate) async fn nothing_open(&self) -> Result<()> {
         let statuses = [
             Stand::Active,
@@ -127,8 +126,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Waits until so many branches of the transaction are known to be done, no matter which steps
-    /// of a saga only tell an observer.
+    /// Waits until this many branches of the transaction are done, not counting observer steps.
     pub(crate) async fn until_done(&self, xid: &str, branches: u32) -> Result<()> {
         until(
             format_args!("{branches} branches of {xid} are done"),
@@ -147,7 +145,7 @@ impl Operator {
         .await
     }
 
-    /// Waits until the coordinator has ordered this step of a saga from a service.
+    /// Waits until the coordinator has ordered a service to run this saga step.
     pub(crate) async fn until_runs(&self, xid: &str, step: &str) -> Result<()> {
         until(
             format_args!("step {step} of {xid} is running"),
@@ -163,7 +161,8 @@ impl Operator {
         .await
     }
 
-    /// Waits until the transaction stands there; the other decision is final.
+    /// Waits until the transaction has this status. Fails immediately if it gets the opposite
+    /// decision.
     pub(crate) async fn until_stands(&self, xid: &str, wanted: Stand) -> Result<TransactionDetail> {
         let excluded = match wanted {
             Stand::Committing | Stand::Committed => Decision::RollBack,

@@ -18,31 +18,31 @@ use crate::{
     shop::Part,
 };
 
-/// What there is to know about a shop before it starts.
+/// The configuration from which the shop's processes are started.
 pub(crate) struct Plan {
     pub(crate) home: PathBuf,
     pub(crate) programs: PathBuf,
     pub(crate) databases: DatabaseUrls,
     pub(crate) mode: ShopMode,
-    /// `None`: the services are those in Rust.
+    /// The client library of the services, or `None` for the Rust services.
     pub(crate) clients: Option<Clients>,
     pub(crate) gateway: bool,
-    /// The coordinator's port for those clients, or the gateway's for its metrics.
+    /// The coordinator's port for Seata or DTM clients, or the gateway's port for metrics.
     pub(crate) door: u16,
     pub(crate) ports: [u16; Part::ALL.len()],
     /// Where each of [`Part::PROXIES`] accepts SQL. Its port in `ports` serves HTTP.
     pub(crate) sql_ports: [u16; Part::PROXIES.len()],
-    /// `None`: there is one coordinator.
+    /// The cluster's proxies, or `None` if there is only one coordinator.
     pub(crate) cluster: Option<Cluster>,
-    /// Where steps of orders are told, see [`crate::observer::Observers`].
+    /// The callback URL to which saga steps are reported; see [`crate::observer::Observers`].
     pub(crate) observers: String,
-    /// What carries the messages, unless the coordinator does.
+    /// The URL of the message broker, or `None` if the coordinator delivers the messages.
     pub(crate) broker: Option<String>,
     pub(crate) keep: bool,
 }
 
 impl Plan {
-    /// In the order in which they start.
+    /// Returns the processes of this shop, in the order in which they start.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let runs = |part: &Part| match part {
             Part::Second | Part::Third => self.cluster.is_some(),
@@ -91,7 +91,7 @@ impl Plan {
 
     fn coordinator(&self, part: Part) -> Command {
         let mut command = Command::new(self.programs.join("accede"));
-        // Orders in the mode saga have steps that tell how far they are.
+        // In saga mode, orders have callback steps that report their progress.
         let mut callbacks = vec![self.observers.clone()];
         command.arg("serve");
         if let Some(flag) = self.clients.and_then(Clients::flag) {
@@ -166,7 +166,7 @@ impl Plan {
         }
         for (position, service) in Part::SERVICES.into_iter().enumerate() {
             let name = service.name().to_uppercase();
-            // A URL may hold a password: not where others can list it.
+            // Pass the URL in the environment: it may contain a password, and arguments are public.
             if part == service {
                 command.env(
                     format!("{name}_DATABASE_URL"),
@@ -187,7 +187,7 @@ impl Plan {
             false => self.service(part),
         };
         command.current_dir(&self.home);
-        // The shop's daemon has its defaults, whatever is set for one of the user's own.
+        // Use the default settings, even if the user has set variables for their own coordinator.
         for (name, _) in std::env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"ACCEDE_") {
                 command.env_remove(name);
@@ -208,7 +208,7 @@ fn log_of(home: &Path, name: &str) -> PathBuf {
     home.join(format!("{name}.log"))
 }
 
-/// The folder of this program; the others were built into the same one.
+/// Returns the demo's own directory, after checking that the other binaries were built there too.
 pub(crate) fn programs(clients: Option<Clients>, gateway: bool) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let folder = own

@@ -14,7 +14,7 @@ use sqlx::{
 const CONNECTIONS: u32 = 2;
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Connections to one database. What it is asked is the same SQL for all kinds.
+/// A connection pool for one database. The demo sends the same SQL to every kind.
 #[derive(Clone, Debug)]
 pub(crate) enum Pool {
     Postgres(PgPool),
@@ -22,7 +22,7 @@ pub(crate) enum Pool {
     Sqlite(SqlitePool),
 }
 
-/// What a row can be read as, from every kind.
+/// A type that can be decoded from a row of every kind of database.
 pub(crate) trait Row:
     for<'r> FromRow<'r, PgRow>
     + for<'r> FromRow<'r, MySqlRow>
@@ -86,7 +86,7 @@ impl Pool {
         })
     }
 
-    /// The names of its tables.
+    /// Returns the sorted names of the database's tables.
     pub(crate) async fn tables(&self) -> Result<Vec<String>> {
         let rows: Vec<(String,)> = match self {
             Self::Postgres(_) => {
@@ -109,7 +109,7 @@ impl Pool {
             }
         };
         let mut names: Vec<String> = rows.into_iter().map(|(name,)| name).collect();
-        // Databases sort in their own ways.
+        // Sort here, because each database collates differently.
         names.sort();
         Ok(names)
     }

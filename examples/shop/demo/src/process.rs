@@ -25,16 +25,16 @@ pub(crate) struct Start {
     pub(crate) name: &'static str,
     pub(crate) command: Command,
     pub(crate) log: PathBuf,
-    /// Asks it to stop in order.
+    /// The signal that asks the process to shut down cleanly.
     pub(crate) stop: Signal,
-    /// Kills it and all its children immediately.
+    /// The signal that kills the process and all its children immediately.
     pub(crate) end: Signal,
-    /// Not to end when the demo is killed.
+    /// Whether the process should survive if the demo is killed.
     pub(crate) keep: bool,
 }
 
-/// A running process in a process group of its own, so that Ctrl-C reaches only
-/// the demo. Dropping it ends it.
+/// A running child process. It has its own process group, so that Ctrl-C reaches only the demo.
+/// Dropping this kills the process.
 pub(crate) struct Process {
     name: &'static str,
     child: Child,
@@ -81,7 +81,7 @@ impl Process {
         })
     }
 
-    /// Dropping it will leave it running.
+    /// Keeps the process running when this is dropped.
     pub(crate) fn leave(&mut self) {
         self.left = true;
     }
@@ -98,7 +98,7 @@ impl Process {
         self.stop
     }
 
-    /// An error that ends all waiting when the process is gone.
+    /// If the process has exited, returns an error that also ends any polling for it.
     pub(crate) fn check_alive(&mut self) -> Result<()> {
         match self.exited()? {
             None => Ok(()),
@@ -112,7 +112,8 @@ impl Process {
         Ok(self.child.try_wait()?)
     }
 
-    /// Sends a signal, to a process that was not waited for yet: its id is its own.
+    /// Sends a signal, but only if the process has not been reaped, so its id cannot have been
+    /// reused.
     pub(crate) fn signal(&mut self, signal: Signal) -> Result<()> {
         if let Some(status) = self.exited()? {
             bail!("{} exited unexpectedly: {status}", self.name);
@@ -121,7 +122,7 @@ impl Process {
         kill_process(pid, signal).with_context(|| format!("cannot signal {}", self.name))
     }
 
-    /// SIGKILL: what a crash looks like.
+    /// Kills the process with SIGKILL, to simulate a crash.
     pub(crate) fn kill(&mut self) -> Result<()> {
         self.signal(Signal::KILL)?;
         self.child.wait()?;
@@ -158,7 +159,7 @@ impl Process {
         Ok(())
     }
 
-    /// The end of its log.
+    /// Returns the last lines of the process's log.
     pub(crate) fn log_tail(&self) -> String {
         tail(&self.log).unwrap_or_else(|error| format!("(cannot read the log: {error})"))
     }
@@ -170,17 +171,17 @@ impl Drop for Process {
             return;
         }
         let pid = Pid::from_child(&self.child);
-        // A stopped process hears nothing but SIGKILL and this.
+        // A suspended process reacts only to SIGKILL and SIGCONT, so resume it too.
         let sent = kill_process(pid, self.end).and_then(|()| kill_process(pid, Signal::CONT));
         if sent.is_ok() {
-            // All that can be done about an error is to leave a zombie.
+            // If waiting fails, the only option is to leave a zombie.
             let _ = self.child.wait();
         }
     }
 }
 
-/// Has the kernel end the process when the demo is killed itself. It counts the
-/// thread that started it: the demo runs on one only.
+/// Makes the kernel send `signal` to the process when the demo is killed. The kernel tracks the
+/// thread that started the process, which is why the demo has only one.
 fn dies_with_us(command: Command, signal: Signal) -> Command {
     let setpriv = Path::new("/usr/bin/setpriv");
     if !setpriv.exists() {
@@ -282,8 +283,8 @@ mod tests {
         let polite = "trap 'exit 0' TERM; echo up; while :; do sleep 0.01; done";
         let mut process = start(folder.path(), polite);
         logged(&process, "up").await;
-        process.stop().await.expect("in order");
-        process.stop().await.expect("twice is once");
+        process.stop().await.expect("stops cleanly");
+        process.stop().await.expect("stopping again does nothing");
         let other = tempfile::tempdir().expect("a folder");
         let mut process = start(other.path(), "echo up; exec sleep 1000");
         logged(&process, "up").await;

@@ -10,18 +10,18 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use shop_api::{database::DatabaseKind, mode::ShopMode};
 
-/// How wide the table is in a file, in characters.
+/// The width of the table, in characters, when the output is not a terminal.
 const WIDTH: u16 = 120;
 
-/// What became of one scenario.
+/// The result of one scenario.
 #[derive(Debug, Serialize)]
 pub(crate) struct Detail {
     pub(crate) name: String,
     pub(crate) passed: bool,
     pub(crate) seconds: f64,
-    /// Why it failed; nothing when it passed.
+    /// Why the scenario failed, or `None` if it passed.
     pub(crate) reason: Option<String>,
-    /// What happened, for people.
+    /// A human-readable summary of what happened.
     #[serde(skip)]
     pub(crate) note: String,
 }
@@ -44,7 +44,7 @@ impl Report {
             mode: mode.name(),
             scenarios,
             passed: 0,
-            // Until they were found to hold.
+            // This stays false until the invariants have been checked.
             invariants_hold: false,
             details: Vec::new(),
         }
@@ -55,7 +55,7 @@ impl Report {
         self.details.push(detail);
     }
 
-    /// What failed outside of any scenario.
+    /// Records a failure that happened outside of any scenario.
     pub(crate) fn add_failure(&mut self, name: &str, took: Duration, reason: String) {
         self.add(Detail {
             name: name.to_owned(),
@@ -72,7 +72,7 @@ impl Report {
             && self.details.iter().all(|detail| detail.passed)
     }
 
-    /// As a table on stdout, or on stderr with one line of JSON on stdout.
+    /// Prints the table to stdout. With `json`, prints it to stderr and one line of JSON to stdout.
     pub(crate) fn print(&self, json: bool) -> io::Result<()> {
         let mut table = self.table();
         if json {
@@ -128,12 +128,12 @@ fn result(passed: bool) -> Cell {
     }
 }
 
-/// Seconds with two decimals.
+/// Converts a duration to seconds, rounded to two decimals.
 pub(crate) fn rounded(took: Duration) -> f64 {
     (took.as_secs_f64() * 100.0).round() / 100.0
 }
 
-/// Tells on stderr what is being done: a running line on a terminal, else a line each.
+/// Shows progress on stderr: a spinner on a terminal, and otherwise one line per activity.
 pub(crate) struct Progress {
     bar: Option<ProgressBar>,
 }
@@ -150,7 +150,7 @@ impl Progress {
         Self { bar }
     }
 
-    /// What is being done now.
+    /// Shows the current activity.
     pub(crate) fn doing(&self, text: &str) {
         match &self.bar {
             Some(bar) => {
@@ -161,10 +161,10 @@ impl Progress {
         }
     }
 
-    /// A line that stays.
+    /// Prints a permanent line.
     pub(crate) fn say(&self, text: &str) {
         let print = || {
-            // Without a terminal there is nobody else to tell.
+            // If stderr is closed, there is no other place to report to.
             let _ = writeln!(io::stderr(), "{text}");
         };
         match &self.bar {
@@ -197,7 +197,7 @@ mod tests {
             reason: None,
             note: "all well".into(),
         });
-        assert!(!report.all_passed(), "one is missing");
+        assert!(!report.all_passed(), "one scenario has not run");
         report.add_failure("two", Duration::ZERO, "bad luck".into());
         assert!(!report.all_passed());
         assert_eq!(

@@ -17,12 +17,12 @@ use crate::{
     wait::until,
 };
 
-/// How long a server may take until it answers.
+/// How long a database server may take to accept connections.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// The databases in it.
+/// The databases that the demo creates in the server.
 const DATABASES: [&str; 3] = ["shop_order", "shop_stock", "shop_account"];
 
-/// One of the scripts that find, create and run servers.
+/// Returns a command for one of the scripts that find, create and run servers.
 pub(crate) fn script(name: &str) -> Command {
     let scripts = "../../../tests/servers/scripts";
     Command::new(PathBuf::from_iter([
@@ -32,7 +32,7 @@ pub(crate) fn script(name: &str) -> Command {
     ]))
 }
 
-/// Runs a script to its end.
+/// Runs a script to completion, and fails with its stderr if the script fails.
 pub(crate) fn run(script: &mut Command) -> Result<()> {
     let output = script.output()?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -40,8 +40,8 @@ pub(crate) fn run(script: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Three empty databases of this kind below `home`, and their server if the kind has one. It uses
-/// fsync as in production, and listens on loopback only.
+/// Creates three empty databases of this kind under `home`, and starts their server if the kind has
+/// one. The server uses fsync as in production, and listens on loopback only.
 pub(crate) async fn start(
     kind: DatabaseKind,
     home: &Path,
@@ -61,7 +61,7 @@ pub(crate) async fn start(
         stock,
         account,
     };
-    // No server flushes at its end, because its files are removed.
+    // The servers skip flushing at shutdown, because their files are removed anyway.
     let (options, stop, end) = match kind {
         DatabaseKind::Sqlite => return Ok((None, urls)),
         DatabaseKind::Postgres => (
@@ -98,7 +98,7 @@ pub(crate) async fn start(
     Ok((Some(server), urls))
 }
 
-/// Creates what the server needs. Returns the command that runs it, without the port.
+/// Installs or initializes the server. Returns the command that runs it, without the port.
 fn prepare(kind: DatabaseKind, folder: &Path) -> Result<Command> {
     let mut command;
     if kind == DatabaseKind::MySql {

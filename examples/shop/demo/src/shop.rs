@@ -37,7 +37,7 @@ use crate::{
 /// How long a process may take until it is ready.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long the user's databases may take to be tidied when the user leaves.
+/// How long dropping the tables from the user's databases may take after an interrupt.
 const ABANDON_LIMIT: Duration = Duration::from_secs(5);
 
 /// The processes of the shop, in the order in which they start.
@@ -122,7 +122,7 @@ pub(crate) struct Shop {
     home: TempDir,
 }
 
-/// What to do with what is there already.
+/// Whether to keep the shop running at the end, and whether to drop existing tables at the start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Choices {
     pub(crate) keep: bool,
@@ -130,7 +130,7 @@ pub(crate) struct Choices {
 }
 
 impl Shop {
-    /// Starts everything; `progress` hears what is being done.
+    /// Starts all of the shop's processes, and reports each activity to `progress`.
     pub(crate) async fn start(
         chosen: Chosen,
         choices: Choices,
@@ -138,7 +138,7 @@ impl Shop {
     ) -> Result<Self> {
         let programs = programs(chosen.clients, chosen.gateway)?;
         let home = tempfile::Builder::new().prefix("accede-demo-").tempdir()?;
-        // The server runs as another user and must reach its folder in here.
+        // The database server runs as another user, and must reach its directory inside this one.
         fs::set_permissions(home.path(), fs::Permissions::from_mode(0o711))?;
         let own_databases = chosen.own.is_some();
         let (databases, server) = match chosen.own {
@@ -251,7 +251,7 @@ impl Shop {
             .with_context(|| format!("{} is not running", part.name()))
     }
 
-    /// Waits until it serves.
+    /// Waits until this process is ready to serve requests.
     pub(crate) async fn ready(&mut self, part: Part) -> Result<()> {
         let url = self.plan.url(part);
         let (operator, speaks_json) = (self.operator.clone(), self.clients.is_some());
@@ -297,14 +297,14 @@ impl Shop {
         .await
     }
 
-    /// SIGKILL, whatever it is doing.
+    /// Kills a process with SIGKILL.
     pub(crate) fn kill(&mut self, part: Part) -> Result<()> {
         self.process(part)?.kill()?;
         self.processes[part as usize] = None;
         Ok(())
     }
 
-    /// Starts it again, at the same address and with the same data.
+    /// Restarts a process with the same address and data.
     pub(crate) fn restart(&mut self, part: Part) -> Result<()> {
         self.processes[part as usize] = Some(self.plan.start(part)?);
         Ok(())
@@ -330,22 +330,22 @@ impl Shop {
             .context("the shop has only one coordinator")
     }
 
-    /// SIGTERM.
+    /// Stops a process cleanly with SIGTERM.
     pub(crate) async fn stop_part(&mut self, part: Part) -> Result<()> {
         self.process(part)?.stop().await
     }
 
-    /// SIGSTOP: it neither answers nor dies.
+    /// Suspends a process with SIGSTOP, so that it stays alive but does not respond.
     pub(crate) fn freeze(&mut self, part: Part) -> Result<()> {
         self.process(part)?.signal(Signal::STOP)
     }
 
-    /// SIGCONT.
+    /// Resumes a suspended process with SIGCONT.
     pub(crate) fn thaw(&mut self, part: Part) -> Result<()> {
         self.process(part)?.signal(Signal::CONT)
     }
 
-    /// After a scenario that failed half-way: everything runs and nothing is frozen.
+    /// Heals any partition, restarts or resumes every process, and waits until all are ready.
     pub(crate) async fn mend(&mut self) -> Result<()> {
         if let Some(cluster) = &self.plan.cluster {
             cluster.cut_off(None);
@@ -367,7 +367,7 @@ impl Shop {
         Ok(())
     }
 
-    /// Stops all processes in order, each within a limit, and removes the files.
+    /// Stops all processes cleanly, each within a time limit, and removes the files.
     pub(crate) async fn stop(mut self) -> Result<()> {
         let mut stopped = Ok(());
         for part in Part::ALL.into_iter().rev() {
@@ -388,11 +388,11 @@ impl Shop {
     /// Kills all processes immediately.
     pub(crate) async fn abandon(mut self) {
         for process in self.processes.iter_mut().flatten() {
-            // One that is gone already is what was wanted.
+            // An error means that the process is already gone.
             let _ = process.kill();
         }
         if self.own_databases {
-            // The user is leaving; tables that are left are named by the next run.
+            // Ignore errors, since the user is quitting. The next run reports any leftover tables.
             let _ = tokio::time::timeout(ABANDON_LIMIT, self.databases.drop_tables()).await;
         }
         if let Some(mut server) = self.server.take() {
@@ -400,7 +400,7 @@ impl Shop {
         }
     }
 
-    /// What each process said last.
+    /// Prints the last lines of each process's log.
     pub(crate) fn show_logs(&self, progress: &Progress) {
         for process in self.running() {
             let (name, tail) = (process.name(), process.log_tail());
@@ -408,7 +408,7 @@ impl Shop {
         }
     }
 
-    /// Every running process, in the order in which they stop best.
+    /// Returns the running processes in the order in which they should be stopped.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Process> {
         self.processes.iter().rev().flatten().chain(&self.server)
     }
@@ -426,7 +426,7 @@ impl Shop {
         self.home.path()
     }
 
-    /// Address and database of each part, for people.
+    /// Returns the addresses of the processes and databases, to show to the user.
     pub(crate) fn addresses(&self) -> Vec<(&'static str, String)> {
         let mut all: Vec<_> = self
             .plan
@@ -456,8 +456,8 @@ pub(crate) fn free_ports<const N: usize>() -> Result<[u16; N]> {
     Ok(ports)
 }
 
-/// A port that is free now. Below those that the kernel gives to outgoing
-/// connections, so that it is still free when a process that was killed starts again.
+/// Returns a free port. It is below the kernel's range for outgoing connections, so that it is
+/// still free when a killed process restarts.
 pub(crate) fn free_port() -> Result<u16> {
     for _ in 0..1_000 {
         let port = rand::random_range(10_000..32_000);

@@ -68,7 +68,7 @@ fn has_ordered(books: &Books, user: i64, product: i64) -> bool {
     items.any(|(ordered, _)| product == 0 || product == *ordered)
 }
 
-/// A table, two of its columns, and the rows that they must hold.
+/// A service, one of its tables, two of that table's columns, and the rows that they must hold.
 type Written = (Part, &'static str, &'static str, Vec<(i64, i64)>);
 
 fn written_by_triggers(books: &Books) -> [Written; 3] {
@@ -123,8 +123,8 @@ mod tests {
         let side_effects = SideEffects::before_orders(&databases).await.unwrap();
         let books = databases.read().await.unwrap();
         side_effects.check(&databases, &books).await.unwrap();
-        // Each is changed and changed back as a naive undo would. The tables that are checked last
-        // come first, so that each mistake is the first one found.
+        // Each table is changed and changed back, as a naive undo would do. The tables that are
+        // checked last come first, so that each mistake is the first one found.
         for (service, sql, expected) in [
             (
                 Part::Order,

@@ -6,16 +6,16 @@ use anyhow::{Result, anyhow};
 
 use crate::clock;
 
-/// How often a condition is looked at.
+/// How often a condition is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A condition that cannot come true any more; waiting ends immediately.
+/// An error that ends the polling immediately, because the condition can no longer come true.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct InVain(pub(crate) String);
 
-/// Looks until the condition holds. While `look` fails, its error says what is
-/// still missing; the last one is in the error when the limit is reached.
+/// Polls until `look` succeeds. Each error from `look` says what is still missing, and the timeout
+/// error includes the last one.
 pub(crate) async fn until<T>(
     what: impl Display,
     limit: Duration,
@@ -24,7 +24,7 @@ pub(crate) async fn until<T>(
     let end = clock::now() + limit;
     let mut missing = anyhow!("no response");
     loop {
-        // A look may hang, when a process is stopped for example.
+        // A check may hang, for example if a process is suspended.
         let left = end.saturating_duration_since(clock::now());
         match tokio::time::timeout(left, look()).await {
             Ok(Ok(value)) => return Ok(value),

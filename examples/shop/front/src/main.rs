@@ -89,7 +89,7 @@ impl From<ShopError> for Status {
     }
 }
 
-/// The services, through plain tonic clients that carry the transaction along.
+/// The front's clients for the services: plain tonic clients that propagate the transaction.
 struct Shop {
     transactions: TransactionClient,
     stock: StockClient<OutgoingXid<Channel>>,
@@ -159,7 +159,7 @@ async fn place_order(
     })
 }
 
-/// How long an order may stay undecided, if it says nothing else.
+/// How long an order may stay undecided, unless its request sets another timeout.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 impl Shop {

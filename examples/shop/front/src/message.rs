@@ -6,7 +6,7 @@ use shop_api::v1::{CreateOrderRequest, PlaceOrderRequest, PlaceOrderResponse};
 
 use crate::{Shop, ShopError, observer::Observer};
 
-/// The order's message goes out if, and when, this commits.
+/// Saves an order. Its message is sent only after this transaction commits.
 #[global_transaction(client = shop.transactions, name = "place-order", timeout = "5s")]
 pub(crate) async fn place(
     shop: &Shop,

@@ -11,7 +11,7 @@ use shop_api::{
 
 use crate::{Shop, ShopError, observer::Observer, place_order};
 
-/// Places it, and has its parcel packed if there is one.
+/// Places an order, and also packs its parcel if `has_parcel` is set.
 pub(crate) async fn place(
     shop: &Shop,
     order: PlaceOrderRequest,
@@ -23,7 +23,7 @@ pub(crate) async fn place(
     let options = Options::new("place-order").timeout(patience);
     let transaction = shop.transactions.begin(options).await?;
     let work = async {
-        // It joins the transaction that is there.
+        // `place_order` joins the current transaction instead of beginning its own.
         let placed = place_order(shop, order, observer).await?;
         if let Some(parcel) = &parcel {
             parcel.run_in(&transaction).await?;
@@ -47,7 +47,7 @@ pub(crate) async fn place(
     }
 }
 
-/// The saga of one step that packs it.
+/// Builds a saga with one step, which packs the order's parcel.
 fn parcel(order: &PlaceOrderRequest) -> Result<Saga, accede_tm_client::Error> {
     let pieces = order.items.iter().map(|item| item.count);
     let input = PackParcel {

@@ -16,7 +16,7 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    /// The one that the order names.
+    /// Creates a client for the observer that the order names, if any.
     pub(crate) fn new(order: &PlaceOrderRequest) -> Result<Self, Status> {
         let client = if order.observer.is_empty() {
             None
@@ -32,7 +32,7 @@ impl Observer {
         })
     }
 
-    /// The order goes on when this returns; an error of the observer fails it.
+    /// Reports a completed step, and returns when the order may continue. An error fails the order.
     pub(crate) async fn reached(&mut self, name: &str) -> Result<(), Status> {
         self.steps += 1;
         let Some(client) = &mut self.client else {

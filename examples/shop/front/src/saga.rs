@@ -39,7 +39,7 @@ fn plan(order: PlaceOrderRequest, patience: Duration) -> Result<Saga, accede_tm_
         ..
     } = order;
     let mut observed = Observed {
-        // The coordinator calls it as it calls any service that does a step.
+        // The coordinator calls the observer like any other service that runs a step.
         url: observer.replacen("http://", "grpc://", 1),
         reference: reference.clone(),
         patience,
@@ -60,7 +60,7 @@ fn plan(order: PlaceOrderRequest, patience: Duration) -> Result<Saga, accede_tm_
         observed.add("stock", Step::new(&line.taken_by, TAKE_GOODS).input(&take)?)?;
         lines.push(line);
     }
-    // It gets the prices from the steps that took the goods, the next one what they come to.
+    // This step gets the prices from the stock steps, and passes the total to the account step.
     let order = WriteDown {
         reference,
         user,
@@ -77,7 +77,7 @@ fn plan(order: PlaceOrderRequest, patience: Duration) -> Result<Saga, accede_tm_
     saga.build()
 }
 
-/// The plan's steps, each with one behind it that tells the observer, if there is one.
+/// The saga's steps. If the order has an observer, each is followed by a step that notifies it.
 struct Observed {
     url: String,
     reference: String,
@@ -88,7 +88,8 @@ struct Observed {
 
 impl Observed {
     fn add(&mut self, name: &str, step: Step) -> Result<(), accede_tm_client::Error> {
-        // Only what says that it cannot be done ends the order; anything else may pass.
+        // Only a definite failure ends the order. Other errors may be transient, so they are
+        // retried.
         self.steps.push(step.retry_forward());
         self.number += 1;
         if self.url.is_empty() {
@@ -106,11 +107,11 @@ impl Observed {
     }
 }
 
-/// What a customer hears.
+/// Maps a saga error to the gRPC status that the customer gets.
 pub(crate) fn status(error: SagaError) -> Status {
     match error {
         SagaError::RolledBack(back) if back.cause == RollBackCause::StepFailed => {
-            // "order: order … already exists"
+            // The detail is "STEP: REASON", such as "order: order … already exists".
             let (step, why) = back.detail.split_once(": ").unwrap_or(("", &back.detail));
             if step == ORDER {
                 Status::already_exists(why)

@@ -17,17 +17,17 @@ use sha2::{Digest as _, Sha256};
 
 use crate::reason;
 
-/// An entry of the file.
+/// A caller's entry in the routes file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Caller {
     pub(crate) name: String,
     token_sha256: String,
-    /// In each process of the gateway.
+    /// The caller's rate limit, which each gateway process enforces separately.
     requests_per_second: NonZeroU32,
 }
 
-/// By the digests of their tokens.
+/// The callers and their rate limiters, by the SHA-256 digest of their token.
 pub(crate) type Callers = Arc<HashMap<String, (Caller, DefaultDirectRateLimiter)>>;
 
 pub(crate) fn read(callers: Vec<Caller>) -> anyhow::Result<Callers> {

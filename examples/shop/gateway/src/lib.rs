@@ -4,7 +4,8 @@ pub mod callers;
 pub mod proxy;
 pub mod routes;
 
-/// The body of a refusal. A client of gRPC would take a text for a broken message; it goes by the status.
+/// Returns the body of a refusal. It is empty for gRPC clients, which use the status and would
+/// treat text as a malformed message.
 fn reason(request: &axum::extract::Request, text: &'static str) -> &'static str {
     match accede_tm_client::propagate::is_grpc(request.headers()) {
         true => "",

@@ -14,7 +14,7 @@ use tower::ServiceExt as _;
 use tower_http::trace::TraceLayer;
 use tracing::Span;
 
-/// Pause between two looks at the file.
+/// How often the routes file is checked for changes.
 const RELOAD: Duration = Duration::from_millis(500);
 
 /// The shop's gateway.

@@ -79,7 +79,7 @@ impl Proxy {
     }
 }
 
-/// These are meant for the gateway, or for one connection.
+/// Removes the headers that are meant for the gateway or apply to only one connection.
 fn leave_out_own(headers: &mut HeaderMap) {
     for name in [
         "authorization",

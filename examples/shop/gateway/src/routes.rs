@@ -51,7 +51,7 @@ pub fn read(text: &str, client: &TransactionClient) -> Result<Router> {
         let handler = route
             .handler(client)
             .with_context(|| format!("invalid route {}", route.path))?;
-        // axum would panic at these.
+        // Reject invalid and conflicting paths here, because axum would panic on them.
         ensure!(
             route.path.starts_with('/'),
             "the path {:?} must begin with a slash",

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, service::Routes};
 
 use store::Store;
 
-/// So that one order cannot make a transaction of any size.
+/// The maximum number of items in an order, which bounds the size of its transaction.
 const MAX_ITEMS: usize = 100;
 const MAX_REFERENCE_BYTES: usize = 200;
 

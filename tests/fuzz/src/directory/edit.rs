@@ -3,17 +3,17 @@
 use super::{Files, signed};
 use crate::input::Input;
 
-/// Bytes that most edits take.
+/// The number of input bytes that most edits consume.
 pub(super) const OPERANDS: usize = 8;
-/// Edits of one program.
+/// The maximum number of edits in one program.
 const MOST_EDITS: usize = 16;
-/// Bytes that a file may grow to.
+/// The maximum size to which a file may grow, in bytes.
 const LARGEST_FILE: usize = 64 * 1024;
 
-/// What was done, for the verdict.
+/// A kind of edit. Failure messages list the edits that were applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Edit {
-    /// One bit of what is in use in a file.
+    /// Flips one bit in the used part of a file.
     Flip,
     Overwrite,
     Zero,
@@ -27,7 +27,7 @@ pub(super) enum Edit {
     CopyFile,
     Replace,
     Sign,
-    /// There was nothing to do it to.
+    /// The edit had no target, and changed nothing.
     Nothing,
 }
 
@@ -47,7 +47,7 @@ const ALL: [Edit; 13] = [
     Edit::Sign,
 ];
 
-/// Numbers at which fields go wrong.
+/// Boundary values, which are likely to expose bugs in numeric fields.
 const EDGES: [u64; 8] = [
     0,
     1,
@@ -59,7 +59,7 @@ const EDGES: [u64; 8] = [
     1 << 14,
 ];
 
-/// Applies the rest of the input. Returns what was done.
+/// Interprets the rest of the input as edits, applies them, and returns their kinds.
 pub(super) fn apply(
     input: &mut Input<'_>,
     files: &mut Files,
@@ -100,7 +100,7 @@ fn one(input: &mut Input<'_>, files: &mut Files, damageable: fn(&str) -> bool) -
     what
 }
 
-/// Most places are in what is used of a file.
+/// Picks an offset, usually within the used part of the file.
 fn place(input: &mut Input<'_>, bytes: &[u8]) -> usize {
     let at = usize::from(input.u16());
     let used = bytes
@@ -134,11 +134,11 @@ fn in_bytes(what: Edit, input: &mut Input<'_>, bytes: &mut Vec<u8>) -> Edit {
         Edit::Zero => bytes.get_mut(at..end).unwrap_or_default().fill(0),
         Edit::Cut => bytes.truncate(at),
         Edit::Grow => bytes.resize((bytes.len() + length * 8).min(LARGEST_FILE), 0),
-        // Whatever follows becomes the file.
+        // Replace the file's contents with the rest of the input.
         _ => {
             let mut new = input.bytes(LARGEST_FILE);
             if length % 2 == 0 {
-                // Behind a header that is right.
+                // Keep the valid header, and overwrite only the bytes after it.
                 let header = signed::SEGMENT_HEADER.min(bytes.len());
                 new.truncate(bytes.len() - header);
                 bytes[header..header + new.len()].copy_from_slice(&new);
@@ -164,7 +164,7 @@ fn copy_range(input: &mut Input<'_>, files: &mut Files, names: &[String], from: 
     target[at..at + room].copy_from_slice(&piece[..room]);
 }
 
-/// The file under another name of its kind.
+/// Copies or moves a file to another name of the same kind.
 fn copy_file(input: &mut Input<'_>, files: &mut Files, from: &str) {
     let (number, move_it) = (u64::from(input.u8() % 48), input.u8().is_multiple_of(2));
     let to = if from.ends_with(".snap") {
@@ -210,7 +210,7 @@ fn with_records(what: Edit, input: &mut Input<'_>, bytes: &mut [u8]) -> Edit {
     what
 }
 
-/// Sets a field to an edge and makes the checksum right again.
+/// Sets a field to a boundary value and recomputes the checksum.
 fn sign(input: &mut Input<'_>, name: &str, bytes: &mut [u8]) {
     let (which, field) = (usize::from(input.u8()), usize::from(input.u8()));
     let edge = EDGES[usize::from(input.u8()) % EDGES.len()];

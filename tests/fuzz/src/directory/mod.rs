@@ -24,17 +24,17 @@ use accede_log::{
 use self::original::Original;
 use crate::{Random, input::Input};
 
-/// Whose directories they are.
+/// The cluster id of every generated directory.
 const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab_cdef_0f1e_2d3c_4b5a_6978);
-/// Where they are.
+/// The path of the data directory on the simulated disk.
 const DIR: &str = "/data";
-/// What is proposed after the damage: never written before it.
+/// The entry that is proposed after the corruption. It differs from every earlier entry.
 const NEW: &[u8] = b"after the damage";
 
 /// The files of a directory by name.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// Remembers every entry.
+/// A state machine that records every entry.
 #[derive(Debug, Default)]
 struct Recorder(Vec<Vec<u8>>);
 
@@ -86,7 +86,7 @@ fn path(name: &str) -> PathBuf {
     Path::new(DIR).join(name)
 }
 
-/// A disk that holds these files.
+/// Creates a simulated disk that holds these files.
 fn disk(files: &Files) -> SimFs {
     let fs = SimFs::new(0);
     for (name, content) in files {
@@ -109,12 +109,12 @@ pub fn check_snapshot_file(input: &[u8]) {
     check(input, |name| name.ends_with(".snap"));
 }
 
-/// Opens a damaged directory. Either it is refused, with the same answer when tried again; or
-/// what comes back is the beginning of what was written, byte for byte, and goes on from there:
-/// an entry proposed now is found behind it after the next power loss.
+/// Corrupts a directory and opens it. Either opening fails, with the same error on a retry, or the
+/// log returns an exact prefix of what was written and continues from there: a new entry must
+/// follow that prefix after the next power loss.
 ///
-/// The damage may carry a right checksum (see [`signed`]). Then no reader could tell, and only
-/// panics, endless loops and memory are looked for.
+/// Corrupt data may have a valid checksum (see [`signed`]). No reader can detect that, so such
+/// inputs are checked only for panics, endless loops and memory use.
 fn check(input: &[u8], damageable: fn(&str) -> bool) {
     let mut input = Input(input);
     let original = Original::of(input.u8());
@@ -156,7 +156,7 @@ fn check(input: &[u8], damageable: fn(&str) -> bool) {
 
 fn refused_again(told: &Told<'_>, fs: &SimFs, error: &OpenError) {
     assert!(!error.to_string().is_empty());
-    // Only the damage can be the reason: this disk works and nobody else uses it.
+    // Only corruption may be the reason, since the disk works and no other process uses it.
     let fits = !matches!(
         error,
         OpenError::AnotherDaemon { .. } | OpenError::DiskFull { .. } | OpenError::Config { .. }
@@ -186,7 +186,7 @@ fn goes_on(told: &Told<'_>, fs: &SimFs, mut expected: Vec<Vec<u8>>) {
     }
 }
 
-/// What the damage was, for the verdict.
+/// The corruption that was applied, for failure messages.
 struct Told<'a> {
     original: &'a Original,
     files: &'a Files,

@@ -10,18 +10,18 @@ use accede_log::{
 use super::{DIR, Files, NEW, open, path};
 use crate::Random;
 
-/// What a run left behind.
+/// The uncorrupted directory that a run of the log left behind.
 #[derive(Debug, Default)]
 pub(super) struct Original {
     pub(super) files: Files,
-    /// Everything that was proposed and may be found, in order.
+    /// Every entry that was proposed and may have survived, in order.
     pub(super) written: Vec<Vec<u8>>,
-    /// It ended in order; else it was killed or lost its power.
+    /// Whether the log was closed cleanly, rather than killed or cut off by a power loss.
     pub(super) closed: bool,
 }
 
 impl Original {
-    /// The run that a byte stands for.
+    /// Returns the directory that this seed byte generates, creating it on first use.
     pub(super) fn of(recipe: u8) -> Arc<Self> {
         static MADE: [OnceLock<Arc<Original>>; 256] = [const { OnceLock::new() }; 256];
         let made = MADE[usize::from(recipe)].get_or_init(|| Arc::new(Self::run(recipe)));
@@ -40,10 +40,10 @@ impl Original {
         original
     }
 
-    /// From one start of the log to its end.
+    /// Opens the log, writes to it, and closes or crashes it. Returns the resulting disk.
     fn life(&mut self, random: &mut Random, fs: &SimFs, snapshots: bool) -> SimFs {
         let mut log = open(fs).expect("nothing was damaged yet");
-        // What a power loss took was never acknowledged; the next entry is another one.
+        // An entry lost in a power failure was never acknowledged, and a new entry takes its index.
         self.written.clone_from(&log.machine().0);
         let ends_in_write = random.below(3) == 0;
         for _ in 0..random.below(30) {
@@ -62,7 +62,7 @@ impl Original {
             });
             let entry = entry(random);
             self.written.push(entry.clone());
-            // Whether it will be found is what nobody knows.
+            // The power fails during this write, so the entry may or may not survive.
             let _ = log.propose(entry.into());
         }
         self.closed = !ends_in_write && random.below(2) == 0;
@@ -78,7 +78,7 @@ impl Original {
     }
 }
 
-/// No two alike, and none like [`NEW`].
+/// Generates a random entry, which differs from all others and from [`NEW`].
 fn entry(random: &mut Random) -> Vec<u8> {
     let length = match random.below(8) {
         0 => random.below(4000),
@@ -93,7 +93,9 @@ fn read(fs: &SimFs) -> Files {
     let mut names = fs.list(DIR.as_ref()).expect("the disk works");
     names.retain(|name| !name.starts_with("damaged-"));
     let content = |name: &String| {
-        let file = fs.open(&path(name), Mode::Read).expect("it was listed");
+        let file = fs
+            .open(&path(name), Mode::Read)
+            .expect("a listed file exists");
         let size = file.size().expect("the disk works") as usize;
         let mut content = vec![0; size];
         let read = file.read_at(&mut content, 0).expect("the disk works");

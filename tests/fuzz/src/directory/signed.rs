@@ -11,7 +11,7 @@ pub(super) const SEGMENT_HEADER: usize = 4096;
 pub(super) const RECORD_HEADER: usize = 32;
 const SNAPSHOT_HEADER: usize = 96;
 
-/// The generation in a segment's name.
+/// Parses the generation from a segment's file name.
 pub(super) fn generation(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     u64::from_str_radix(digits, 16).ok()
@@ -28,13 +28,13 @@ fn put_u32(bytes: &mut [u8], at: usize, value: u32) {
     }
 }
 
-/// Where the record at `offset` ends, by the length it claims.
+/// Returns the end of the record at `offset`, according to its length field.
 pub(super) fn record_end(segment: &[u8], offset: usize) -> Option<usize> {
     let end = offset + RECORD_HEADER + u32_at(segment, offset + 4)?;
     (end <= segment.len()).then_some(end)
 }
 
-/// Offsets of the records, as far as their lengths lead.
+/// Returns the offsets of the records, following their length fields as far as possible.
 pub(super) fn records(segment: &[u8]) -> Vec<usize> {
     let mut found = Vec::new();
     let mut offset = SEGMENT_HEADER;
@@ -58,7 +58,7 @@ fn record_checksum(segment: &[u8], generation: u64, offset: usize, end: usize) -
     hasher.finalize()
 }
 
-/// Gives the record at `offset` the checksum it should have.
+/// Recomputes the checksum of the record at `offset`.
 pub(super) fn sign_record(segment: &mut [u8], generation: u64, offset: usize) {
     if let Some(end) = record_end(segment, offset) {
         let checksum = record_checksum(segment, generation, offset, end);
@@ -66,21 +66,21 @@ pub(super) fn sign_record(segment: &mut [u8], generation: u64, offset: usize) {
     }
 }
 
-/// The checksum of a header of `length` bytes that holds it at byte 12.
+/// Computes the checksum of a header of `length` bytes, whose checksum field is at byte 12.
 fn header_checksum(bytes: &[u8], length: usize) -> Option<u32> {
     let mut header = bytes.get(..length)?.to_vec();
     put_u32(&mut header, 12, 0);
     Some(crc32fast::hash(&header))
 }
 
-/// Signs the header of a segment.
+/// Recomputes the checksum of a segment's header.
 pub(super) fn sign_segment(bytes: &mut [u8]) {
     if let Some(checksum) = header_checksum(bytes, 48) {
         put_u32(bytes, 12, checksum);
     }
 }
 
-/// Signs header and content of a snapshot, and sets the length of the content right.
+/// Recomputes a snapshot's content length, and the checksums of its header and content.
 pub(super) fn sign_snapshot(bytes: &mut [u8]) {
     let Some(content) = u32_at(bytes, 92).map(|members| members + SNAPSHOT_HEADER) else {
         return;
@@ -96,7 +96,7 @@ pub(super) fn sign_snapshot(bytes: &mut [u8]) {
     }
 }
 
-/// Signs an identity file.
+/// Recomputes the checksum of an identity file.
 pub(super) fn sign_identity(bytes: &mut [u8]) {
     if let Some(id) = bytes.get(16..32) {
         let checksum = crc32fast::hash(id);
@@ -104,7 +104,7 @@ pub(super) fn sign_identity(bytes: &mut [u8]) {
     }
 }
 
-/// Everything in a file that carries a right checksum, with the place where it counts.
+/// Collects every part of a file that has a valid checksum, with the position at which it is valid.
 fn signed(name: &str, bytes: &[u8], into: &mut BTreeSet<(u64, usize, Vec<u8>)>) {
     let stored = u32_at(bytes, 12).map(|crc| crc as u32);
     if let Some(generation) = generation(name) {
@@ -130,7 +130,7 @@ fn signed(name: &str, bytes: &[u8], into: &mut BTreeSet<(u64, usize, Vec<u8>)>) 
     }
 }
 
-/// Whether a right checksum stands on something that the log never wrote.
+/// Whether the corrupted files contain data with a valid checksum that the log never wrote.
 pub(super) fn is_forged(original: &Files, damaged: &Files) -> bool {
     let all = |files: &Files| {
         let mut found = BTreeSet::new();

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 /// The command tag of the statements that only the proxy sends.
 pub(super) const OWN_TAG: &[u8] = b"OWN\0";
 
-/// What a savepoint takes back.
+/// The part of a transaction's state that rolling back to a savepoint restores.
 #[derive(Clone, Default)]
 struct State {
     /// The XID that the transaction has joined, or 0.
@@ -24,7 +24,7 @@ struct State {
 
 #[derive(Default)]
 pub(super) struct Server {
-    /// So many more statements succeed, and the next one is canceled.
+    /// The number of statements that succeed before one is canceled.
     pub(super) fail_after: Option<u8>,
     prepared: HashMap<Vec<u8>, Vec<u8>>,
     portals: HashMap<Vec<u8>, Vec<u8>>,
@@ -35,7 +35,7 @@ pub(super) struct Server {
     is_skipping: bool,
     /// During a COPY: the message that started it.
     copying: Option<u8>,
-    /// Answers stay here until something flushes them.
+    /// Responses that have not been flushed yet.
     buffered: BytesMut,
 }
 
@@ -85,7 +85,7 @@ impl Server {
         message::write(&mut self.buffered, tag, &[body]);
     }
 
-    /// `None` is an error, here and below.
+    /// Handles a message outside of COPY. Here and in the methods below, `None` means an error.
     fn handle(&mut self, tag: u8, body: &[u8]) -> Option<()> {
         let (first, rest) = string(body);
         let xid = body.last().copied().unwrap_or(0);

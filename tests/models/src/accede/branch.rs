@@ -6,21 +6,21 @@ use accede_core::alone::{Knows, May, Phase, may};
 use super::{Planted, log::Status};
 use crate::rules::{Outcome, Party};
 
-/// One participant with its branch.
+/// A participant and its branch.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Branch {
     pub(crate) is_up: bool,
-    /// Durable.
+    /// The participant's phase, which survives crashes.
     pub(crate) phase: Phase,
-    /// Under way to it: the question whether it can commit.
+    /// Whether a vote request is in flight to the participant.
     pub(crate) asked: bool,
-    /// Under way from it: its yes.
+    /// Whether the participant's yes vote is in flight.
     pub(crate) yes: bool,
-    /// Under way to it, from orders and answers: what was decided.
+    /// Which of [`NEWS`] are in flight to the participant, as orders or responses.
     news: [bool; NEWS.len()],
 }
 
-/// News that change something.
+/// The notifications that can change a participant's phase.
 pub(crate) const NEWS: [Knows; 3] = [Knows::PreCommitted, Knows::Committing, Knows::RollingBack];
 
 impl Branch {
@@ -38,7 +38,8 @@ impl Branch {
         matches!(self.phase, Phase::Committed | Phase::Aborted)
     }
 
-    /// Its next phase when it knows this; `None` when it has to wait, or a vote is its to give.
+    /// Returns the phase that the participant enters when it learns `knows`, or `None` if it stays
+    /// in its phase.
     pub(crate) fn next_phase(&self, knows: Knows, planted: Planted) -> Option<Phase> {
         match may(self.phase, knows) {
             May::Ask if planted == Planted::AbortOnSilence => Some(Phase::Aborted),
@@ -50,20 +51,20 @@ impl Branch {
         }
     }
 
-    /// News under way to it.
+    /// Returns the notifications in flight to the participant.
     pub(crate) fn news(&self) -> impl Iterator<Item = Knows> {
         NEWS.into_iter()
             .zip(self.news)
             .filter_map(|(news, under_way)| under_way.then_some(news))
     }
 
-    /// Whether it may hear what cannot be.
+    /// Whether a notification in flight is impossible in the participant's phase.
     pub(crate) fn is_contradicted(&self) -> bool {
         self.news().any(|news| may(self.phase, news) == May::Never)
     }
 
-    /// A message that tells it the status is under way. What it will not act on is not kept: its
-    /// place in the story would be only that it is heard and does nothing.
+    /// Sends the transaction's status to the participant. Messages that it would ignore are
+    /// dropped, since their delivery would change nothing.
     pub(crate) fn tell(&mut self, status: Status) {
         match status {
             Status::Active => {}
@@ -81,12 +82,12 @@ impl Branch {
         self.drop_useless();
     }
 
-    /// News that would stop it with an alarm are kept, for `is_contradicted`.
+    /// Drops notifications that would have no effect. Impossible ones stay for `is_contradicted`.
     fn drop_useless(&mut self) {
         for (under_way, news) in self.news.iter_mut().zip(NEWS) {
             *under_way &= match may(self.phase, news) {
                 May::Rest => false,
-                // The same as its own timeout.
+                // A pre-committed participant commits on its own timeout anyway.
                 May::Commit => self.phase != Phase::PreCommitted,
                 May::Choose | May::Abort | May::Ask | May::PreCommit | May::Never => true,
             };

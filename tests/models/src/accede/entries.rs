@@ -1,9 +1,9 @@
 //! Packs a node's log into sixteen bytes, because millions of states hold three logs each.
 
-/// What an entry of the log says about the transaction.
+/// The command in a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
-    /// The first entry of each leader; nothing leaves it before this one is decided.
+    /// Each leader's first entry. The leader sends nothing until this entry is committed.
     TakeOffice,
     Prepare,
     PreCommit,
@@ -26,10 +26,10 @@ const COMMANDS: [Command; 5] = [
     Command::RollBack,
 ];
 
-/// A byte for each entry: its term in the upper five bits, its command in the others.
+/// Each entry takes one byte: the term in the upper five bits, and the command in the lower three.
 const BITS: usize = 8;
 const COMMAND_BITS: u8 = 3;
-/// What fits: each command once, and a dozen leaders.
+/// The maximum log length, which is enough for each command once and a dozen leaders.
 const MOST: usize = 16;
 
 /// Entries of a log, in order.
@@ -54,7 +54,7 @@ impl Entries {
         self.length += 1;
     }
 
-    /// The entries before this place.
+    /// Returns the first `length` entries.
     pub(crate) fn first(&self, length: usize) -> Self {
         let kept = BITS * length.min(self.length);
         let mask = 1_u128

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::rules::Outcome;
 
-/// What the log makes of the transaction.
+/// The transaction's status according to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Status {
     Active,
@@ -24,11 +24,12 @@ pub(crate) enum Status {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Node {
     pub(crate) is_up: bool,
-    /// Durable, as is the log.
+    /// The node's current term. The term and the log survive crashes.
     term: u8,
     log: Entries,
-    /// It believes that it leads its term, and knows that so many of its entries are decided. One
-    /// that does not know yet is one that does nothing with it yet.
+    /// If the node believes that it leads its term, the number of entries that it knows are
+    /// committed. Learning that late needs no separate state: it is the same as not acting on it
+    /// yet.
     leads: Option<usize>,
 }
 
@@ -38,7 +39,7 @@ pub(crate) struct Log {
     pub(crate) nodes: Vec<Node>,
 }
 
-/// The transaction's status after these entries.
+/// Returns the transaction's status after applying these entries.
 fn status(log: &Entries, planted: Planted) -> Status {
     let mut status = Status::Active;
     let mut pre_committed_in = 0;
@@ -67,7 +68,7 @@ fn status(log: &Entries, planted: Planted) -> Status {
 }
 
 impl Log {
-    /// So many coordinators; the first of them leads.
+    /// Creates this many coordinators, with the first as the leader.
     pub(crate) fn new(nodes: usize) -> Self {
         let took_office = Entry {
             term: 1,
@@ -94,20 +95,21 @@ impl Log {
         self.nodes.iter().filter(|n| n.is_up).count() >= self.majority()
     }
 
-    /// Whether somebody leads whom no majority has left.
+    /// Whether there is a leader that a majority still follows.
     pub(crate) fn has_leader(&self) -> bool {
         self.nodes
             .iter()
             .any(|n| n.leads.is_some() && self.follows_majority(n))
     }
 
-    /// The read barrier: a majority that is up knows of no newer term.
+    /// The read barrier: whether the leader and a majority are up and know of no newer term.
     fn follows_majority(&self, leader: &Node) -> bool {
         let agrees = |n: &&Node| n.is_up && n.term <= leader.term;
         leader.is_up && self.nodes.iter().filter(agrees).count() >= self.majority()
     }
 
-    /// The decided entries that this node may act on: it leads, and its first entry is decided.
+    /// Returns the committed entries that this node may act on, if it is a leader whose first entry
+    /// is committed.
     fn in_office(&self, at: usize) -> Option<Entries> {
         let node = &self.nodes[at];
         let decided = node.log.first(node.leads?);
@@ -115,13 +117,14 @@ impl Log {
         (node.is_up && took_office).then_some(decided)
     }
 
-    /// What this node may tell participants by itself: what it knows to be decided.
+    /// Returns the status that this node, as leader, may send to participants unasked. It is based
+    /// only on entries that the node knows are committed.
     pub(crate) fn status_in_office(&self, at: usize, planted: Planted) -> Option<Status> {
         self.in_office(at).map(|decided| status(&decided, planted))
     }
 
-    /// What this node answers who asks: what a leader has decided of whom a majority, and it
-    /// itself, knows no newer one.
+    /// Returns this node's response to a query: the committed status from a leader that neither a
+    /// majority nor this node knows to be superseded.
     pub(crate) fn answer(&self, at: usize, planted: Planted) -> Option<Status> {
         let node = &self.nodes[at];
         if !node.is_up {
@@ -138,8 +141,8 @@ impl Log {
         leaders.find_map(|leader| self.status_in_office(leader, planted))
     }
 
-    /// What this node, as leader, may propose next, by what it knows to be decided. Each command
-    /// is once in a log; proposals that others overtake are refused when they are applied.
+    /// Returns the commands that this node may propose as leader, given its committed entries. A
+    /// log holds each command at most once, and an outdated proposal is refused when it is applied.
     pub(crate) fn proposals(&self, at: usize, all_yes: bool, planted: Planted) -> Vec<Command> {
         let Some(decided) = self.in_office(at) else {
             return Vec::new();
@@ -166,7 +169,7 @@ impl Log {
         self.learn(at);
     }
 
-    /// Whether the second node may take over the first one's log, and has not yet.
+    /// Whether `to` would accept the log of the leader `from`, and does not have it yet.
     pub(crate) fn can_replicate(&self, from: usize, to: usize) -> bool {
         let (leader, follower) = (&self.nodes[from], &self.nodes[to]);
         let reaches = from != to && leader.is_up && follower.is_up;
@@ -181,7 +184,8 @@ impl Log {
         self.learn(from);
     }
 
-    /// Decided is what a majority of its term has, up to an entry of its term.
+    /// Advances a leader's commit index to the last entry of its term that a majority in that term
+    /// has.
     fn learn(&mut self, at: usize) {
         let node = &self.nodes[at];
         let is_decided = |length: &usize| {
@@ -195,12 +199,12 @@ impl Log {
         self.nodes[at].leads = Some(decided.unwrap_or(known));
     }
 
-    /// Whether this node may be elected with the vote of the other, or alone if it is the other
-    /// and a majority by itself.
+    /// Whether this node can be elected with the vote of `voter`. If it is the voter itself, it
+    /// must be a majority on its own.
     pub(crate) fn can_elect(&self, at: usize, voter: usize) -> bool {
         let (candidate, v) = (&self.nodes[at], &self.nodes[voter]);
         let length = |n: &Node| (n.log.last().map(|entry| entry.term), n.log.len());
-        // A leader stands again only when no majority follows it any more.
+        // A leader runs for election again only when a majority no longer follows it.
         let leads = candidate.leads.is_some() && self.follows_majority(candidate);
         let may_stand = candidate.is_up && !leads;
         let votes = if at == voter { 1 } else { 2 };
@@ -208,7 +212,8 @@ impl Log {
         may_stand && v.is_up && enough && length(candidate) >= length(v)
     }
 
-    /// Makes the node leader of a new term. A former leader hears of it only as a voter.
+    /// Makes the node the leader of a new term. A former leader learns of that only if it is the
+    /// voter.
     pub(crate) fn elect(&mut self, at: usize, voter: usize) {
         let term = self.nodes[at].term.max(self.nodes[voter].term) + 1;
         (self.nodes[voter].term, self.nodes[voter].leads) = (term, None);
@@ -216,7 +221,7 @@ impl Log {
         self.propose(at, Command::TakeOffice);
     }
 
-    /// How the transaction ends by what leaders know to be decided.
+    /// Returns the transaction's outcome according to each leader's committed entries.
     pub(crate) fn outcomes(&self, planted: Planted) -> impl Iterator<Item = Outcome> {
         let known = move |n: &Node| {
             n.leads
@@ -248,7 +253,7 @@ impl Log {
 }
 
 impl Status {
-    /// How it ends, once that is sure.
+    /// Returns the transaction's outcome, once it is certain.
     pub(crate) fn outcome(self) -> Option<Outcome> {
         match self {
             Self::Active | Self::Preparing => None,

@@ -31,19 +31,19 @@ pub(crate) struct Accede {
     pub(crate) faults: Faults,
 }
 
-/// A bug that must be found.
+/// A planted bug, which the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Planted {
     Nothing,
-    /// A participant that voted yes and hears nothing aborts.
+    /// A participant that voted yes aborts when it times out.
     AbortOnSilence,
-    /// A coordinator answers from its own log.
+    /// A coordinator answers queries from its own log, without a read barrier.
     NoReadBarrier,
     /// A later leader may roll back a pre-committed transaction.
     RevocablePreCommit,
-    /// A participant that voted yes and hears nothing commits.
+    /// A participant that voted yes commits when it times out.
     CommitBeforePreCommit,
-    /// Coordinators wait for votes as long as it takes.
+    /// Coordinators wait for votes indefinitely.
     NoExpiry,
 }
 
@@ -55,19 +55,20 @@ pub(crate) struct State {
     crashes: u8,
 }
 
-/// Coordinators and participants are numbered from 0 here, from 1 in what is printed.
+/// A state transition. Coordinators and participants are numbered from 0 here, and from 1 in
+/// traces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Propose(usize, Command),
     Replicate(usize, usize),
     Elect(usize, usize),
-    /// The leader tells all participants what is decided.
+    /// The leader sends the committed status to all participants.
     Order(usize, Status),
-    /// A participant hears nothing and asks a coordinator, whose answer is under way.
+    /// A participant times out and queries a coordinator, which sends its response.
     Answer(usize, usize, Status),
     VoteYes(usize),
     RepeatYes(usize),
-    /// A participant knows this and goes on to that phase.
+    /// A participant acts on a notification or a timeout, and enters this phase.
     GoOn(usize, Knows, Phase),
     LoseMessages,
     CrashCoordinator(usize),
@@ -191,7 +192,7 @@ impl Accede {
             });
         }
         let answer = state.log.answer(at, self.planted);
-        // An answer that nothing is decided changes nothing.
+        // A response that reports no decision would change nothing.
         let Some(status) = answer.filter(|status| status.outcome().is_some()) else {
             return;
         };
@@ -212,7 +213,7 @@ impl Accede {
             next.add(state, Step::Restart(at), |s| s.branches[at].is_up = true);
             return;
         }
-        // One down is enough for another not to wait for it.
+        // One crashed participant is enough to check that the others do not wait for it.
         if self.faults.participants_crash && state.branches.iter().all(|b| b.is_up) {
             next.add(state, Step::Crash(at), |s| s.branches[at].is_up = false);
         }
@@ -288,8 +289,8 @@ impl Model for Accede {
         state.branches.iter().all(|b| !b.is_up || b.has_ended())
     }
 
-    /// A majority of coordinators must do: others come back only if they are needed for one.
-    /// No participant waits for another to come back.
+    /// A majority of coordinators must suffice, so others restart only if needed for a majority. No
+    /// participant may depend on another's restart.
     fn helps(&self, state: &State, step: Step) -> bool {
         match step {
             Step::LoseMessages | Step::CrashCoordinator(_) | Step::Crash(_) | Step::Restart(_) => {

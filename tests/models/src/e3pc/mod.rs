@@ -20,15 +20,15 @@ use crate::{
     rules::{Outcome, Party},
 };
 
-/// E3PC, every node a participant.
+/// The E3PC model, in which every node is a participant.
 pub(crate) struct E3pc {
-    /// Off in a variant that must fail: any pre-commit that a leader hears of is gone by, however
-    /// old the attempt.
+    /// Whether a leader follows the newest attempt. In the planted bug, it follows any reported
+    /// pre-commit, however old.
     pub(crate) goes_by_newest_attempt: bool,
     pub(crate) faults: Faults,
 }
 
-/// Nodes are numbered from 0 here, from 1 in what is printed.
+/// A state transition. Nodes are numbered from 0 here, and from 1 in traces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     VoteYes(usize),
@@ -36,7 +36,8 @@ pub(crate) enum Step {
     BeginElection(usize, u8),
     RepeatElection(usize),
     Join(usize, Election),
-    /// With the reports of the nodes in this set of bits, its own among them.
+    /// A leader makes an attempt, based on the reports of the nodes in this bit set, including
+    /// itself.
     Attempt(usize, Outcome, u8),
     RepeatAttempt(usize),
     Take(usize, Election),
@@ -129,7 +130,7 @@ fn add(next: &mut Next<E3pc>, from: &State, step: Step, change: impl FnOnce(&mut
 }
 
 impl E3pc {
-    /// What a leader attempts who knows of these nodes, if they are a majority.
+    /// Returns the outcome that a leader attempts, given these reports from a majority.
     fn attempt(&self, known: &[Report]) -> Outcome {
         let newest = known.iter().map(|r| r.attempt).max().unwrap_or(0);
         let is_pre_commit = |r: &Report| r.phase == Phase::Attempted(Outcome::Committed);
@@ -183,8 +184,8 @@ impl E3pc {
         }
     }
 
-    /// One for each majority that the leader may have heard of. A decision that one of them
-    /// reports is taken over at once.
+    /// Returns one attempt for each majority whose reports the leader may have received. If a node
+    /// reports a decision, the leader adopts it immediately.
     fn possible_attempts(
         &self,
         state: &State,
@@ -203,7 +204,7 @@ impl E3pc {
             let places = (0..reports.len()).filter(is_chosen);
             let known: Vec<Report> = places.map(|place| reports[place]).collect();
             let who = known.iter().fold(0_u8, |who, r| who | (1 << r.from));
-            // One that voted between two reports is still one node.
+            // A node that reported twice, before and after it voted, counts only once.
             let once = who.count_ones() as usize == known.len();
             let undecided = known.iter().all(|r| r.phase.outcome().is_none());
             if is_chosen(&0) && once && known.len() >= MAJORITY && undecided {
@@ -237,7 +238,7 @@ impl E3pc {
                 });
             }
             if matches!(node.phase, Phase::Working | Phase::VotedYes) {
-                // A second time it repeats its vote.
+                // A node that has already voted resends its vote.
                 add(next, state, Step::VoteYes(at), |s| {
                     s.nodes[at].phase = Phase::VotedYes;
                     s.send(Message::Yes { from: at });
@@ -292,7 +293,7 @@ impl E3pc {
                 let hear = |s: &mut State| s.nodes[at].phase = Phase::Decided(outcome);
                 add(next, state, Step::Hear(at, outcome), hear);
             }
-            // Leaders look for what they wait for among the messages under way.
+            // Leaders read the messages that they wait for directly from those in flight.
             Message::Yes { .. }
             | Message::Report(..)
             | Message::Taken { .. }
@@ -345,7 +346,7 @@ impl Model for E3pc {
         state.nodes.iter().map(party).collect()
     }
 
-    /// Without a majority nobody has to decide.
+    /// No node has to decide while a majority is down.
     fn has_ended(&self, state: &State) -> bool {
         let up = || state.nodes.iter().filter(|n| n.is_up);
         up().count() < MAJORITY || up().all(|n| n.phase.outcome().is_some())

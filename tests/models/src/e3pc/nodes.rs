@@ -4,14 +4,14 @@ use crate::{limits, rules::Outcome};
 
 pub(crate) const NODES: usize = limits::E3PC_NODES;
 pub(crate) const MAJORITY: usize = NODES / 2 + 1;
-/// Leads the attempt number 1; votes are for it.
+/// The node that leads attempt number 1 and receives the votes.
 pub(crate) const FIRST_LEADER: usize = 0;
 
-/// All nodes, what is under way between them, and the faults that are left.
+/// All nodes, the messages in flight, and the number of faults that may still occur.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct State {
     pub(crate) nodes: [Node; NODES],
-    /// Under way; sorted, none twice.
+    /// The messages in flight, sorted and deduplicated.
     pub(crate) messages: Vec<Message>,
     pub(crate) needless_elections: u8,
     pub(crate) crashes: u8,
@@ -20,17 +20,18 @@ pub(crate) struct State {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Node {
     pub(crate) is_up: bool,
-    /// Durable, as are the next two.
+    /// The node's phase. Like `elected` and `attempt`, it survives crashes.
     pub(crate) phase: Phase,
-    /// The last election that it took part in.
+    /// The last election that the node joined.
     pub(crate) elected: Election,
-    /// The number of the last attempt that it took.
+    /// The number of the last attempt that the node accepted.
     pub(crate) attempt: u8,
-    /// It leads `elected`.
+    /// Whether the node is the leader of `elected`.
     pub(crate) leads: bool,
 }
 
-/// Two leaders may have begun elections of the same number; at most one gets a majority.
+/// An election. Two leaders may start elections with the same number, but at most one gets a
+/// majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Election {
     pub(crate) number: u8,
@@ -41,12 +42,12 @@ pub(crate) struct Election {
 pub(crate) enum Phase {
     Working,
     VotedYes,
-    /// It took an attempt towards this outcome.
+    /// The node accepted an attempt to reach this outcome.
     Attempted(Outcome),
     Decided(Outcome),
 }
 
-/// What nodes say to each other.
+/// A message between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Message {
     Yes { from: usize },
@@ -57,7 +58,7 @@ pub(crate) enum Message {
     Decided(Outcome),
 }
 
-/// What a node says of itself when it joins an election.
+/// The state that a node reports when it joins an election.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Report {
     pub(crate) from: usize,
@@ -75,7 +76,8 @@ impl Phase {
 }
 
 impl Node {
-    /// For the first time, or once more because its report may be lost.
+    /// Whether the node may join this election, or join it again because its report may have been
+    /// lost.
     pub(crate) fn may_join(&self, election: Election) -> bool {
         let again = self.elected == election && self.attempt < election.number;
         self.elected.number < election.number || again
@@ -89,7 +91,7 @@ impl State {
         }
     }
 
-    /// Whether the votes for the first attempt may still come together.
+    /// Whether the first attempt can still collect a yes vote from every node.
     pub(crate) fn can_vote(&self) -> bool {
         let votes = |n: &Node| matches!(n.phase, Phase::Working | Phase::VotedYes);
         self.nodes.iter().all(|n| n.is_up && votes(n))
@@ -108,7 +110,7 @@ impl State {
         self.send(Message::Taken { election, from: at });
     }
 
-    /// Whether somebody leads who can still have a majority of nodes that are up.
+    /// Whether some leader can still win a majority from the nodes that are up.
     pub(crate) fn has_leader(&self) -> bool {
         self.nodes.iter().any(|leader| self.can_win(leader))
     }
@@ -124,7 +126,7 @@ impl State {
         leader.is_up && leader.leads && self.nodes.iter().filter(joins).count() >= MAJORITY
     }
 
-    /// Messages that nobody can do anything with any more are as good as lost.
+    /// Drops the messages that can no longer have an effect on any node.
     pub(crate) fn prune(&mut self) {
         let nodes = self.nodes;
         let leads = |e: &Election| nodes[e.leader].leads && nodes[e.leader].elected == *e;

@@ -5,7 +5,7 @@ use accede_core::{Command, Subscribe};
 use super::{Agent, AgentEvent};
 use crate::{database::BranchKey, message::Ask, outside::Outside, sender::TOPIC};
 
-/// Markers younger than this stay: longer than any give-up time.
+/// The minimum age at which an undo log marker is deleted. It exceeds every give-up time.
 pub(crate) const MARKER_AGE_MS: u64 = 40_000;
 
 impl Agent {
@@ -13,7 +13,7 @@ impl Agent {
         if !self.alive || session < self.session {
             return;
         }
-        // An answer to an earlier attempt says nothing about the next one.
+        // Ignore any late response to the previous connection attempt.
         self.attach_tag = None;
         if !self.connected {
             return;
@@ -25,7 +25,7 @@ impl Agent {
         self.connect(out);
     }
 
-    /// Opens a connection, for as long as it takes.
+    /// Tries to connect to the coordinator, and schedules a retry.
     pub(super) fn connect(&mut self, out: &mut Outside) {
         if !self.alive || self.connected {
             return;
@@ -46,7 +46,7 @@ impl Agent {
         out.agent_later(ms, self.me(), AgentEvent::Connect);
     }
 
-    /// What must arrive and what waits for an answer is sent again.
+    /// Completes the connection, and resends unacknowledged reports and pending requests.
     pub(super) fn attached(&mut self, out: &mut Outside, tag: u64) {
         if self.connected || self.attach_tag != Some(tag) {
             return;
@@ -64,7 +64,7 @@ impl Agent {
         }
     }
 
-    /// Its actions receive messages, too. A repeat changes nothing.
+    /// Subscribes the agent's actions to the message topic. Subscribing again has no effect.
     fn subscribe(&mut self, out: &mut Outside) {
         for database in self.databases.clone() {
             let subscribe = Command::Subscribe(Subscribe {
@@ -76,18 +76,18 @@ impl Agent {
         }
     }
 
-    /// Asks about the transactions of old markers in one database.
+    /// Asks the coordinator whether the transactions behind one database's old markers have ended.
     pub(super) fn sweep(&mut self, out: &mut Outside) {
         let ms = out.random.between(7_000, 12_000);
         out.agent_later(ms, self.me(), AgentEvent::Sweep);
-        // Half messages wait while their topic has no subscription. After the operator has removed the
-        // last one, only a new subscription ends that.
+        // Half messages wait while their topic has no subscription, so subscribe again if the
+        // operator has removed the last subscription.
         let witness = &out.oracle.facts.witness;
         let is_unheard = witness.subscriptions().all(|(topic, ..)| **topic != *TOPIC);
         if out.calm && self.connected && is_unheard {
             self.subscribe(out);
         }
-        // One after the other.
+        // Sweep the databases in round-robin order.
         self.sweeps += 1;
         let Some(database) = self
             .databases

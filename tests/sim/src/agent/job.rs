@@ -4,7 +4,7 @@ use accede_core::{BranchId, RequestId, Xid};
 
 use crate::{database::LocalId, message::Peer, work::Work};
 
-/// One branch on its way.
+/// A branch that is running phase one.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) client: (Peer, u64),
@@ -12,22 +12,22 @@ pub(super) struct Job {
     pub(super) work: Work,
     pub(super) attempts: u32,
     pub(super) local: LocalId,
-    /// Statements that are done.
+    /// The number of statements executed so far.
     pub(super) done: usize,
-    /// A branch that registered before its local transaction began, and its give-up time.
+    /// The request, branch and give-up time of a registration that preceded the local transaction.
     pub(super) granted: Option<(RequestId, BranchId, u64)>,
     pub(super) phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Between two attempts.
+    /// The job is waiting to retry.
     Pausing,
-    /// Takes local locks.
+    /// The job is acquiring local locks.
     Locking,
-    /// Waits for the answer to its request, which was first sent then.
+    /// The job is waiting for the response to `request`, which it first sent at `since`.
     Asking { request: RequestId, since: u64 },
-    /// The message with COMMIT is on its way or being answered.
+    /// The job has sent COMMIT to the database and is waiting for the result.
     Committing {
         request: RequestId,
         branch: BranchId,

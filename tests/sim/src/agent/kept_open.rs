@@ -15,10 +15,10 @@ use crate::{
     outside::Outside,
 };
 
-/// Pause until it is looked again whether an order has ended it.
+/// How often the agent checks again whether an order has ended a branch that is kept open.
 const OPEN_LOOK_MS: u64 = 500;
 
-/// An open local transaction.
+/// The local transaction of an XA branch that is kept open.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Open {
     place: usize,
@@ -26,7 +26,7 @@ pub(super) struct Open {
 }
 
 impl Agent {
-    /// The coordinator said that the branch of this job shall stay open.
+    /// Keeps the job's branch open, as the coordinator's response to the registration instructed.
     pub(super) fn keep_open(
         &mut self,
         out: &mut Outside,
@@ -43,13 +43,13 @@ impl Agent {
         self.end(out, number, Ok(()));
     }
 
-    /// It cannot wait any longer: it is prepared without an order.
+    /// Prepares a branch without an order, because it has been kept open for too long.
     pub(super) fn open_too_long(&mut self, out: &mut Outside, key: BranchKey) {
         if !self.kept_open.contains_key(&key) {
             return;
         }
         if self.in_hand.contains_key(&key) {
-            // The order may come to nothing, and another agent's may end the branch.
+            // Check again later: the running order may fail, or another agent may end the branch.
             return out.agent_later(OPEN_LOOK_MS, self.me(), AgentEvent::OpenTooLong(key));
         }
         let (xid, branch) = key;
@@ -78,12 +78,13 @@ impl Agent {
         Some(promised)
     }
 
-    /// The connections to a database broke.
+    /// Forgets the open branches of a database whose connections broke.
     pub(super) fn open_lost(&mut self, database: usize) {
         self.kept_open.retain(|_, open| open.place != database);
     }
 
-    /// The registration of a branch may be answered at any moment, or is on its way to be kept.
+    /// Whether the branch may be about to be kept open, because an XA registration of its
+    /// transaction is still waiting for the response.
     pub(super) fn may_open(&self, place: usize, key: BranchKey) -> bool {
         let registers = |job: &super::job::Job| {
             job.xid == key.0
@@ -94,7 +95,7 @@ impl Agent {
         !self.kept_open.contains_key(&key) && self.jobs.values().any(registers)
     }
 
-    /// What comes of the order to prepare or to commit in one phase, or to roll back what is open.
+    /// Executes an order to prepare, or to commit in one phase, a branch that was kept open.
     pub(super) fn order_of_open(
         &mut self,
         out: &mut Outside,

@@ -22,7 +22,7 @@ use crate::{
     outside::Outside,
 };
 
-/// What happens inside an agent.
+/// An agent's timers and internal events.
 #[derive(Debug)]
 pub(crate) enum AgentEvent {
     Start,
@@ -30,66 +30,66 @@ pub(crate) enum AgentEvent {
     Connect,
     /// A local lock was granted to a job.
     LocalLock(u64),
-    /// A job has waited long enough for its local locks.
+    /// A job's local lock timeout expires.
     LocalLockTimeout(u64),
-    /// Looks whether a job still waits for its local locks, in this local transaction.
+    /// Checks whether a job is still waiting for local locks in this local transaction.
     Blocked(u64, LocalId),
-    /// A refused job tries again.
+    /// A job whose request was refused retries.
     Again(u64),
-    /// Sends the request of a job, the first time or again.
+    /// Sends or resends a job's request to the coordinator.
     Request(u64, RequestId),
-    /// The patience of a job with the coordinator is over.
+    /// A job's request to the coordinator times out.
     Patience(u64, RequestId),
-    /// The message with COMMIT arrives at the database.
+    /// A job's COMMIT arrives at the database.
     CommitArrives(u64),
-    /// The database's answer arrives; `None` if there is none.
+    /// The database's response to COMMIT arrives, or `None` if it was lost.
     CommitAnswered(u64, Option<Result<(), NotCommitted>>),
-    /// A message that must arrive is sent again.
+    /// Resends an unacknowledged report to the coordinator.
     Deliver(u64),
-    /// Phase two of a branch is carried out.
+    /// Executes phase two of a branch.
     PhaseTwo(BranchKey),
-    /// What came of it is told.
+    /// Reports the outcome of phase two to the coordinator.
     PhaseTwoDone(BranchKey, accede_core::Outcome),
-    /// Looks for old markers.
+    /// Looks for old undo log markers to delete.
     Sweep,
-    /// Looks for promises of which nothing was heard for long.
+    /// Looks for 3PC branches that have waited too long for an order.
     Alone,
-    /// Nobody has answered that question in time.
+    /// The query about 3PC branches with this tag times out.
     NoAnswer(u64),
-    /// A branch that is kept open has waited long enough.
+    /// A branch has been kept open for too long.
     OpenTooLong(BranchKey),
 }
 
-/// The numbers that an answer to an order must echo.
+/// The attempt number and epoch that the response to an order must echo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Numbers {
     attempt: Attempt,
     epoch: Epoch,
 }
 
-/// An agent, in whichever life it is.
+/// A model agent. The struct persists across restarts, which `life` counts.
 pub(crate) struct Agent {
     pub(crate) number: usize,
-    /// The databases it serves.
+    /// The indexes of the databases that the agent serves.
     pub(crate) databases: Vec<usize>,
     life: u32,
     alive: bool,
     process: ProcessId,
     session: u64,
     connected: bool,
-    /// The newest attempt to connect.
+    /// The tag of the latest connection attempt.
     attach_tag: Option<u64>,
     last_number: u64,
     jobs: BTreeMap<u64, Job>,
-    /// Ends of phase one that the coordinator has not acknowledged.
+    /// Reports of phase one outcomes that the coordinator has not acknowledged, by tag.
     deliveries: BTreeMap<u64, Command>,
     in_hand: BTreeMap<BranchKey, InHand>,
-    /// Open local transactions of XA.
+    /// The XA branches that are kept open.
     kept_open: BTreeMap<BranchKey, Open>,
-    /// The newest question of the sweeper, with the database it is about.
+    /// The tag of the sweeper's latest query, and the database that it concerns.
     sweep: Option<(u64, usize)>,
     sweeps: usize,
-    /// The newest question about promises.
+    /// The tag of the latest query about 3PC branches, and the branches that it concerns.
     asked: Option<(u64, Vec<Asked>)>,
 }
 
@@ -124,7 +124,7 @@ impl Agent {
         }
     }
 
-    /// What is not done yet, if anything.
+    /// Describes the agent's unfinished work, if any.
     pub(crate) fn unfinished(&self) -> Option<&'static str> {
         match self {
             Self { alive: false, .. } => Some("an agent is down"),
@@ -172,12 +172,12 @@ impl Agent {
         }
     }
 
-    /// Whether this life still is.
+    /// Whether the agent is running, and in this incarnation if one is given.
     pub(crate) fn lives(&self, life: Option<u32>) -> bool {
         self.alive && life.is_none_or(|life| life == self.life)
     }
 
-    /// A message has arrived.
+    /// Handles a message from the network.
     pub(crate) fn receive(&mut self, out: &mut Outside, message: Message) {
         match message {
             Message::Work {
@@ -203,7 +203,7 @@ impl Agent {
             }
             Answer::Reply(reply) => self.request_answered(out, tag, reply),
             Answer::Overloaded => self.overloaded(out, tag),
-            // Asked again by itself.
+            // A timer retries the request.
             Answer::Unknown | Answer::Outcome(_) | Answer::Stuck(_) => {}
         }
     }
@@ -222,7 +222,7 @@ impl Agent {
         out.agent_later(ms, self.me(), AgentEvent::Alone);
     }
 
-    /// Dies: its connections end, and with them its local transactions.
+    /// Crashes the agent, which closes its connections and rolls back its local transactions.
     pub(crate) fn die(&mut self, out: &mut Outside) -> Option<Peer> {
         if !self.alive {
             return None;
@@ -260,7 +260,7 @@ impl Agent {
         Some(me)
     }
 
-    /// A database has stopped: all its local transactions ended.
+    /// Fails the jobs on a database that has stopped, since their local transactions are gone.
     pub(crate) fn database_stopped(&mut self, out: &mut Outside, database: usize) {
         self.open_lost(database);
         let lost: Vec<u64> = self
@@ -274,7 +274,7 @@ impl Agent {
         }
     }
 
-    /// Sends a message that must arrive until it is acknowledged.
+    /// Sends a command to the coordinator, and resends it until it is acknowledged.
     fn deliver(&mut self, out: &mut Outside, command: Command) {
         let tag = self.next_number();
         self.deliveries.insert(tag, command);
@@ -297,10 +297,10 @@ impl Agent {
     }
 }
 
-/// Ends of branches that may be unacknowledged at once in these small worlds.
+/// An upper bound on an agent's unacknowledged reports in a simulation of this size.
 const MOST_DELIVERIES: usize = 500;
 
-/// The number of a branch for people.
+/// The branch number to print in the trace.
 fn number(branch: BranchId) -> u32 {
     branch.0
 }

@@ -19,17 +19,17 @@ use crate::{
     work::{Work, WorkError},
 };
 
-/// Milliseconds for the coordinator's answer beyond the wait limit.
+/// How long a job waits for the coordinator's response, in addition to its lock wait limit.
 const ANSWER_MARGIN_MS: u64 = 1_500;
 /// Milliseconds after which an unanswered request is sent again.
 const ASK_AGAIN_MS: u64 = 900;
-/// Milliseconds of waiting for a local lock after which the coordinator is told.
+/// How long a job waits for a local lock before it reports that to the coordinator.
 const BLOCKED_MS: u64 = 100;
-/// Attempts of a local transaction that was refused for a passing reason.
+/// The maximum number of attempts for a job whose request is refused for a transient reason.
 const LOCAL_ATTEMPTS: u32 = 3;
 
 impl Agent {
-    /// A client wants something done.
+    /// Starts a job for a client's work request.
     pub(super) fn begin(&mut self, out: &mut Outside, client: (Peer, u64), xid: Xid, work: Work) {
         let number = self.next_number();
         let phase = Phase::Pausing;
@@ -47,7 +47,7 @@ impl Agent {
         self.open(out, number);
     }
 
-    /// An attempt begins: with its local locks, as it should, or with the row locks.
+    /// Starts an attempt. It normally takes the local locks first, but some jobs register first.
     pub(super) fn open(&mut self, out: &mut Outside, number: u64) {
         let Some(job) = self
             .jobs
@@ -95,7 +95,7 @@ impl Agent {
         self.go_on(out, number);
     }
 
-    /// Takes the next local locks, then asks the coordinator.
+    /// Acquires the remaining local locks, and then requests the row locks from the coordinator.
     pub(super) fn go_on(&mut self, out: &mut Outside, number: u64) {
         let Some(job) = self
             .jobs
@@ -115,7 +115,7 @@ impl Agent {
             job.done += 1;
         }
         if !job.work.only_reads && database.row_locks(job.local).is_empty() {
-            // Nothing was changed or read: there is nothing to register, or to keep.
+            // The job neither changed nor read a row, so it needs no registration or commit.
             return self.end(out, number, Ok(()));
         }
         match job.granted.take() {
@@ -145,7 +145,7 @@ impl Agent {
         self.request(out, number, request);
     }
 
-    /// Sends the request, again and again until it is answered or patience is over.
+    /// Sends a job's request, and resends it until it is answered or times out.
     pub(super) fn request(&mut self, out: &mut Outside, number: u64, request: RequestId) {
         let me = self.me();
         let job = self
@@ -164,7 +164,7 @@ impl Agent {
             let wait_limit_ms = work.wait_limit_ms;
             let command = if let Some(mode) = work.promises {
                 let (resource, payload) = match mode {
-                    // It is known by its name, in the database.
+                    // An XA branch is identified by its name in the database, so it has no payload.
                     Mode::Xa => (resource, Payload::default()),
                     _ => (database.action.clone(), Payload::from(&b"5"[..])),
                 };
@@ -178,7 +178,7 @@ impl Agent {
                     payload,
                     wait_limit_ms,
                     holds_local_locks: false,
-                    // Now and then it has no room.
+                    // Every fifth request simulates an agent with no capacity to keep it open.
                     can_keep_open: mode == Mode::Xa && !request.sequence.is_multiple_of(5),
                 })
             } else if work.only_reads {
@@ -276,7 +276,7 @@ impl Agent {
         if job.work.promises.is_some() {
             return self.send_commit(out, number, (request, branch, give_up_at));
         }
-        // With the local locks and the row locks, this is the moment of the read.
+        // The job now holds both local and row locks, so its reads take effect here.
         let (xid, local) = (job.xid, job.local);
         let database = &out.databases[job.work.database];
         let (rows, database) = (database.read(local), database.resource.clone());
@@ -288,7 +288,7 @@ impl Agent {
         self.send_commit(out, number, (request, branch, give_up_at));
     }
 
-    /// The message with COMMIT goes to the database.
+    /// Sends a job's COMMIT to the database.
     fn send_commit(
         &mut self,
         out: &mut Outside,
@@ -311,7 +311,8 @@ impl Agent {
         out.agent_later(ms, me, AgentEvent::CommitArrives(number));
     }
 
-    /// The rows stay as they are while the local locks are held, so this is the moment of the read.
+    /// Completes a locking read. It takes effect here, since the local locks keep the rows
+    /// unchanged.
     fn locks_free(&mut self, out: &mut Outside, number: u64) {
         let Some(job) = self.jobs.get(&number) else {
             return;
@@ -327,7 +328,7 @@ impl Agent {
         self.end(out, number, Ok(()));
     }
 
-    /// The coordinator said no: nothing of this request counts.
+    /// Handles a refused request, which had no effect. Retries the job if the reason is transient.
     fn refused(&mut self, out: &mut Outside, number: u64, passing: bool) {
         let me = self.me();
         let Some(job) = self.jobs.get_mut(&number) else {
@@ -343,7 +344,7 @@ impl Agent {
         out.agent_later(ms, me, AgentEvent::Again(number));
     }
 
-    /// No answer in time: the local transaction is rolled back, the request taken back.
+    /// Rolls back the local transaction and withdraws the request, which was not answered in time.
     pub(super) fn patience_over(&mut self, out: &mut Outside, number: u64, request: RequestId) {
         let job = self
             .jobs
@@ -369,8 +370,8 @@ impl Agent {
         }
     }
 
-    /// A job that has waited for a local lock for so long tells the coordinator, again and again:
-    /// the holder may be waiting there for this transaction.
+    /// Reports periodically that a job is blocked on a local lock, because the lock's holder may be
+    /// waiting in the coordinator for this job's transaction.
     pub(super) fn blocked(&mut self, out: &mut Outside, number: u64, local: LocalId) {
         let waits = |job: &&Job| job.phase == Phase::Locking && job.local == local;
         let Some(xid) = self.jobs.get(&number).filter(waits).map(|job| job.xid) else {
@@ -385,7 +386,7 @@ impl Agent {
         out.agent_later(BLOCKED_MS, me, AgentEvent::Blocked(number, local));
     }
 
-    /// Undo record, rows and COMMIT in one message.
+    /// Applies a job's COMMIT in the database. The undo record and the rows commit together.
     pub(super) fn commit_arrives(&mut self, out: &mut Outside, job_number: u64) {
         let me = self.me();
         let Some(job) = self.jobs.get(&job_number) else {
@@ -402,7 +403,7 @@ impl Agent {
         let database = &mut out.databases[job.work.database];
         if !database.up {
             if job.work.promises.is_some() {
-                // No connection was open that could have broken.
+                // The job had no open connection to lose, so its failure is certain.
                 let answer = Some(Err(NotCommitted::GaveUp));
                 out.agent_later(1, me, AgentEvent::CommitAnswered(job_number, answer));
             }
@@ -496,7 +497,7 @@ impl Agent {
         self.end(out, job, Err(WorkError::Unknown));
     }
 
-    /// The connection to the database broke under a job.
+    /// Handles the loss of a job's database connection.
     pub(super) fn local_lost(&mut self, out: &mut Outside, number: u64) {
         let Some(job) = self.jobs.get(&number) else {
             return;
@@ -504,7 +505,7 @@ impl Agent {
         match job.phase {
             Phase::Pausing => {}
             Phase::Locking => self.end(out, number, Err(WorkError::DatabaseDown)),
-            // What was asked may be granted: it is taken back.
+            // The coordinator may still grant the request, so withdraw it.
             Phase::Asking { request, .. } => self.patience_over(out, number, request),
             Phase::Committing { branch, .. } => {
                 let xid = job.xid;
@@ -513,7 +514,7 @@ impl Agent {
         }
     }
 
-    /// The job is over: its local transaction ends, its client hears.
+    /// Ends a job's local transaction and sends the result to its client.
     pub(super) fn end(&mut self, out: &mut Outside, number: u64, result: Result<(), WorkError>) {
         let me = self.me();
         let Some(job) = self.jobs.remove(&number) else {
@@ -522,7 +523,7 @@ impl Agent {
         let granted = out.databases[job.work.database].end(job.local);
         out.wake(granted);
         if let Some((request, ..)) = job.granted {
-            // Registered, and nothing was committed.
+            // The branch registered but committed nothing, so withdraw it.
             let xid = job.xid;
             self.deliver(
                 out,

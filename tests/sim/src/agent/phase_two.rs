@@ -13,7 +13,7 @@ use crate::{
     sender::Numbered,
 };
 
-/// What is to be done with a branch.
+/// The operation that an order requests for a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Job {
     Commit,
@@ -22,32 +22,32 @@ pub(super) enum Job {
         was_done: bool,
         forced: bool,
     },
-    /// A step of a saga.
+    /// Runs a saga step. With `cannot`, the step is refused.
     Run {
         cannot: bool,
     },
     Compensate,
-    /// What is kept open.
+    /// Prepares an XA branch that is kept open.
     Prepare,
     CommitOnePhase,
-    /// A message, of which nothing can be read if it is damaged.
+    /// Handles a message, which is `None` if its payload is corrupt.
     Receive(Option<Numbered>),
 }
 
-/// A branch that is being worked on.
+/// An order that the agent is executing.
 #[derive(Debug)]
 pub(super) struct InHand {
     database: usize,
-    /// It promised something, in this mode.
+    /// The branch's mode, if the branch made a promise (3PC, TCC or XA).
     promised: Option<Mode>,
     job: Job,
     numbers: Numbers,
-    /// A newer order that asks for something else; runs if this one does not succeed.
+    /// A newer order for a different operation, which runs if the current one does not succeed.
     next: Option<(Job, Numbers)>,
 }
 
 impl Agent {
-    /// Takes an order.
+    /// Accepts an order from the coordinator.
     pub(super) fn order(&mut self, out: &mut Outside, order: &Order) {
         let key: BranchKey = (order.xid, order.branch);
         let of_action = !matches!(order.mode, Mode::At | Mode::Xa);
@@ -114,7 +114,7 @@ impl Agent {
         out.agent_later(ms, self.me(), AgentEvent::PhaseTwo(key));
     }
 
-    /// The database does it; the answer follows.
+    /// Executes an order in the database, and schedules the response.
     pub(super) fn phase_two(&mut self, out: &mut Outside, key: BranchKey) {
         let Some(running) = self.in_hand.get(&key) else {
             return;
@@ -125,7 +125,7 @@ impl Agent {
             return self.plan(out, key);
         }
         if matches!(job, Job::RollBack { .. }) {
-            // Rolled back with its session; it is barred below all the same.
+            // Closing the session rolls the branch back. It is still fenced off below.
             self.kept_open.remove(&key);
         }
         let outcome = if !out.databases[place].up {
@@ -157,13 +157,14 @@ impl Agent {
         out.agent_later(ms, self.me(), AgentEvent::PhaseTwoDone(key, outcome));
     }
 
-    /// Answers with the newest numbers, or goes on with what was ordered meanwhile.
+    /// Responds with the latest attempt number and epoch, or starts an order that arrived
+    /// meanwhile.
     pub(super) fn phase_two_done(&mut self, out: &mut Outside, key: BranchKey, outcome: Outcome) {
         let Some(mut running) = self.in_hand.remove(&key) else {
             return;
         };
         let numbers = match running.next.take() {
-            // Success is final, whoever asked.
+            // Success is final, so it also answers the newer order.
             Some((_, numbers)) if outcome == Outcome::Finished => numbers,
             Some((job, numbers)) => {
                 self.in_hand.insert(
@@ -232,7 +233,7 @@ fn receive(
     out.note(me.address, Some(xid), || {
         format!("{subscription} has handled {message}")
     });
-    // Nobody counts on what comes after the subscription was removed.
+    // Deliveries after the subscription was removed do not count for the oracle.
     if out.oracle.facts.is_open(xid, branch) {
         out.tell(&News::Delivered {
             subscription,

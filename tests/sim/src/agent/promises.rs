@@ -13,16 +13,16 @@ use super::{
 };
 use crate::{database::BranchKey, message::Ask, oracle::News, outside::Outside};
 
-/// Milliseconds after which a participant asks about a promise.
+/// How long a 3PC participant waits for an order before it queries the coordinator.
 const TIME_OUT_MS: u64 = 4_000;
-/// Milliseconds it waits for the answer.
+/// How long a 3PC participant waits for the response to its query.
 const ANSWER_MS: u64 = 1_500;
 
-/// A promise that is asked about: where it is, and whose.
+/// The database index and key of a 3PC branch that the agent has queried.
 pub(super) type Asked = (usize, BranchKey);
 
 impl Agent {
-    /// An order for a branch of 3PC.
+    /// Executes an order for a branch that made a promise.
     pub(super) fn order_of_promise(
         &self,
         out: &mut Outside,
@@ -49,7 +49,7 @@ impl Agent {
         }
     }
 
-    /// Does what the table says, and answers with that.
+    /// Performs the action that the decision table prescribes, and returns that action.
     fn act(
         &self,
         out: &mut Outside,
@@ -63,7 +63,7 @@ impl Agent {
         let next = match allowed {
             May::PreCommit => Phase::PreCommitted,
             May::Commit => Phase::Committed,
-            // One that has not voted bars its vote.
+            // Aborting also fences off a branch that has not voted yet.
             May::Abort => Phase::Aborted,
             May::Never => {
                 let (xid, branch) = key;
@@ -102,7 +102,7 @@ impl Agent {
         });
     }
 
-    /// Asks the coordinator about promises of which nothing was heard for long.
+    /// Queries the coordinator about 3PC branches that have waited too long for an order.
     pub(super) fn look_for_promises(&mut self, out: &mut Outside) {
         let ms = out.random.between(1_500, 4_000);
         out.agent_later(ms, self.me(), AgentEvent::Alone);
@@ -127,7 +127,7 @@ impl Agent {
         out.agent_later(ANSWER_MS, self.me(), AgentEvent::NoAnswer(tag));
     }
 
-    /// The coordinator's answer.
+    /// Lets the queried branches act on the coordinator's response.
     pub(super) fn told(&mut self, out: &mut Outside, tag: u64, standings: &[Standing]) {
         let Some((_, asked)) = self.asked.take_if(|(asked, _)| *asked == tag) else {
             return;
@@ -141,7 +141,7 @@ impl Agent {
         }
     }
 
-    /// Nobody has answered.
+    /// Lets the queried branches act on their own, because the query timed out.
     pub(super) fn silence(&mut self, out: &mut Outside, tag: u64) {
         let Some((_, asked)) = self.asked.take_if(|(asked, _)| *asked == tag) else {
             return;

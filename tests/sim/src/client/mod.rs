@@ -19,28 +19,28 @@ use crate::{
     outside::Outside,
 };
 
-/// What happens inside a client.
+/// A client's timers and internal events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ClientEvent {
     Start,
     ConnectionLost(u64),
     Connect,
     Renew,
-    /// Begins the next transaction, if it is time.
+    /// Begins the client's next transaction, if any are left.
     Next,
-    /// Goes on with a transaction.
+    /// Runs the next step of a transaction.
     Go(Xid),
-    /// A part takes too long.
+    /// A call to an agent or to the coordinator times out.
     WorkTimeout(Xid, u64),
-    /// The question for the decision is sent, the first time or again.
+    /// Sends or resends the request for the decision.
     AskDecision(Xid, u64),
-    /// The client thinks better of its saga.
+    /// The client rolls back a transaction whose saga may still be running.
     ThinkBetter(Xid, u64),
-    /// Patience with the coordinator is over.
+    /// The request for the decision times out.
     Patience(Xid, u64),
 }
 
-/// What an answer is awaited for.
+/// A request that is waiting for the coordinator's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Call {
     Open { sent: u64 },
@@ -50,7 +50,7 @@ enum Call {
     Service,
 }
 
-/// A begin that is sent again over each new connection until it is logged.
+/// A begin that is resent on each new connection until the coordinator has logged it.
 #[derive(Clone, Debug)]
 struct Announced {
     xid: Xid,
@@ -58,7 +58,7 @@ struct Announced {
     lock: Option<Xid>,
 }
 
-/// A client, in whichever life it is.
+/// A model client. The struct persists across restarts, which `life` counts.
 pub(crate) struct Client {
     number: usize,
     life: u32,
@@ -67,14 +67,14 @@ pub(crate) struct Client {
     session: u64,
     connected: bool,
     lease: Option<Lease>,
-    /// Time part and sequence of the newest XID under this worker number.
+    /// The timestamp and sequence number of the latest XID generated under the current worker id.
     last: Option<(u64, u64)>,
-    /// Announced, not known to be logged.
+    /// Begins that the coordinator has not acknowledged yet.
     begins: VecDeque<Announced>,
     calls: BTreeMap<u64, Call>,
     last_tag: u64,
     transactions: BTreeMap<Xid, Transaction>,
-    /// Transactions still to begin.
+    /// The number of transactions still to begin.
     left: u64,
 }
 
@@ -106,7 +106,7 @@ impl Client {
         }
     }
 
-    /// What is not done yet, if anything.
+    /// Describes the client's unfinished work, if any.
     pub(crate) fn unfinished(&self) -> Option<&'static str> {
         match self {
             Self { alive: false, .. } => Some("a client is down"),
@@ -154,7 +154,7 @@ impl Client {
         out.client_later(ms, self.me(), ClientEvent::Next);
     }
 
-    /// Dies in the middle of whatever it does.
+    /// Crashes the client, which abandons its transactions, and schedules its restart.
     pub(crate) fn die(&mut self, out: &mut Outside) {
         if !self.alive {
             return;
@@ -176,7 +176,7 @@ impl Client {
         if !self.alive || session < self.session {
             return;
         }
-        // An answer to an earlier attempt says nothing about the next one.
+        // Ignore any late response to the previous connection attempt.
         self.calls
             .retain(|_, call| !matches!(call, Call::Open { .. }));
         if !self.connected {
@@ -188,13 +188,13 @@ impl Client {
         self.reopen(out);
     }
 
-    /// Gives its connection up and opens another.
+    /// Drops the connection to the coordinator and reconnects.
     fn reopen(&mut self, out: &mut Outside) {
         self.connected = false;
         self.connect(out);
     }
 
-    /// Opens a connection, for as long as it takes.
+    /// Tries to connect to the coordinator, and schedules a retry.
     fn connect(&mut self, out: &mut Outside) {
         if !self.alive || self.connected {
             return;
@@ -214,7 +214,7 @@ impl Client {
         out.client_later(ms, self.me(), ClientEvent::Connect);
     }
 
-    /// Renews the lease in time.
+    /// Renews the worker lease, and schedules the next renewal.
     fn renew(&mut self, out: &mut Outside) {
         out.client_later(5_000, self.me(), ClientEvent::Renew);
         let Some(worker) = self.lease.as_ref().map(|lease| lease.worker) else {
@@ -235,7 +235,7 @@ impl Client {
         }
     }
 
-    /// A message has arrived.
+    /// Handles a message from the network.
     pub(crate) fn receive(&mut self, out: &mut Outside, life: Option<u32>, message: Message) {
         if !self.alive || life.is_some_and(|life| life != self.life) {
             return;
@@ -274,7 +274,7 @@ impl Client {
                 self.told(out, xid, decision);
             }
             (Call::Service, answer) => self.service_answered(out, tag, &answer),
-            // It is announced again over the next connection.
+            // Reconnecting resends the begin.
             (Call::Begin(_), _) => self.reopen(out),
             _ => {}
         }
@@ -288,7 +288,7 @@ impl Client {
         }
     }
 
-    /// Sends a begin; nobody waits for its answer.
+    /// Sends a begin. The transaction continues without waiting for the response.
     fn announce(&mut self, out: &mut Outside, Announced { xid, begin, lock }: Announced) {
         let tag = self.next_tag();
         self.calls.insert(tag, Call::Begin(xid));
@@ -305,5 +305,5 @@ impl Client {
     }
 }
 
-/// Begins that may be unlogged at once in these small worlds.
+/// An upper bound on a client's unacknowledged begins in a simulation of this size.
 const MOST_BEGINS: usize = 1_000;

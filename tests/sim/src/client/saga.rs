@@ -5,15 +5,16 @@ use accede_core::{Command, Decision, OnTrouble, Payload, RequestId, StartSaga, S
 use super::{Client, ClientEvent, script::Ending};
 use crate::{database::action_of, outside::Outside};
 
-/// The input of a step that its participant will never do.
+/// The input that makes a participant refuse a saga step.
 pub(crate) const CANNOT: &[u8] = b"cannot";
 
-/// What a saga will be, drawn with its transaction.
+/// The plan of a saga, chosen at random with the rest of its transaction's script.
 #[derive(Clone, Debug)]
 pub(super) struct SagaScript {
     steps: Vec<StepPlan>,
     commit_when_done: bool,
-    /// Rolls back although the saga goes on.
+    /// If set, the client rolls back after this many milliseconds, even if the saga is still
+    /// running.
     pub(super) thinks_better_after: Option<u64>,
 }
 
@@ -53,7 +54,7 @@ impl SagaScript {
 }
 
 impl Client {
-    /// The request for the saga of a transaction; the same each time it is sent.
+    /// Builds the command that starts a transaction's saga. Each retry gets the same command.
     pub(super) fn start_saga(&self, xid: Xid, tag: u64) -> Option<Command> {
         let saga = self.transactions.get(&xid)?.script.saga.as_ref()?;
         Some(Command::StartSaga(StartSaga {
@@ -67,7 +68,7 @@ impl Client {
         }))
     }
 
-    /// Every step is done: the transaction has committed by itself, or is to be.
+    /// Handles a completed saga, and requests the commit unless the saga committed automatically.
     pub(super) fn saga_done(&mut self, out: &mut Outside, xid: Xid) {
         let saga = self.transactions.get(&xid);
         let saga = saga.and_then(|t| t.script.saga.as_ref());
@@ -77,7 +78,7 @@ impl Client {
         self.ask_instead(out, xid, Ending::Commit);
     }
 
-    /// Rolls back what its saga may still be doing.
+    /// Rolls back a transaction if it is still waiting for its saga.
     pub(super) fn think_better(&mut self, out: &mut Outside, xid: Xid, tag: u64) {
         let asked = self.transactions.get(&xid).and_then(|t| t.asked);
         if asked == Some((Ending::Saga, tag)) {

@@ -11,44 +11,45 @@ use crate::{
     work::{Change, Work},
 };
 
-/// The whole plan of a transaction.
+/// The steps of a transaction, and how it ends.
 #[derive(Clone, Debug)]
 pub(super) struct Script {
     pub(super) steps: Vec<Step>,
     pub(super) ending: Ending,
-    /// Goes on when a part was not done.
+    /// Whether the transaction continues after a call has failed.
     pub(super) ignores_failures: bool,
     pub(super) timeout_ms: u32,
-    /// What the coordinator does for it before the end.
+    /// The saga that the coordinator runs before the transaction commits.
     pub(super) saga: Option<SagaScript>,
-    /// The name that it holds, if it is a named lock.
+    /// The lock's name, if the transaction is a named lock.
     pub(super) lock: Option<&'static str>,
 }
 
-/// One step.
+/// One step of a transaction's script.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// Parts that run at the same time.
+    /// Concurrent calls to agents.
     Work(Vec<Work>),
-    /// A transaction of its own in between.
+    /// A nested transaction, which runs before the next step.
     Nested(Box<Script>),
     Ask(Service),
     Pause(u64),
 }
 
-/// What its client asks for in the end.
+/// The request with which the client ends a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     Commit,
     RollBack,
-    /// Nothing: the timeout ends it.
+    /// The client requests nothing, so the transaction times out.
     Silence,
-    /// First that its saga is done.
+    /// The client starts the transaction's saga and waits for it to complete.
     Saga,
 }
 
 impl Script {
-    /// Of a transaction that is inside no other. Crowded worlds are about rows.
+    /// Generates the script of a top-level transaction. Crowded runs test row locks, so they use
+    /// neither named locks nor other services.
     pub(super) fn draw_outermost(out: &mut Outside) -> Self {
         if out.plan.crowded {
             return Self::draw(out, 0);
@@ -66,7 +67,7 @@ impl Script {
         let crowded = out.plan.crowded;
         let random = &mut out.random;
         let mut steps = Vec::new();
-        // Some transactions are made of promises for the most part, most have none.
+        // Most transactions have no 3PC, TCC or XA branches, and some consist mostly of them.
         let promises = match crowded {
             true => 0,
             false => *random.pick(&[0, 0, 0, 300, 800]).unwrap_or(&0),
@@ -116,7 +117,7 @@ impl Script {
             |step| matches!(step, Step::Work(work) if work.iter().any(|work| work.registers_first)),
         );
         let ignores_failures = random.chance(150) && !in_order;
-        // Crowded worlds are about rows.
+        // Crowded runs test row locks, so they have no sagas.
         let may_be = ending == Ending::Commit && !out.plan.crowded;
         let saga = may_be && out.random.chance(300);
         Self {
@@ -130,7 +131,7 @@ impl Script {
     }
 }
 
-/// Of the rows that several parts would change, the first changes them and the others read them.
+/// Lets only the first of several concurrent calls change a row, and makes the others read it.
 fn change_different_rows(parts: &mut [Work]) {
     let mut changed = BTreeSet::new();
     for part in parts {
@@ -161,7 +162,7 @@ fn draw_promise(random: &mut Random, databases: u64) -> Work {
 
 fn draw_work(random: &mut Random, databases: u64, rows: u64) -> Work {
     let only_reads = random.chance(150);
-    // The first rows are hot, and the last one, which is changed in escrow.
+    // The first two rows are hot, and so is the last row, which is changed in escrow.
     let row = |random: &mut Random| {
         let row = match random.below(20) {
             0..=8 => random.below(2.min(rows)),
@@ -184,7 +185,7 @@ fn draw_work(random: &mut Random, databases: u64, rows: u64) -> Work {
         };
         changes.push((row, change));
     }
-    // Most code takes its locks in one order, some does not.
+    // Most applications lock rows in a consistent order, but some do not.
     if random.chance(700) {
         changes.sort_by_key(|(row, _)| *row);
     }

@@ -16,7 +16,7 @@ use crate::{
     work::WorkError,
 };
 
-/// What a transaction asks of the coordinator as one of its steps.
+/// A request that a transaction sends to the coordinator as one of its steps.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Service {
     TakeLock {
@@ -36,13 +36,13 @@ pub(super) enum Service {
     LeaseForIds,
 }
 
-/// Few, so that holders meet.
+/// There are few lock names, so that transactions contend for them.
 const LOCK_NAMES: [&str; 3] = ["import", "import", "month-end"];
-/// Lets the begin arrive first, most of the time.
+/// A pause that usually lets the begin reach the coordinator before the next request.
 const AFTER_BEGIN: Step = Step::Pause(30);
 
 impl Script {
-    /// A lock, with work or another lock under it.
+    /// Generates the script of a named lock, with transactions or other locks nested under it.
     pub(super) fn draw_lock(out: &mut Outside, depth: u32) -> Self {
         let random = &mut out.random;
         let sharings = [
@@ -59,7 +59,7 @@ impl Script {
         let lock = random.pick(&LOCK_NAMES).copied();
         let mut steps = vec![AFTER_BEGIN, Step::Ask(take)];
         for _ in 0..random.between(1, 2) {
-            // The holder is suspended, perhaps beyond its term, and does not notice.
+            // Simulate a suspended holder, whose lock may expire without its noticing.
             if out.random.chance(300) {
                 steps.push(Step::Pause(out.random.between(1, 1_500)));
             }
@@ -75,7 +75,7 @@ impl Script {
         let mut script = Self::ended(out, steps);
         script.lock = lock;
         script.saga = None;
-        // A lock without a term would stay for as long as its client lives.
+        // A lock without a term is held as long as its client lives, so it must be released.
         if script.ending == Ending::Silence && matches!(take, Service::TakeLock { term_ms: 0, .. })
         {
             script.ending = Ending::RollBack;
@@ -83,12 +83,12 @@ impl Script {
         script
     }
 
-    /// Lets some transactions claim a key first, or ask for numbers or for a lease for ids.
+    /// Makes some transactions first claim an idempotency key, take sequence numbers, or lease ids.
     pub(super) fn add_service(&mut self, out: &mut Outside) {
         let random = &mut out.random;
         let service = match random.below(20) {
             0..=3 => Service::ClaimKey {
-                // Repeats come soon after the first request.
+                // The key changes every 3 s, so duplicates closely follow the first request.
                 key: out.now / 3_000,
                 content: u64::from(random.chance(100)),
             },
@@ -100,12 +100,13 @@ impl Script {
             _ => return,
         };
         self.ignores_failures = false;
-        // A saga may commit by itself, without a result.
+        // Drop the saga, which could commit automatically without storing a result.
         self.saga = None;
         self.steps.splice(0..0, [AFTER_BEGIN, Step::Ask(service)]);
     }
 
-    /// The result of a transaction with a key is its XID.
+    /// Builds the commit for a transaction that claims an idempotency key, with its XID as the
+    /// result.
     pub(super) fn commit_with_result(&self, xid: Xid) -> Option<Command> {
         let claims = |step: &Step| matches!(step, Step::Ask(Service::ClaimKey { .. }));
         self.steps.iter().any(claims).then(|| {
@@ -116,7 +117,7 @@ impl Script {
 }
 
 impl Client {
-    /// Sends the question once. The network may repeat it or lose it.
+    /// Sends a service request once. The network may duplicate or lose it.
     pub(super) fn ask_service(&mut self, out: &mut Outside, xid: Xid, tag: u64, service: Service) {
         let command = match service {
             Service::TakeLock {

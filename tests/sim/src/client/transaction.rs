@@ -15,25 +15,25 @@ use crate::{
     work::WorkError,
 };
 
-/// Milliseconds that a part may take.
+/// The timeout of a call to an agent or of a service request.
 pub(super) const WORK_TIMEOUT_MS: u64 = 9_000;
-/// Milliseconds after which an unanswered question is asked again.
+/// How long the client waits before it resends the request for a decision.
 const ASK_AGAIN_MS: u64 = 1_000;
-/// Milliseconds of patience for a decision.
+/// How long the client waits for a decision before it gives up.
 pub(super) const PATIENCE_MS: u64 = 30_000;
 
 /// An open transaction.
 #[derive(Debug)]
 pub(super) struct Transaction {
     pub(super) script: Script,
-    /// The next step.
+    /// The index of the next step in the script.
     at: usize,
     parent: Option<Xid>,
-    /// Parts that are being done.
+    /// The tags of the calls in progress.
     parts: BTreeSet<u64>,
-    /// The nested transaction that runs.
+    /// The nested transaction that is running, if any.
     nested: Option<Xid>,
-    /// What is asked of the coordinator, and under which tag.
+    /// The ending that was requested from the coordinator, and the request's tag.
     pub(super) asked: Option<(Ending, u64)>,
     failed: bool,
 }
@@ -94,7 +94,7 @@ impl Client {
         Some(xid)
     }
 
-    /// Takes the next step.
+    /// Runs the transaction's next step, unless the previous step is still in progress.
     pub(super) fn go_on(&mut self, out: &mut Outside, xid: Xid) {
         let me = self.me();
         let Some(transaction) = self.transactions.get_mut(&xid) else {
@@ -125,7 +125,7 @@ impl Client {
                 let nested = self.begin(out, *script, Some(xid));
                 match self.transactions.get_mut(&xid) {
                     Some(transaction) if nested.is_some() => transaction.nested = nested,
-                    // Without a lease there is none.
+                    // Without a lease there is no XID, so the nested transaction is skipped.
                     _ => out.client_later(50, me, ClientEvent::Go(xid)),
                 }
             }
@@ -146,7 +146,7 @@ impl Client {
         }
     }
 
-    /// The tag of a part that the transaction waits for from now on.
+    /// Records a new call that the transaction must wait for, and returns its tag.
     fn begin_part(&mut self, xid: Xid) -> u64 {
         let tag = self.next_tag();
         if let Some(transaction) = self.transactions.get_mut(&xid) {
@@ -155,7 +155,7 @@ impl Client {
         tag
     }
 
-    /// An agent has done its part, or not.
+    /// Handles the result of a call, and continues its transaction.
     pub(super) fn worked(&mut self, out: &mut Outside, tag: u64, result: Result<(), WorkError>) {
         let mut open = self.transactions.iter_mut();
         let Some((xid, transaction)) = open.find(|(_, t)| t.parts.contains(&tag)) else {
@@ -177,7 +177,7 @@ impl Client {
         }
     }
 
-    /// The steps are done: asks for the decision.
+    /// Ends a transaction that has no steps left, usually by requesting the decision.
     fn end(&mut self, out: &mut Outside, xid: Xid) {
         let tag = self.next_tag();
         let Some(transaction) = self.transactions.get_mut(&xid) else {
@@ -235,7 +235,7 @@ impl Client {
         out.client_later(ASK_AGAIN_MS, me, ClientEvent::AskDecision(xid, tag));
     }
 
-    /// An answer to the question for a decision.
+    /// Handles the response to a request for a decision.
     pub(super) fn decision_answered(&mut self, out: &mut Outside, tag: u64, answer: Answer) {
         let asked = |t: &Transaction| t.asked.is_some_and(|(_, asked)| asked == tag);
         let Some(xid) = self
@@ -253,7 +253,7 @@ impl Client {
                 out.note(self.me().address, Some(xid), || {
                     format!("receives {rejection:?}")
                 });
-                // A begin that is still to be announced is not known yet.
+                // `NotBegun` is not final while the begin is still unacknowledged.
                 let announced = !self.begins.iter().any(|begin| begin.xid == xid);
                 if announced || rejection != Rejection::NotBegun {
                     self.finish(out, xid);
@@ -271,7 +271,7 @@ impl Client {
         self.finish(out, xid);
     }
 
-    /// The outcome stays unknown here.
+    /// Gives up waiting for a decision. The client does not learn the outcome.
     pub(super) fn patience_over(&mut self, out: &mut Outside, xid: Xid, tag: u64) {
         let asked = self
             .transactions
@@ -284,14 +284,15 @@ impl Client {
         }
     }
 
-    /// Asks how a transaction ended whose end was not heard. Nothing depends on the answer.
+    /// Queries the outcome of a transaction whose decision the client did not receive. No later
+    /// step depends on the response.
     fn ask_outcome(&mut self, out: &mut Outside, xid: Xid) {
         let tag = self.next_tag();
         self.calls.insert(tag, Call::Outcome(xid));
         out.ask(self.me(), tag, Ask::Outcome(xid));
     }
 
-    /// The coordinator will not know this transaction.
+    /// Abandons a transaction whose begin the coordinator will never log.
     pub(super) fn begin_refused(&mut self, out: &mut Outside, xid: Xid) {
         self.begins.retain(|begin| begin.xid != xid);
         if self.transactions.contains_key(&xid) {
@@ -302,7 +303,7 @@ impl Client {
         }
     }
 
-    /// The client is through with a transaction.
+    /// Forgets a transaction, and resumes its parent if it has one.
     fn finish(&mut self, out: &mut Outside, xid: Xid) {
         let Some(transaction) = self.transactions.remove(&xid) else {
             return;

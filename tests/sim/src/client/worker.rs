@@ -5,23 +5,23 @@ use accede_core::{WorkerId, Xid};
 use super::Client;
 use crate::{oracle::News, outside::Outside};
 
-/// Sequence numbers of one millisecond.
+/// The highest XID sequence number within one millisecond.
 const MAX_SEQUENCE: u64 = (1 << 9) - 1;
 
-/// A live or ended right to make XIDs.
+/// A lease on a worker id, under which the client generates XIDs. It may have expired.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) worker: WorkerId,
     floor_ms: u64,
     ceiling_ms: u64,
     ends_at: u64,
-    /// The time part that belongs to the moment `base_at`.
+    /// The XID timestamp that corresponds to the simulated time `base_at`.
     base_ms: u64,
     base_at: u64,
 }
 
 impl Client {
-    /// A lease was granted or renewed; it was asked for at `sent`.
+    /// Records a new or renewed lease, which was requested at the time `sent`.
     pub(super) fn granted(&mut self, out: &mut Outside, lease: &accede_core::Lease, sent: u64) {
         let same = self
             .lease
@@ -48,7 +48,7 @@ impl Client {
         });
     }
 
-    /// The coordinator says that the lease is over.
+    /// Drops a lease that the coordinator reports as ended.
     pub(super) fn lease_over(&mut self, out: &mut Outside) {
         out.note(self.me().address, None, || {
             "learns that its lease has ended".to_owned()
@@ -58,7 +58,7 @@ impl Client {
         self.give_up_begins(out);
     }
 
-    /// The begins of a lease that is over cannot be logged any more.
+    /// Abandons the unacknowledged begins of an ended lease, which can no longer be logged.
     fn give_up_begins(&mut self, out: &mut Outside) {
         for begin in std::mem::take(&mut self.begins) {
             self.begin_refused(out, begin.xid);

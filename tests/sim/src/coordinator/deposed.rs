@@ -1,8 +1,8 @@
 //! Models deposed leaders that do not yet know that they have a successor.
 //!
-//! The log represents what a majority has decided, and the successor continues from it. The deposed
-//! leader keeps its state, its orders and some of its sessions. It resends those orders with its
-//! old epoch, and cannot decide any request. When it notices that, it closes the sessions.
+//! The log represents what a majority has committed, and the successor continues from it. The
+//! deposed leader keeps its state, its orders and some of its sessions. It resends those orders
+//! with its old epoch, and cannot commit any request. When it notices that, it closes the sessions.
 
 use accede_core::{Effects, Entry, State, WallTime};
 
@@ -26,7 +26,8 @@ pub(super) struct Deposed {
 }
 
 impl Coordinator {
-    /// `sessions` stay with this leader, for `ms` more.
+    /// Deposes the leader. `sessions` stay connected to it until it notices, `ms` milliseconds
+    /// later.
     pub(crate) fn depose(&mut self, out: &mut Outside, sessions: Vec<Peer>, ms: u64) {
         let Some(process) = self.process.as_mut().filter(|process| process.in_office) else {
             return;
@@ -50,7 +51,7 @@ impl Coordinator {
             .any(|leader| leader.sessions.contains(&peer))
     }
 
-    /// Lets them act. Returns the sessions that end.
+    /// Lets deposed leaders resend their orders. Returns the sessions that they close.
     pub(crate) fn wake_deposed(&mut self, out: &mut Outside) -> Vec<Peer> {
         for leader in &mut self.deposed {
             let epoch = leader.state.epoch().0;
@@ -69,7 +70,8 @@ impl Coordinator {
         gone.flat_map(|leader| leader.sessions).collect()
     }
 
-    /// No majority takes its entries or confirms its reads, so it answers nothing.
+    /// Handles a request to a deposed leader. It never responds, because no majority accepts its
+    /// entries or confirms its reads.
     pub(super) fn receive_deposed(&mut self, out: &mut Outside, from: Peer, tag: u64, ask: Ask) {
         let leader = self
             .deposed

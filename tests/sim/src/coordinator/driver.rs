@@ -19,11 +19,11 @@ use crate::{
     outside::Outside,
 };
 
-/// Callers that may wait for the same answer; a newer one takes the place of the oldest.
+/// The maximum number of callers that wait for the same response. A new caller evicts the oldest.
 const CALLERS_PER_WAITER: usize = 16;
 
 impl Process {
-    /// The coordinator's time: goes on from the last entry, never back.
+    /// Returns the coordinator's time, which continues from the last entry and never goes backward.
     fn at(&mut self, now: u64) -> Timestamp {
         let (base, since) = self.clock;
         self.last_at = self.last_at.max(base.plus(now - since));
@@ -32,7 +32,7 @@ impl Process {
 }
 
 impl Coordinator {
-    /// The first entry of a leader. Nothing is owed before it is applied.
+    /// Appends a new leader's first entry. The leader serves nothing until that entry is applied.
     pub(super) fn take_office(&mut self, out: &mut Outside) {
         if let Some(process) = &mut self.process {
             process.in_office = false;
@@ -48,7 +48,8 @@ impl Coordinator {
         );
     }
 
-    /// Leadership was lost and won again: nobody can be told here what they wait for.
+    /// Simulates losing and regaining leadership. Waiting callers are told that the result is
+    /// unknown.
     pub(crate) fn reelect(&mut self, out: &mut Outside) {
         let Some(process) = self.process.as_mut().filter(|p| p.in_office && !p.writing) else {
             return;
@@ -88,7 +89,8 @@ impl Coordinator {
         self.write(out, &commands, own, callers, reads);
     }
 
-    /// Makes the commands one entry; what comes of it goes out when it is durable.
+    /// Appends the commands as one entry, and schedules its responses and effects for when it is
+    /// durable.
     fn write(
         &mut self,
         out: &mut Outside,
@@ -152,7 +154,7 @@ impl Coordinator {
         out.later(out.plan.flush_ms, Event::Coordinator(self.life, event));
     }
 
-    /// False if the process died of it.
+    /// Writes a snapshot. Returns false if the write failed, which crashes the process.
     fn snapshot(&mut self, out: &mut Outside) -> bool {
         let Some(process) = &mut self.process else {
             return false;
@@ -175,7 +177,7 @@ impl Coordinator {
         true
     }
 
-    /// An entry is durable and applied.
+    /// Sends the responses and effects of an entry that is durable and applied.
     pub(super) fn out(&mut self, out: &mut Outside, entry: Out) {
         let Some(process) = &mut self.process else {
             return;
@@ -257,7 +259,7 @@ impl Coordinator {
         }
     }
 
-    /// Hands a reply to its caller, or has the caller wait.
+    /// Sends a reply to its caller, or registers the caller as a waiter.
     fn settle(&mut self, out: &mut Outside, index: u64, caller: Caller, reply: Reply) {
         let Caller {
             peer,
@@ -269,7 +271,7 @@ impl Coordinator {
             return;
         };
         if let Command::FinishBranch(finish) = &command {
-            // The late success of a step says nothing about an order to compensate it.
+            // A saga step's late success must not acknowledge the order to compensate it.
             let finished = finish.outcome == Outcome::Finished;
             let key = (finish.xid, finish.branch);
             process
@@ -292,7 +294,7 @@ impl Coordinator {
         }
     }
 
-    /// Carries an effect out; it may have been carried out before.
+    /// Executes an effect. Executing the same effect twice is harmless.
     fn carry_out(&mut self, out: &mut Outside, index: u64, effect: Effect) {
         let Some(process) = self.process.as_mut().filter(|process| process.in_office) else {
             return;
@@ -334,7 +336,7 @@ impl Coordinator {
         };
         let waiters = process.waiters.len();
         let counts = out.oracle.facts.witness.counts();
-        // Each waiter is a waiting or parked request, or a commit or a plan of an undecided
+        // Each waiter is a waiting or parked lock request, or the commit or saga of an undecided
         // transaction.
         let limit = counts.waiting as usize + 2 * counts.active as usize + PARKED;
         out.tell(&News::Memory {
@@ -375,7 +377,7 @@ impl Coordinator {
         }
     }
 
-    /// Sets the timer, unless it rings early enough anyway.
+    /// Sets the timer for the next deadline, unless it is already set to fire by then.
     fn arm(&mut self, out: &mut Outside) {
         let Some(process) = self
             .process
@@ -408,7 +410,7 @@ impl Coordinator {
     }
 }
 
-/// A command for people.
+/// Formats a command for the trace.
 fn describe(command: &Command) -> String {
     match command {
         Command::RegisterBranch(c) => {
@@ -462,12 +464,12 @@ fn rows(keys: &[LockKey]) -> String {
     rows.join(" ")
 }
 
-/// Requests that may be parked at once in these small worlds.
+/// An upper bound on the parked requests in a simulation of this size.
 const PARKED: usize = 200;
-/// Branches that a transaction may have in these small worlds.
+/// An upper bound on a transaction's branches in a simulation of this size.
 const MOST_BRANCHES: usize = 32;
 
-/// An answer leaves: from now on it must be kept.
+/// Sends a reply, and reports it to the oracle, which treats it as binding from now on.
 fn promise(
     out: &mut Outside,
     index: u64,

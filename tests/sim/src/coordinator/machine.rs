@@ -9,12 +9,12 @@ pub(super) struct Machine {
     pub(super) state: State,
 }
 
-/// What came of one entry.
+/// The result of applying one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
-    /// For each command its reply and its effects.
+    /// The reply and the effects of each command.
     pub(crate) results: Vec<(Reply, Effects)>,
-    /// When the state wants an `Expire`.
+    /// The time at which the state machine next needs an `Expire` command.
     pub(crate) next_deadline: Option<Timestamp>,
 }
 
@@ -29,7 +29,7 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, index: u64, entry: &[u8]) -> Applied {
         let batch =
-            codec::decode_batch(entry).expect("what the log gives back is what was written");
+            codec::decode_batch(entry).expect("the log returns the bytes that were written");
         let mut applied = Applied::default();
         for command in batch.commands {
             let entry = Entry {

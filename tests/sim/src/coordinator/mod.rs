@@ -33,89 +33,89 @@ use crate::{
 };
 
 const ME: Address = Address::Coordinator;
-/// Where the simulated wall clock stands when a run begins.
+/// The simulated wall clock time at the start of a run.
 const WALL_AT_START: u64 = WallTime::XID_EPOCH.0 + 10_000_000;
-/// Bytes of one segment: small, so that segments are changed and recycled often.
+/// The segment size. It is small, so that segments are rotated and recycled often.
 const SEGMENT_BYTES: u64 = 16 * 1024;
-/// Commands of one entry, so that it fits into a segment.
+/// The maximum number of commands per entry, chosen so that an entry fits in a segment.
 const BATCH: usize = 40;
-/// Milliseconds between two looks at orders that could not be sent or were not answered.
+/// How often the coordinator retries orders that are unsent or unanswered.
 const TICK_MS: u64 = 500;
 
-/// What happens inside the coordinator.
+/// The coordinator's timers and internal events.
 #[derive(Debug)]
 pub(crate) enum CoordinatorEvent {
-    /// The process is started.
+    /// The coordinator's process starts.
     Start,
-    /// What is queued becomes an entry.
+    /// The queued commands are appended as one entry.
     Batch,
-    /// The entry is durable: its answers and effects go out.
+    /// An entry is durable, so its responses and effects are sent.
     Out(Box<Out>),
-    /// Something may be due.
+    /// A deadline of the state machine may have passed.
     Timer,
     Tick,
 }
 
-/// What goes out after an entry.
+/// The responses and effects to send once an entry is durable.
 #[derive(Debug)]
 pub(crate) struct Out {
     index: u64,
     applied: Applied,
-    /// The first reply belongs to the driver itself.
+    /// Whether the first reply is for a command that the driver itself issued.
     own: bool,
     callers: Vec<Caller>,
-    /// Questions with the transaction they are about, and what the state says.
+    /// Each read's caller, tag, transaction and response.
     reads: Vec<(Peer, u64, Option<Xid>, Answer)>,
 }
 
-/// Who asked for a command.
+/// A queued command and its sender.
 #[derive(Clone, Debug)]
 struct Caller {
     peer: Peer,
     tag: u64,
     command: Command,
-    /// Attaches when its binding is logged.
+    /// The resources with which the agent attaches once this command has bound one of them.
     attach: Option<Vec<Shown>>,
 }
 
-/// How a life ends.
+/// The ways in which the coordinator's process can end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Death {
-    /// The machine stays up.
+    /// The process is killed, but its host stays up.
     Killed,
-    /// What was not fsynced is lost or torn.
+    /// The host loses power, so writes that were not fsynced are lost or torn.
     PowerLost,
-    /// Another member goes on from the decided log.
+    /// Another member takes over, and continues from the committed log.
     Deposed,
 }
 
-/// The coordinator's machine, and the process on it while it runs.
+/// The coordinator's host, and its process while that is running.
 pub(crate) struct Coordinator {
     disk: SimFs,
     life: u32,
-    /// The disk was told to fail.
+    /// Whether a disk fault has been injected.
     disk_fails: Cell<bool>,
-    /// Milliseconds by which the wall clock is wrong.
+    /// The error of the wall clock, in milliseconds.
     pub(crate) wall_offset: i64,
     process: Option<Process>,
     deposed: Vec<deposed::Deposed>,
 }
 
-/// One life.
+/// The in-memory state of a running coordinator, which a crash loses.
 struct Process {
     log: InlineLog<Machine>,
-    /// The coordinator's time at a moment of the simulation.
+    /// A coordinator timestamp, and the simulated time to which it corresponds.
     clock: (Timestamp, u64),
     last_at: Timestamp,
     queue: VecDeque<Caller>,
     reads: Vec<(Peer, u64, Ask)>,
     waiters: BTreeMap<Waiter, VecDeque<(Peer, u64)>>,
     orders: Orders,
-    /// The newest connection of each client.
+    /// The latest session number of each client.
     sessions: BTreeMap<ProcessId, u64>,
     in_office: bool,
     batch_planned: bool,
-    /// An entry is on its way to the disk.
+    /// Whether an entry is being written to disk.
     writing: bool,
     expire_due: bool,
     armed: Option<u64>,
@@ -143,7 +143,7 @@ impl Coordinator {
             .is_some_and(|process| process.in_office)
     }
 
-    /// What is not done yet, if anything.
+    /// Describes the coordinator's unfinished work, if any.
     pub(crate) fn unfinished(&self) -> Option<&'static str> {
         match &self.process {
             None => Some("the coordinator is down"),
@@ -183,7 +183,7 @@ impl Coordinator {
         }
         match InlineLog::open(&self.config(out), Machine::default()) {
             Ok(log) => self.recovered(out, log),
-            // The power went again while it started.
+            // An injected disk fault struck during startup.
             Err(error) if self.disk_fails.get() => {
                 out.note(ME, None, || format!("fails to start: {error}"));
                 self.die(out, Death::PowerLost);
@@ -198,7 +198,7 @@ impl Coordinator {
     fn recovered(&mut self, out: &mut Outside, mut log: InlineLog<Machine>) {
         let known = out.oracle.facts.last_index;
         let found = log.entries(known + 1).unwrap_or_default();
-        // Entries whose fate was unknown: they were fsynced after all.
+        // These entries were not known to be durable, but they survived the crash.
         for (index, bytes) in &found {
             out.oracle.entry(out.now, *index, bytes);
         }
@@ -235,7 +235,7 @@ impl Coordinator {
         );
     }
 
-    /// Ends the process, however it is doing, and plans the next life.
+    /// Crashes the coordinator's process and schedules its restart.
     pub(crate) fn die(&mut self, out: &mut Outside, death: Death) {
         out.faults += 1;
         out.note(ME, None, || format!("crashes: {death:?}"));
@@ -257,13 +257,13 @@ impl Coordinator {
         );
     }
 
-    /// Sets what the disk does wrong from now on.
+    /// Injects disk faults from now on.
     fn set_faults(&self, faults: Faults) {
         self.disk.set_faults(faults);
         self.disk_fails.set(true);
     }
 
-    /// Cuts the power after so many more operations on the disk.
+    /// Cuts the power after this many more disk operations.
     pub(crate) fn power_off_after(&self, operations: u64) {
         let power_off_at = Some(self.disk.operations() + operations);
         self.set_faults(Faults {
@@ -281,12 +281,12 @@ impl Coordinator {
         });
     }
 
-    /// The disk works again.
+    /// Stops injecting disk faults.
     pub(crate) fn heal_disk(&self) {
         self.disk.set_faults(Faults::default());
     }
 
-    /// A message has arrived.
+    /// Handles a request from the network.
     pub(crate) fn receive(&mut self, out: &mut Outside, from: Peer, tag: u64, ask: Ask) {
         if self.is_with_deposed(from) {
             return self.receive_deposed(out, from, tag, ask);
@@ -311,12 +311,12 @@ impl Coordinator {
             Ask::Command(command) => {
                 let state = &process.log.machine().state;
                 if matches!(command, Command::Blocked(c) if !state.holds_up(c.xid)) {
-                    // Nobody waits for it here: an entry would change nothing.
+                    // No request waits for this transaction, so an entry would change nothing.
                     return;
                 }
                 let begin = matches!(command, Command::Begin(_) | Command::BeginUnderLock(_));
                 if begin && process.sessions.get(&from.process) != Some(&from.session) {
-                    // Of a connection that is gone.
+                    // Drop a begin that was sent on an earlier connection.
                     return;
                 }
                 let new_work = begin
@@ -368,13 +368,13 @@ impl Coordinator {
         };
         if process.in_office && !process.batch_planned && !process.writing {
             process.batch_planned = true;
-            // Whoever else is ready may add its commands.
+            // Wait briefly, so that other commands can join the batch.
             let ms = out.random.below(3);
             out.later(ms, Event::Coordinator(self.life, CoordinatorEvent::Batch));
         }
     }
 
-    /// A connection has broken.
+    /// Detaches a peer whose connection broke, and reassigns its orders.
     pub(crate) fn detach(&mut self, out: &mut Outside, peer: Peer) {
         if let Some(process) = &mut self.process {
             process.orders.detach(peer);
@@ -382,7 +382,7 @@ impl Coordinator {
         }
     }
 
-    /// What was sent to this life of an agent found nobody there.
+    /// Detaches an agent after a message could not be delivered to this incarnation of it.
     pub(crate) fn not_delivered(&mut self, out: &mut Outside, address: Address, life: u32) {
         if let Some(process) = &mut self.process {
             process.orders.detach_life(address, life);
@@ -390,7 +390,8 @@ impl Coordinator {
         }
     }
 
-    /// The resources of an agent are bound first; then it gets what waits for it.
+    /// Binds any of the agent's resources that are new, then attaches it and sends its pending
+    /// orders.
     fn attach(&mut self, out: &mut Outside, peer: Peer, tag: u64, resources: Vec<Shown>) {
         let Some(process) = &mut self.process else {
             return;
@@ -443,7 +444,7 @@ fn send_orders(orders: &mut Orders, out: &mut Outside) {
     }
 }
 
-/// What the state says to a question.
+/// Answers a read-only request from the state.
 fn read(state: &State, ask: &Ask) -> Answer {
     match ask {
         Ask::Ended(xids) => {
@@ -472,7 +473,7 @@ fn read(state: &State, ask: &Ask) -> Answer {
     }
 }
 
-/// Whether a caller has nothing more to wait for.
+/// Whether this reply is the caller's last, rather than a notice to wait.
 fn is_final(reply: &Reply) -> bool {
     !matches!(reply, Reply::Waiting(_))
 }

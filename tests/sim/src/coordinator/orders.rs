@@ -8,7 +8,7 @@ use crate::message::{Address, Peer};
 
 type Key = (Xid, BranchId);
 
-/// Milliseconds after which an order is repeated about which its agent is silent.
+/// How long an order may go unanswered before it is resent.
 pub(super) const SILENCE_MS: u64 = 8_000;
 
 struct Agent {
@@ -34,7 +34,7 @@ impl Orders {
         self.open.len()
     }
 
-    /// False if an even newer connection of the agent is attached.
+    /// Attaches an agent. Returns false if a newer connection of that agent is already attached.
     pub(super) fn attach(&mut self, peer: Peer, resources: Vec<Resource>) -> bool {
         let newest = self
             .agents
@@ -56,7 +56,7 @@ impl Orders {
         }
     }
 
-    /// Nobody is at the other end of this life's connection.
+    /// Detaches the agent at this address if this incarnation of it is attached.
     pub(super) fn detach_life(&mut self, address: Address, life: u32) {
         let is_it = |agent: &&Agent| (agent.peer.address, agent.peer.life) == (address, life);
         if let Some(peer) = self.agents.values().find(is_it).map(|agent| agent.peer) {
@@ -70,7 +70,7 @@ impl Orders {
         }
     }
 
-    /// Takes the place of an earlier order for the same branch.
+    /// Adds an order, replacing any earlier order for the same branch.
     pub(super) fn put(&mut self, order: Order) {
         self.open
             .insert((order.xid, order.branch), Open { order, sent: None });
@@ -80,7 +80,7 @@ impl Orders {
         self.open.remove(&(xid, branch));
     }
 
-    /// The state machine has taken note of an outcome.
+    /// Removes an order whose outcome the state machine has applied, unless that outcome is stale.
     pub(super) fn answered(&mut self, key: Key, attempt: Attempt, epoch: Epoch, finished: bool) {
         let current = self.open.get(&key).is_some_and(|open| {
             finished || (open.order.attempt == attempt && open.order.epoch == epoch)
@@ -111,8 +111,8 @@ impl Orders {
         }
     }
 
-    /// Sends what is not sent: to the agent that registered the branch, else to any of the
-    /// resource.
+    /// Assigns each unsent order to the agent that registered its branch, or else to any agent that
+    /// serves the resource. Returns the orders to send.
     pub(super) fn send(&mut self, now: u64) -> Vec<(Peer, Order)> {
         let mut sent = Vec::new();
         for open in self.open.values_mut().filter(|open| open.sent.is_none()) {

@@ -3,8 +3,9 @@
 use super::Invariant;
 use crate::oracle::{Facts, News};
 
-/// Files of a data directory right after a snapshot: IDENTITY and LOCK, two snapshots, two spare
-/// segments, the one that is written, the one made ready, and those back to the older snapshot.
+/// An upper bound on the files in a data directory right after a snapshot: IDENTITY, LOCK, two
+/// snapshots, two spare segments, the active segment, the preallocated segment, and the segments
+/// back to the older snapshot.
 const FILES: usize = 40;
 
 pub(super) struct Bounded;

@@ -19,9 +19,9 @@ impl Invariant for DeadlinesHold {
         match news {
             News::Applied(step) if *step.command == Command::Expire && *step.reply == Reply::Ok => {
                 for transaction in state.transactions_after(None) {
-                    // The grace of the newest leader is not over for longer than this.
+                    // A new leader's grace period delays expiry by at most `GRACE_MS`.
                     let late = now.since(transaction.deadline()) > GRACE_MS;
-                    // One that is delegated is decided by its branch alone.
+                    // A delegated transaction does not expire, because only its branch decides it.
                     let open = transaction.status() == Status::Active;
                     if open && late {
                         return Err(format!(

@@ -13,7 +13,7 @@ use crate::{
 
 #[derive(Default)]
 pub(super) struct DecisionsSurvive {
-    /// The last entry of which anything was answered.
+    /// The index of the last entry for which a response was sent.
     promised_through: u64,
     decisions: BTreeMap<Xid, Decision>,
     branches: BTreeSet<(Xid, BranchId)>,
@@ -46,7 +46,7 @@ impl DecisionsSurvive {
             Answer::Reply(Reply::Registered { branch, .. }) => {
                 self.branches.insert((xid, *branch));
             }
-            // Negative answers are exact.
+            // "Not begun" and "forgotten" must be accurate too.
             Answer::Reply(Reply::Refused(Rejection::NotBegun))
             | Answer::Outcome(Outcome::NotBegun)
                 if self.decisions.contains_key(&xid) =>

@@ -12,9 +12,9 @@ use crate::{
 };
 
 pub(super) struct EscrowBounds {
-    /// The one row with bounds of each database.
+    /// The index of the bounded row in each database.
     bounded: BTreeMap<Resource, usize>,
-    /// What rollbacks would take away again from it.
+    /// The amounts that undecided branches added to the bounded row, which a rollback subtracts.
     open: BTreeMap<Resource, BTreeMap<(Xid, BranchId), i64>>,
 }
 
@@ -29,7 +29,7 @@ impl EscrowBounds {
         }
     }
 
-    /// `value` is what the row holds.
+    /// Checks that no combination of rollbacks moves the row from `value` to outside its bounds.
     fn look(&self, database: &Resource, value: i64) -> Result<(), String> {
         let mut each: BTreeMap<Xid, i64> = BTreeMap::new();
         for ((xid, _), delta) in self.open.get(database).into_iter().flatten() {
@@ -64,7 +64,7 @@ impl Invariant for EscrowBounds {
             } => {
                 let row = self.bounded.get(*database);
                 let image = images.iter().find(|image| Some(&image.row) == row);
-                // Changes under an exclusive lock count like others: they are undone too.
+                // Changes under an exclusive lock count too, since they can also be undone.
                 let values = image.and_then(|image| Some((image.before?, image.after?)));
                 if let Some((before, after)) = values {
                     let open = self.open.entry((*database).clone()).or_default();

@@ -11,7 +11,7 @@ use crate::oracle::{Facts, News, Step};
 
 #[derive(Default)]
 pub(super) struct LateMessages {
-    /// Commands that were taken, as bytes, by transaction.
+    /// The encoded commands that were accepted, by transaction.
     taken: BTreeMap<Xid, Vec<Vec<u8>>>,
 }
 
@@ -23,12 +23,12 @@ impl LateMessages {
         if taken.contains(&bytes) {
             return true;
         }
-        // Before its transaction is known a command may be parked and dropped again.
+        // A command that arrives before its transaction's begin may be parked and then dropped.
         let known = facts.witness.transaction(xid).is_some() && step.before.is_some();
         let accepted = !matches!(step.reply, Reply::Refused(_));
-        // An operator may ask for the same again, and means it; a transaction that still stands
-        // still blocks requests that have queued since. Each renewal of a lock counts,
-        // and a key may have become free.
+        // Repeating these commands may have an effect: an operator may repeat a repair on purpose,
+        // a transaction that is still blocked affects requests that have queued since, each renewal
+        // extends a lock, and an idempotency key may have become free.
         let repeatable = !matches!(
             step.command,
             Command::Repair(_) | Command::Blocked(_) | Command::RenewLock(_) | Command::ClaimKey(_)
@@ -40,17 +40,17 @@ impl LateMessages {
     }
 }
 
-/// The outcome of another attempt than the newest, or of a former leader's order.
+/// Whether the command reports the outcome of an old attempt, or of a former leader's order.
 fn is_stale(facts: &Facts, step: &Step<'_>) -> bool {
     let (Command::FinishBranch(finish), Some(before)) = (step.command, step.before) else {
         return false;
     };
     let branch = before.branches().get(finish.branch.0 as usize - 1);
     let newest = branch.map(|b| b.attempt());
-    // What was kept open and is rolled back stays so.
+    // An XA refusal is never stale: a branch that was kept open and rolled back stays rolled back.
     let no = matches!(finish.outcome, Outcome::Refused(_))
         && branch.is_some_and(|b| b.mode() == Mode::Xa);
-    // What is durable at a participant is so whoever asked.
+    // Neither is a success, which is durable at the participant whichever attempt caused it.
     !no && !matches!(
         finish.outcome,
         Outcome::Finished | Outcome::PreCommitted | Outcome::Prepared | Outcome::Ran(_)

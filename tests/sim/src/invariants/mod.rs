@@ -48,16 +48,16 @@ use crate::{
     oracle::{Facts, News},
 };
 
-/// A rule.
+/// A property that must hold throughout every run.
 pub(crate) trait Invariant {
-    /// Its name: that of its file.
+    /// The invariant's name, which is also the name of its file.
     fn name(&self) -> &'static str;
 
-    /// Hears of something that happened; an error says how the rule was broken.
+    /// Checks one observed event. An error describes the violation.
     fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String>;
 }
 
-/// All rules.
+/// Creates every invariant.
 pub(crate) fn all(databases: &[Database]) -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(one_decision::OneDecision::default()),

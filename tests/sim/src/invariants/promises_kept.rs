@@ -17,12 +17,13 @@ use crate::oracle::{Facts, News, Step};
 
 #[derive(Default)]
 pub(super) struct PromisesKept {
-    /// Transactions in which branches are hearing of the commit, since when.
+    /// Transactions that pre-committed and notify their 3PC branches, with the time of the
+    /// decision.
     hearing: BTreeMap<Xid, Timestamp>,
     heard: BTreeSet<(Xid, BranchId)>,
-    /// Their orders to commit went out before.
+    /// Transactions that left the pre-committed state in an earlier command.
     ordered: BTreeSet<Xid>,
-    /// How branches ended in their databases.
+    /// The outcome of each branch that has ended in its database.
     ended: BTreeMap<(Xid, BranchId), Decision>,
 }
 
@@ -60,9 +61,9 @@ impl Invariant for PromisesKept {
     }
 }
 
-/// A branch of XA that was kept open ends before anybody has decided: alone, by its own decision;
-/// or barred, when it shall prepare and is gone. One that was withdrawn meanwhile is barred whatever
-/// is decided about the others.
+/// Whether an XA branch that was kept open may end before the decision. It may if the decision is
+/// delegated to it, or if it is fenced off because its session was gone when it had to prepare. A
+/// branch that was withdrawn meanwhile is fenced off regardless of the decision.
 fn decides_itself(facts: &Facts, xid: Xid, branch: BranchId, to: Phase) -> bool {
     let Some(transaction) = facts.witness.transaction(xid) else {
         return false;
@@ -142,7 +143,7 @@ impl PromisesKept {
         }
     }
 
-    /// Whoever ended before the decision made it, or was the cause of it.
+    /// Checks that a decision agrees with every branch that ended before it.
     fn as_it_ended(&self, facts: &Facts, xid: Xid, decision: Decision) -> Result<(), String> {
         let transaction = facts.witness.transaction(xid);
         let branches = transaction.into_iter().flat_map(|t| t.branches());
@@ -204,7 +205,8 @@ impl PromisesKept {
         self.nobody_waits_for_ever(facts, step)
     }
 
-    /// Every other one has heard of the commit, or had its time, or can never.
+    /// Checks that commit orders are sent only once every 3PC branch has been notified of the
+    /// commit, has timed out, or can never be notified.
     fn may_be_ordered(&self, facts: &Facts, step: &Step<'_>, xid: Xid) -> Result<(), String> {
         let known = self.hearing.get(&xid);
         let Some(since) = known.filter(|_| !self.ordered.contains(&xid)) else {
@@ -242,7 +244,7 @@ impl PromisesKept {
         let state = &facts.witness;
         for (xid, since) in &self.hearing {
             let waits = state.transaction(*xid).map(|t| t.status()) == Some(Status::PreCommitted);
-            // The grace of the newest leader is not over for longer than this.
+            // A new leader's grace period delays expiry by at most `GRACE_MS`.
             if waits && state.now().since(*since) > PRE_COMMIT_WAIT_MS + GRACE_MS {
                 return Err(format!(
                     "{xid}: is still waiting for a branch that was not notified of the commit"

@@ -10,7 +10,7 @@ use crate::oracle::{Facts, News};
 
 #[derive(Default)]
 pub(super) struct RangesFollowTheClock {
-    /// A renewal keeps its floor.
+    /// The lower bound of each worker's range. A renewal keeps it, so a change means a new holder.
     floors: BTreeMap<WorkerId, u64>,
 }
 

@@ -9,7 +9,7 @@ use crate::oracle::{Facts, News};
 
 #[derive(Default)]
 pub(super) struct ReadsCommitted {
-    /// Changes that are not undone.
+    /// The branches that changed each row and have not been undone.
     changes: BTreeMap<(Resource, usize), Vec<(Xid, BranchId)>>,
 }
 

@@ -18,12 +18,12 @@ struct Open {
     xid: Xid,
     branch: BranchId,
     after: Option<i64>,
-    /// It was added, whatever there was.
+    /// The amount added, if the change was made in escrow.
     delta: Option<i64>,
 }
 
 impl Open {
-    /// What the change makes of a row.
+    /// Returns the row's value after this change.
     fn on(&self, value: Option<i64>) -> Option<i64> {
         match self.delta {
             Some(delta) => value.map(|value| value + delta),
@@ -33,7 +33,7 @@ impl Open {
 }
 
 pub(super) struct RowsRestored {
-    /// What the decided transactions made of each row.
+    /// Each row's value after the changes of all committed transactions.
     settled: BTreeMap<Row, Option<i64>>,
     open: BTreeMap<Row, Vec<Open>>,
 }
@@ -90,7 +90,7 @@ impl RowsRestored {
         Ok(())
     }
 
-    /// What a row holds: the committed value with the open changes, in their order.
+    /// Returns the value that a row should hold: its committed value with the open changes applied.
     fn expected(&self, row: &Row) -> Option<i64> {
         let open = self.open.get(row).into_iter().flatten();
         open.fold(self.settled[row], |value, change| change.on(value))
@@ -161,7 +161,7 @@ impl Invariant for RowsRestored {
                 images,
                 found,
             } => self.undone(database, (*xid, *branch), images, found),
-            // Nobody writes past the agents here, so nothing can keep an undo from working.
+            // Every write in the simulation goes through an agent, so an undo must never fail.
             News::CannotUndo { xid, branch, why } => Err(format!(
                 "{xid}: branch {} cannot be undone: {why}",
                 branch.0

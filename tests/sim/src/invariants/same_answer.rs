@@ -19,7 +19,7 @@ enum Told {
 pub(super) struct SameAnswer {
     told: BTreeMap<(Xid, RequestId), Told>,
     branches: BTreeMap<(Xid, BranchId), RequestId>,
-    /// Taken back by their agents: from some moment on that is the answer.
+    /// Requests that their agents withdrew. The response to these may change.
     withdrawn: BTreeSet<(Xid, RequestId)>,
 }
 
@@ -29,7 +29,7 @@ fn told(reply: &Reply) -> Option<Told> {
             branch, give_up_ms, ..
         } => Some(Told::Registered(*branch, *give_up_ms)),
         Reply::LocksFree => Some(Told::LocksFree),
-        // These say that nothing was decided about the request.
+        // These rejections are not stored, so a retry may get a different response.
         Reply::Refused(
             Rejection::NotBegun
             | Rejection::Forgotten

@@ -11,7 +11,7 @@ use crate::oracle::{Facts, News};
 #[derive(Default)]
 pub(super) struct UniqueXids {
     made: BTreeSet<Xid>,
-    /// The present holder of each number, and up to where it was leased.
+    /// The current holder of each worker id, and the highest timestamp leased under that id.
     leased: BTreeMap<WorkerId, (ProcessId, u64)>,
 }
 

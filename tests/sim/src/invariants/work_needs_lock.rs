@@ -10,16 +10,16 @@ use crate::oracle::{Facts, News, Step};
 
 #[derive(Default)]
 pub(super) struct WorkNeedsLock {
-    /// The lock that each transaction was begun under.
+    /// The named lock under which each transaction was begun.
     under: BTreeMap<Xid, Xid>,
-    /// Those of them that were active after the last command.
+    /// The transactions in `under` that were active after the last command.
     active: BTreeSet<Xid>,
-    /// The name that each lock was given, and whether it wanted to be alone.
+    /// The name of each granted lock, and whether it is exclusive.
     granted: BTreeMap<Xid, (LockKey, bool)>,
 }
 
 impl WorkNeedsLock {
-    /// From the inside out.
+    /// Returns the named locks that enclose a transaction, innermost first.
     fn locks_around(&self, xid: Xid) -> impl Iterator<Item = Xid> {
         let around = |xid: &Xid| self.under.get(xid).copied();
         std::iter::successors(around(&xid), around)
@@ -45,7 +45,7 @@ impl WorkNeedsLock {
         let known = |xid: &Xid| facts.witness.transaction(*xid);
         let is_active = |xid: &Xid| known(xid).is_some_and(|t| t.status() == Status::Active);
         let moved: Vec<Xid> = self.active.extract_if(.., |xid| !is_active(xid)).collect();
-        // A lock that is released commits no work.
+        // A named lock commits when it is released, which does not count as work.
         let commits = |xid: &Xid| {
             known(xid)
                 .is_some_and(|t| t.decision() != Some(Decision::RollBack) && t.token().is_none())

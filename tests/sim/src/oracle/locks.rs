@@ -11,50 +11,50 @@ use super::{Step, request_answers};
 
 type Key = (Resource, LockKey);
 
-/// What a request wants.
+/// A request for row locks.
 #[derive(Clone, Debug)]
 pub(crate) struct Wish {
     pub(crate) xid: Xid,
     pub(crate) request: RequestId,
     pub(crate) resource: Resource,
     pub(crate) locks: Vec<RowLock>,
-    /// To take the locks, not only to see them free.
+    /// Whether the request acquires the locks, rather than only checking that they are free.
     pub(crate) takes: bool,
-    /// Its local transaction is open meanwhile.
+    /// Whether the request holds local locks while it waits.
     pub(crate) local: bool,
 }
 
-/// A request that got what it wanted, with whoever should have kept it from that.
+/// A granted request, with the transactions that should have blocked it.
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     pub(crate) wish: Wish,
-    /// Transactions that held one of the rows in a mode that excludes it.
+    /// Transactions that held one of the rows in a conflicting mode.
     pub(crate) held_by: BTreeSet<Xid>,
-    /// Transactions that stood before it in a queue.
+    /// Transactions that were ahead of the request in a queue.
     pub(crate) overtook: BTreeSet<Xid>,
 }
 
-/// Holders and queues.
+/// The holders and the queues of all row locks.
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
     held: BTreeMap<(Xid, BranchId), (Resource, Vec<RowLock>)>,
     holders: BTreeMap<Key, BTreeMap<(Xid, BranchId), LockMode>>,
-    /// In the order in which they began to wait.
+    /// The waiting requests, oldest first.
     waiting: Vec<Wish>,
-    /// Wait for their transaction to begin.
+    /// Requests that are waiting for their transaction to begin.
     parked: Vec<Wish>,
-    /// Open transactions inside others.
+    /// The parent of each undecided nested transaction.
     nested: BTreeMap<Xid, Xid>,
-    /// Requests that got what they wanted, so that a repeated answer counts for nothing.
+    /// Requests that were granted, so that a duplicate response is not counted again.
     granted: BTreeSet<(Xid, RequestId)>,
-    /// What the last command granted.
+    /// The requests that the last command granted.
     pub(crate) grants: Vec<Grant>,
-    /// Whether the last command changed who waits for whom.
+    /// Whether the last command changed the wait-for graph.
     pub(crate) changed: bool,
 }
 
 impl Locks {
-    /// Follows one command that `state` has just applied.
+    /// Updates the model with a command that `state` has just applied.
     pub(crate) fn follow(&mut self, state: &State, step: &Step<'_>) {
         self.grants.clear();
         let held = self.held.len();
@@ -84,8 +84,8 @@ impl Locks {
         }
     }
 
-    /// Drops what the rules let go: at the decision to commit, else when the branch is over. A named lock
-    /// stays beyond its commit while work under it goes on.
+    /// Releases locks at the commit decision, or otherwise when their branch ends. A named lock is
+    /// held past its commit while work under it continues.
     fn release(&mut self, state: &State) {
         let over = |xid: Xid, branch: BranchId| {
             let Some(transaction) = state.transaction(xid) else {
@@ -118,8 +118,8 @@ impl Locks {
         });
     }
 
-    /// Requests whose transaction has begun join the queues. Those that are answered at once
-    /// leave them again, judged as if they stood last.
+    /// Queues the parked requests whose transaction has begun. A request that is answered
+    /// immediately leaves the queue again, and is checked as if it had been last in it.
     fn unpark(&mut self, state: &State) {
         let begun = |wish: &Wish| state.transaction(wish.xid).is_some();
         if self.parked.iter().any(begun) {
@@ -163,7 +163,7 @@ impl Locks {
         let granted = match reply {
             Reply::Registered { branch, .. } => Some(Some(*branch)),
             Reply::LocksFree => Some(None),
-            // A lock that its own holder takes again has no branch.
+            // A named lock that its own holder acquires again has no branch.
             Reply::LockHeld { .. } => state
                 .transaction(xid)
                 .and_then(|lock| lock.branches().first())
@@ -174,7 +174,8 @@ impl Locks {
             && self.granted.insert((xid, request))
         {
             if matches!(reply, Reply::LockHeld { .. }) {
-                // One command may grant a lock, lose it with the lock around it, and grant it again.
+                // One command may grant a lock, revoke it along with its enclosing lock, and grant
+                // it again.
                 self.release(state);
             }
             self.take(&wish, branch);
@@ -184,7 +185,7 @@ impl Locks {
         self.changed = true;
     }
 
-    /// Notes the locks of a branch.
+    /// Records that a branch holds the requested locks.
     fn take(&mut self, wish: &Wish, branch: Option<BranchId>) {
         let Some(branch) = branch else {
             return;
@@ -208,7 +209,7 @@ impl Locks {
                 .locks
                 .iter()
                 .filter(|lock| earlier.is_before(&wish.resource, lock));
-            // Whoever holds a row may take it again.
+            // A transaction that holds a row may lock it again ahead of the queue.
             if common.any(|lock| !self.held_before(&wish, &lock.key)) {
                 overtook.insert(earlier.xid);
             }
@@ -244,7 +245,7 @@ impl Locks {
         holders.into_iter().flatten()
     }
 
-    /// The transactions other than its own that a waiting request waits for.
+    /// Returns the other transactions that block the waiting request at this index.
     fn blockers(&self, place: usize) -> BTreeSet<Xid> {
         let wish = &self.waiting[place];
         let mut blockers = BTreeSet::new();
@@ -264,8 +265,9 @@ impl Locks {
                 .iter()
                 .filter(|w| w.wants(&wish.resource, &lock.key))
                 .collect();
-            // Behind an earlier request of its own it will overtake the others, but for those who
-            // may read with that one.
+            // If the same transaction has an earlier request for the row, this one will overtake
+            // the requests in between, except for readers that are granted together with the
+            // earlier one.
             let own = same_row.iter().position(|w| w.xid == wish.xid && w.takes);
             let end = own.map_or(same_row.len(), |own| {
                 let later = same_row[own..].iter();
@@ -281,7 +283,7 @@ impl Locks {
         blockers
     }
 
-    /// Requests that wait although nothing is in their way.
+    /// Returns a request that is waiting although nothing blocks it, if there is one.
     pub(crate) fn forgotten(&self) -> Option<&Wish> {
         let own_is_before = |place: usize| {
             let wish = &self.waiting[place];
@@ -299,15 +301,15 @@ impl Locks {
             .map(|place| &self.waiting[place])
     }
 
-    /// A request with local locks that waits for this transaction or an undecided one around it:
-    /// one that is decided does not wait for what runs inside it.
+    /// Returns a request that holds local locks and waits for this transaction or for an undecided
+    /// ancestor of it. A decided ancestor does not wait for its nested transactions.
     pub(crate) fn held_up_by(&self, state: &State, xid: Xid) -> Option<&Wish> {
         let undecided = |xid: &Xid| {
             let known = state.transaction(*xid);
             known.is_some_and(|transaction| transaction.decision().is_none())
         };
         let around = |xid: &Xid| self.nested.get(xid).copied().filter(undecided);
-        // Transactions inside each other are few; a circle of them ends here too.
+        // Nesting is shallow, and the limit also ends the walk if the parents form a cycle.
         let waits: BTreeSet<Xid> = std::iter::successors(Some(xid), around).take(16).collect();
         let held_up = |place: &usize| {
             self.waiting[*place].local && !self.blockers(*place).is_disjoint(&waits)
@@ -317,7 +319,8 @@ impl Locks {
             .map(|place| &self.waiting[place])
     }
 
-    /// A transaction that rolls back, and a request with local locks that waits for one of its rows.
+    /// Finds a transaction that is rolling back, and a request that holds local locks while it
+    /// waits for one of that transaction's rows.
     pub(crate) fn blocked_undo(&self, state: &State) -> Option<(Xid, &Wish)> {
         let rolls_back = |xid: &Xid| {
             let known = state.transaction(*xid);
@@ -330,7 +333,7 @@ impl Locks {
         })
     }
 
-    /// Transactions that wait for each other, if there are any.
+    /// Returns the transactions that are deadlocked, if there are any.
     pub(crate) fn cycle(&self) -> Option<Vec<Xid>> {
         let mut waits: BTreeMap<Xid, BTreeSet<Xid>> = BTreeMap::new();
         for place in 0..self.waiting.len() {
@@ -342,7 +345,7 @@ impl Locks {
         for (nested, parent) in &self.nested {
             waits.entry(*parent).or_default().insert(*nested);
         }
-        // Whoever waits for nobody is in no cycle; what is left when all such are gone is one.
+        // Repeatedly remove transactions that wait for no other. Any that remain contain a cycle.
         loop {
             let known: BTreeSet<Xid> = waits.keys().copied().collect();
             let size = waits.values().map(BTreeSet::len).sum::<usize>();
@@ -363,13 +366,13 @@ impl Wish {
         self.resource == *resource && self.locks.iter().any(|lock| lock.key == *key)
     }
 
-    /// Whether it wants no more of a row than to read it.
+    /// Whether the request needs at most a shared lock on this row.
     fn reads(&self, resource: &Resource, key: &LockKey) -> bool {
         let mut own = self.locks.iter().filter(|own| own.key == *key);
         self.resource == *resource && own.all(|own| own.mode == LockMode::Shared)
     }
 
-    /// Whether whoever comes later and wants `lock` must wait for this one.
+    /// Whether a later request for `lock` must wait behind this request.
     fn is_before(&self, resource: &Resource, lock: &RowLock) -> bool {
         let mut own = self.locks.iter().filter(|own| own.key == lock.key);
         let both_read = |own: &RowLock| own.mode == LockMode::Shared && lock.mode == own.mode;
@@ -417,7 +420,8 @@ fn may_stand_together(one: &LockMode, other: &LockMode) -> bool {
     )
 }
 
-/// Each transaction may undo any number of its last changes: tries the worst of that for each.
+/// Whether an escrow change keeps the row in bounds even in the worst case, given that each
+/// transaction may undo any number of its latest changes.
 fn stays_in_bounds<'a>(
     xid: Xid,
     mine: &ColumnDelta,

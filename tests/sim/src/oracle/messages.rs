@@ -7,17 +7,18 @@ use accede_core::{Command, Decision, Reply, Resource, State, Xid};
 use super::{Facts, News, Step};
 use crate::sender::{Numbered, TOPIC};
 
-/// The messages of all subscriptions.
+/// The messages that each subscription should receive.
 #[derive(Default)]
 pub(crate) struct Messages {
     expected: BTreeMap<Resource, Expected>,
-    /// What the sender has done permanently; a half message whose work has not happened is not here.
+    /// The work that the sender has committed for each message. A half message whose work has not
+    /// committed is absent.
     pub(crate) origins: BTreeMap<Numbered, Origin>,
-    /// What the coordinator has accepted, in the order of the first copies.
+    /// The messages that the coordinator accepted, in the order of their first acceptance.
     pub(crate) published: Vec<Numbered>,
 }
 
-/// What a message tells of.
+/// The work that a message reports: a local transaction, or a branch of a global transaction.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin {
     Happened,
@@ -25,7 +26,7 @@ pub(crate) enum Origin {
 }
 
 impl Facts {
-    /// Whether what a message tells of has happened permanently.
+    /// Whether the work that a message reports has committed permanently.
     pub(crate) fn stands(&self, message: Numbered) -> bool {
         self.messages
             .origins
@@ -36,7 +37,8 @@ impl Facts {
             })
     }
 
-    /// Says which of these messages was published without its work, or in the end was not with it.
+    /// Checks that the selected messages are delivered only if their work committed, and that by
+    /// the end of the run all those whose work committed were published.
     pub(crate) fn sent_as_done(
         &self,
         news: &News<'_>,
@@ -63,12 +65,12 @@ impl Facts {
     }
 }
 
-/// What one subscription should get.
+/// The messages that one subscription should receive.
 #[derive(Default)]
 pub(crate) struct Expected {
-    /// Accepted for it, repeats included.
+    /// The number of messages accepted for the subscription, including duplicates.
     pub(crate) accepted: u64,
-    /// What it never got, in the order of publishing.
+    /// The messages that it has not received yet, in the order in which they were published.
     pub(crate) missing: Vec<Numbered>,
     got: BTreeSet<Numbered>,
 }
@@ -82,7 +84,8 @@ impl Messages {
         self.expected.iter()
     }
 
-    /// A command took effect; it changed no subscription but the one that it names.
+    /// Updates the model with an applied command, which changes only the subscriptions that it
+    /// names.
     pub(super) fn follow(&mut self, witness: &State, step: &Step<'_>) {
         match (step.command, step.reply) {
             (Command::Publish(publish), Reply::Published(outcomes)) => {

@@ -37,17 +37,17 @@ pub struct Violation {
     pub what: String,
 }
 
-/// One command that was decided and applied.
+/// A command that was committed to the log and applied.
 pub(crate) struct Step<'a> {
     pub(crate) command: &'a Command,
     pub(crate) reply: &'a Reply,
     pub(crate) effects: &'a [Effect],
     pub(crate) wall: WallTime,
-    /// The transaction that it names, as it was before.
+    /// The command's transaction, as it was before the command.
     pub(crate) before: Option<&'a Transaction>,
 }
 
-/// What happened.
+/// An event that the oracle observes and passes to every invariant.
 pub(crate) enum News<'a> {
     /// A command took effect.
     Applied(&'a Step<'a>),
@@ -57,21 +57,21 @@ pub(crate) enum News<'a> {
         witness: &'a Applied,
         index: u64,
     },
-    /// An answer left the coordinator.
+    /// The coordinator sent a response.
     Answered {
         index: u64,
         xid: Option<Xid>,
         answer: &'a Answer,
     },
-    /// An order was carried out, so sent or kept for an agent.
+    /// The coordinator issued an order, which is either sent or queued for an agent.
     Ordered(&'a accede_core::Order),
-    /// A coordinator has opened its directory again.
+    /// The coordinator has recovered its state from the data directory.
     Recovered { state: &'a State, last_index: u64 },
-    /// A snapshot was taken; the directory holds so many files.
+    /// A snapshot was written, and the data directory now holds this many files.
     Snapshot { files: usize },
-    /// A client made an XID.
+    /// A client generated an XID.
     XidMade(Xid),
-    /// A client was told how its transaction was decided.
+    /// A client received its transaction's decision.
     Told(Xid, Decision),
     /// A branch committed locally.
     LocalCommit {
@@ -79,24 +79,24 @@ pub(crate) enum News<'a> {
         xid: Xid,
         branch: BranchId,
         images: &'a [Image],
-        /// Rows that it read shared and relies on.
+        /// The rows that the branch read under a shared lock.
         read: &'a [usize],
     },
-    /// A participant of 3PC went on.
+    /// A 3PC, TCC or XA branch changed its phase.
     Promise {
         xid: Xid,
         branch: BranchId,
         from: Phase,
         to: Phase,
     },
-    /// A participant of 3PC heard what no fault leads to.
+    /// A participant received a decision that is impossible in its phase, whatever faults occur.
     CannotBe {
         xid: Xid,
         branch: BranchId,
         phase: Phase,
         knows: Knows,
     },
-    /// A branch was undone; before that its rows were as given.
+    /// A branch was undone. `found` has the values of its rows before the undo.
     Undone {
         database: &'a Resource,
         xid: Xid,
@@ -104,7 +104,7 @@ pub(crate) enum News<'a> {
         images: &'a [Image],
         found: &'a [Option<i64>],
     },
-    /// A branch cannot be undone any more.
+    /// A branch's undo record was deleted, so its changes are permanent.
     Kept { xid: Xid, branch: BranchId },
     /// A branch could not be undone for this reason.
     CannotUndo {
@@ -112,16 +112,16 @@ pub(crate) enum News<'a> {
         branch: BranchId,
         why: String,
     },
-    /// An agent has done a step of a saga, for the first time.
+    /// An agent ran a saga step for the first time.
     StepDone { xid: Xid, branch: BranchId },
-    /// An agent has compensated a step of a saga, or barred one that was never done.
+    /// An agent compensated a saga step, or fenced off a step that never ran.
     Compensated { xid: Xid, branch: BranchId },
-    /// The handler of a subscription is done with a message, perhaps not for the first time.
+    /// A subscription's handler processed a message, which may be a duplicate.
     Delivered {
         subscription: &'a Resource,
         message: Numbered,
     },
-    /// A local transaction writes a message, and perhaps waits for a lock of the relay's.
+    /// A local transaction writes a message. `waits` is true if a lock of the relay blocks it.
     Writes { message: Numbered, waits: bool },
     /// A locking read was granted while the local locks are held.
     Read {
@@ -129,36 +129,36 @@ pub(crate) enum News<'a> {
         xid: Xid,
         rows: &'a [usize],
     },
-    /// How much is held in the memory of processes.
+    /// The size of a process's in-memory table, and the bound on that size.
     Memory {
         what: &'static str,
         count: usize,
         limit: usize,
     },
-    /// Everything should be over by now, but this is left.
+    /// The run should have finished by now, but this work remains.
     Unfinished(&'a str),
-    /// The run is over and nothing is under way.
+    /// The run has ended with no work in progress.
     Over(&'a [Database]),
 }
 
-/// What all invariants may look at.
+/// The ground truth, which every invariant can read.
 pub(crate) struct Facts {
-    /// The state after everything that became durable.
+    /// The oracle's replica of the state, with every durable entry applied.
     pub(crate) witness: State,
-    /// The log index of its last entry.
+    /// The index of the last entry that the witness applied.
     pub(crate) last_index: u64,
-    /// How transactions were decided.
+    /// The decision of each decided transaction.
     pub(crate) decisions: BTreeMap<Xid, Decision>,
     /// Transactions that ended.
     pub(crate) ended: BTreeSet<Xid>,
-    /// Row locks and queues, kept by other means than the state machine's.
+    /// Row locks and their queues, tracked independently of the state machine.
     pub(crate) locks: Locks,
-    /// What subscriptions should get.
+    /// The messages that each subscription should receive.
     pub(crate) messages: Messages,
 }
 
 impl Facts {
-    /// Whether a branch is known and not over.
+    /// Whether a branch is registered and has not ended.
     pub(crate) fn is_open(&self, xid: Xid, branch: BranchId) -> bool {
         let transaction = self.witness.transaction(xid).into_iter();
         let mut branches = transaction.flat_map(Transaction::branches);
@@ -166,12 +166,12 @@ impl Facts {
     }
 }
 
-/// The oracle.
+/// Tracks the ground truth, runs the invariants, and keeps the first violation.
 pub(crate) struct Oracle {
     pub(crate) facts: Facts,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
-    /// Those that the witness knows.
+    /// The named locks that the witness has not forgotten yet.
     named_locks: BTreeSet<Xid>,
     pub(crate) transactions: u64,
 }
@@ -199,7 +199,7 @@ impl Oracle {
         self.violation.as_ref()
     }
 
-    /// Records that a rule was broken; the first one counts.
+    /// Records a violation, unless an earlier one is already recorded.
     pub(crate) fn broken(&mut self, at_ms: u64, invariant: &'static str, what: String) {
         self.violation.get_or_insert(Violation {
             invariant,
@@ -228,7 +228,7 @@ impl Oracle {
         }
     }
 
-    /// An entry became durable: the witness applies it. What the witness makes of it.
+    /// Applies a durable entry to the witness, and returns the result.
     pub(crate) fn entry(&mut self, now: u64, index: u64, bytes: &[u8]) -> Option<Applied> {
         let batch = match codec::decode_batch(bytes) {
             Ok(batch) => batch,
@@ -285,7 +285,8 @@ impl Oracle {
             ended,
             ..
         } = &mut self.facts;
-        // A named lock that was not lost ends without a word, and is forgotten at once.
+        // A named lock that was not lost ends without an `Ended` effect and is forgotten
+        // immediately.
         if let (Command::TakeLock(take), Some(_)) = (step.command, step.before) {
             self.named_locks.insert(take.xid);
         }
@@ -302,8 +303,8 @@ impl Oracle {
     }
 }
 
-/// The answers to registers, checks and named locks that a command brought, in order: its own and those of
-/// others who waited.
+/// Returns the responses to lock requests that a command produced, in order: first its own, then
+/// those to waiting requests. Lock requests are registrations, lock checks and named locks.
 pub(crate) fn request_answers<'a>(
     step: &'a Step<'_>,
 ) -> impl Iterator<Item = (Xid, accede_core::RequestId, &'a Reply)> {

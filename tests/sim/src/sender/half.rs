@@ -17,11 +17,11 @@ const QUESTIONS: &str = "accede.half.avatars";
 #[derive(Debug, Default)]
 pub(super) struct Halves {
     last_number: u64,
-    /// By the tags of their requests.
+    /// Half messages that are being prepared, by request tag.
     preparing: BTreeMap<u64, Numbered>,
     publishing: BTreeMap<u64, Xid>,
     running: BTreeMap<Numbered, Xid>,
-    /// Whether the work has happened.
+    /// Whether each half message's work has committed.
     store: BTreeMap<Numbered, bool>,
 }
 
@@ -68,14 +68,15 @@ impl Halves {
                     .origins
                     .insert(message, Origin::Happened);
             }
-            // Otherwise its process dies here.
+            // Otherwise, simulate a crash before the outcome is reported.
             if out.random.chance(500) {
                 self.end(out, connection, message, xid);
             }
         }
     }
 
-    /// Confirms or cancels, as the store says. Work that has not begun cannot any more.
+    /// Confirms or cancels a half message according to the store. Work that has not started is
+    /// fenced off.
     fn end(&mut self, out: &mut Outside, connection: &mut Connection, message: Numbered, xid: Xid) {
         if *self.store.entry(message).or_default() {
             self.publishing
@@ -110,7 +111,7 @@ impl Halves {
     }
 
     pub(super) fn asked(&mut self, out: &mut Outside, connection: &mut Connection, order: &Order) {
-        let message = Numbered::read(&order.payload).expect("it was written here");
+        let message = Numbered::read(&order.payload).expect("this model encoded the payload");
         let outcome = if out.goes_wrong(out.rates.failed_order) {
             Outcome::Failed(Problem::default())
         } else if out.goes_wrong(out.rates.stuck_order) {

@@ -14,7 +14,7 @@ use crate::{
     outside::Outside,
 };
 
-/// Whether a bug is planted in these models.
+/// Whether this bug is currently planted in the sender's model.
 macro_rules! planted {
     ($bug:ident) => {{
         #[cfg(feature = "planted-bugs")]
@@ -26,12 +26,12 @@ macro_rules! planted {
 }
 use planted;
 
-/// What all messages are about.
+/// The topic to which all messages are published.
 pub(crate) const TOPIC: &str = "orders";
-/// The number of keys. Messages of the last one have none: they may arrive in any order.
+/// The number of message keys. The last key stands for messages without one, which are unordered.
 pub(crate) const KEYS: u8 = 4;
 
-/// One message: the messages of each key are numbered from 1.
+/// Identifies a message. The messages of each key are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Numbered {
     pub(crate) key: u8,
@@ -39,12 +39,12 @@ pub(crate) struct Numbered {
 }
 
 impl Numbered {
-    /// Whether its key has an order.
+    /// Whether the message has a key, and so must be delivered in order.
     pub(crate) fn is_keyed(self) -> bool {
         self.key + 1 < KEYS
     }
 
-    /// Half messages have a number of their own in place of a key.
+    /// Whether this is a half message, which is marked by a reserved value of `key`.
     pub(crate) fn is_half(self) -> bool {
         self.key == KEYS
     }
@@ -60,7 +60,7 @@ impl Numbered {
         }
     }
 
-    /// Reads what a subscriber gets.
+    /// Decodes the payload that a subscriber receives.
     pub(crate) fn read(payload: &[u8]) -> Option<Self> {
         let (key, number) = payload.split_first()?;
         let number = u64::from_le_bytes(number.try_into().ok()?);
@@ -74,14 +74,14 @@ impl fmt::Display for Numbered {
     }
 }
 
-/// Its connection to the coordinator.
+/// The sender's connection to the coordinator.
 #[derive(Debug, Default)]
 struct Connection {
     last_tag: u64,
 }
 
 impl Connection {
-    /// Returns the tag that the answer will have.
+    /// Sends a request, and returns the tag that its response will have.
     fn ask(&mut self, out: &mut Outside, ask: Ask) -> u64 {
         self.last_tag += 1;
         let me = Peer {
@@ -100,7 +100,8 @@ impl Connection {
     }
 }
 
-/// The service. Its database and its store never lose anything; its process forgets what it was doing.
+/// The service that sends messages. Its database and store are durable, but its process can forget
+/// work in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Sender {
     connection: Connection,
@@ -109,7 +110,8 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// Does what is due.
+    /// Runs the outbox's writers and relay and the half messages once, and schedules the next
+    /// round.
     pub(crate) fn look(&mut self, out: &mut Outside) {
         if out.plan.messages_per_key == 0 {
             return;
@@ -135,7 +137,7 @@ impl Sender {
         }
     }
 
-    /// What is not done yet, if anything.
+    /// Describes the sender's unfinished work, if any.
     pub(crate) fn unfinished(&self) -> Option<&'static str> {
         (!self.outbox.is_empty()).then_some("the outbox is not empty")
     }

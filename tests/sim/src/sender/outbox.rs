@@ -11,7 +11,8 @@ use crate::{
     outside::Outside,
 };
 
-/// Rows that the relay reads at once: few, so that much happens between two pages.
+/// The number of rows that the relay reads per page. It is small, so that many events fall between
+/// two pages.
 const PAGE: usize = 3;
 /// Milliseconds after which the relay gives up waiting for a response and starts over.
 const PATIENCE_MS: u64 = 1_500;
@@ -20,7 +21,8 @@ const PATIENCE_MS: u64 = 1_500;
 pub(super) struct Outbox {
     rows: BTreeMap<u64, Row>,
     last_id: u64,
-    /// Of each key: the row whose local transaction is open. The next writer waits for it.
+    /// For each key, the row whose local transaction is still open. The key's next writer waits for
+    /// it.
     open: BTreeMap<u8, (u64, Row)>,
     written: BTreeMap<u8, u64>,
     pass: Option<Pass>,
@@ -32,7 +34,7 @@ struct Row {
     of: Option<Xid>,
 }
 
-/// All that the relay remembers.
+/// The relay's entire state: its progress in one pass over the outbox.
 #[derive(Debug, Default)]
 struct Pass {
     after: u64,
@@ -46,7 +48,7 @@ struct Sent {
     tag: u64,
     at: u64,
     rows: Vec<(u64, Numbered)>,
-    /// The relay holds locks on them, and on the gap behind them.
+    /// Whether the relay holds locks on these rows and on the gap after them.
     is_locked: bool,
 }
 
@@ -55,7 +57,7 @@ impl Outbox {
         self.rows.is_empty() && self.open.is_empty()
     }
 
-    /// Some writers commit, and others begin.
+    /// Randomly commits some writers' local transactions and begins new ones.
     pub(super) fn write(&mut self, out: &mut Outside) {
         for key in 0..KEYS {
             if !out.random.chance(500) {
@@ -101,7 +103,7 @@ impl Outbox {
         }
     }
 
-    /// The relay reads one page and sends it, as the agent's does.
+    /// Reads one page of the outbox and publishes it, as the real agent's relay does.
     pub(super) fn relay(&mut self, out: &mut Outside, connection: &mut Connection) {
         let is_late = |pass: &mut Pass| {
             pass.sent

@@ -19,10 +19,10 @@ use shop_api::{database::DatabaseKind, home::Home, mode::ShopMode, news};
 use crate::AccountError;
 use actions::Actions;
 
-/// The operator's name for the database.
+/// The database's resource name, which operators see.
 const RESOURCE: &str = "account-db";
 
-/// What came of taking money. All amounts are in cents.
+/// The result of a debit. All amounts are in cents.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Taken { left: i64 },
@@ -31,7 +31,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// What is left, or why nothing was taken.
+    /// Returns the remaining balance, or the reason why the debit was refused.
     pub(crate) fn taken(self, user: i64, cents: i64) -> Result<i64, AccountError> {
         match self {
             Self::Taken { left } => Ok(left),
@@ -45,14 +45,14 @@ impl Outcome {
     }
 }
 
-/// What the service wants of its database.
+/// The database operations that the service needs.
 #[tonic::async_trait]
 pub(crate) trait Store: Send + Sync {
-    /// Takes so much money, or none if there is less.
+    /// Debits this amount, or nothing if the balance is too low.
     async fn take(&self, user: i64, cents: i64) -> sqlx::Result<Outcome>;
 }
 
-/// Starts the agent with the database behind the URL, and makes the tables.
+/// Starts the agent with the database at this URL, and creates the tables.
 pub(crate) async fn open(
     agent: RmAgentBuilder,
     url: &str,
@@ -82,7 +82,7 @@ pub(crate) async fn open(
     let agent = agent.start().await?;
     home.create_tables(&agent, tables).await?;
     let store: Box<dyn Store> = match mode {
-        // Steps are ordered by the coordinator; whoever calls the service is served as in AT.
+        // The coordinator runs steps and subscribers itself. Direct calls are served as in AT.
         ShopMode::At | ShopMode::Xa | ShopMode::Saga | ShopMode::Message => {
             Box::new(home.branches(&agent)?)
         }

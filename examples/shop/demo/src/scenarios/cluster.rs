@@ -22,7 +22,7 @@ use crate::{
 };
 
 const CUSTOMERS: i64 = 3;
-/// Between two orders of a customer.
+/// The pause between two orders of the same customer.
 const PAUSE: Duration = Duration::from_millis(100);
 const SUSPENSION: Duration = Duration::from_secs(5);
 
@@ -129,7 +129,7 @@ async fn strike(shop: &mut Shop, fault: Fault, customers: &Customers) -> Result<
     customers.are_served().await
 }
 
-/// Waits until all three vote.
+/// Waits until all three members are present and voting, and returns the leader.
 async fn leader_of_three(shop: &Shop) -> Result<Part> {
     until(
         "all three members are present and voting",
@@ -167,7 +167,8 @@ impl Customers {
         }
     }
 
-    /// Waits for more confirmations than orders are under way.
+    /// Waits for more new confirmations than there can be orders in flight, so that some are for
+    /// new orders.
     async fn are_served(&self) -> Result<()> {
         let enough = self.confirmed.borrow().len() + 2 * CUSTOMERS as usize;
         until("orders are being confirmed", SETTLE_LIMIT, async || {

@@ -14,10 +14,10 @@ use crate::{
     wait::until,
 };
 
-/// How long an order may take to run into a row lock.
+/// How long an order may take to start waiting for a row lock.
 const WAITS_LIMIT: Duration = Duration::from_secs(15);
-/// The head start of the first order: it has waited this long when the second
-/// one closes the cycle, so they are not told at the same moment.
+/// How long the first order waits before the second one closes the cycle, so that they are not
+/// refused at the same moment.
 const HEAD_START: Duration = Duration::from_millis(1_000);
 
 pub(super) async fn run(shop: &mut Shop) -> Result<String> {
@@ -32,7 +32,7 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         shop.mode,
         ShopMode::Tcc | ShopMode::ThreePhase | ShopMode::Saga
     ) {
-        // Nothing is locked until the end: what one took, the other does not want.
+        // These modes hold no locks between steps, so the orders do not conflict.
         drop((first_held, second_held));
         tokio::try_join!(first.ordered(), second.ordered())?;
         let both = before.with("crossing-there", 4, &there);
@@ -42,9 +42,9 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
     let first_xid = first_held.step.xid.clone();
     let second_xid = second_held.step.xid.clone();
 
-    // The first one waits for the cup that the second one took …
+    // The first order now waits for the cup, which the second order has locked.
     drop(first_held);
-    // Seata's clients do not wait: they ask again, for less than a second.
+    // Seata's clients do not wait for locks. They retry, for less than a second.
     let asks_again = shop.clients == Some(Clients::Seata);
     if shop.mode != ShopMode::Xa && !asks_again {
         let head_start = u64::try_from(HEAD_START.as_millis())?;
@@ -63,7 +63,7 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         )
         .await?;
     }
-    // … and now the second one for the first one's teapot.
+    // The second order now waits for the teapot, which the first order has locked.
     drop(second_held);
 
     let (first, second) = tokio::try_join!(first.answer(), second.answer())?;
@@ -71,9 +71,9 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         (Ok(_), Err(told)) => (second_xid, "crossing-there", 4, there, told),
         (Err(told), Ok(_)) => (first_xid, "crossing-back", 5, back, told),
         (Ok(_), Ok(_)) => bail!("both orders succeeded, so they did not deadlock"),
-        // SQLite locks the whole database for one writer, so the two stood in each
-        // other's way there as well; each gives in to the other. In XA they wait for each
-        // other's rows in the database, which does not see that prepared ones wait, too.
+        // Both orders may fail. SQLite allows only one writer per database, so they block each
+        // other there too. In XA they wait for each other's rows in the database, which cannot see
+        // that the prepared transactions are waiting as well.
         (Err(one), Err(other))
             if shop.kind == DatabaseKind::Sqlite || shop.mode == ShopMode::Xa || asks_again =>
         {

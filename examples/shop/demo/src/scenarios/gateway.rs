@@ -46,7 +46,7 @@ pub(super) const ALL: [Scenario; 6] = [
     },
 ];
 
-/// With its reference as the key.
+/// Places an order with its reference as the idempotency key.
 fn send(
     shop: &Shop,
     order: &PlaceOrderRequest,

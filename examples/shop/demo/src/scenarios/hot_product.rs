@@ -11,10 +11,10 @@ use crate::{
     shop::Shop,
 };
 
-/// How often a customer orders again who was told to.
+/// How many times a customer tries an order that fails with a retryable error.
 const ATTEMPTS: u32 = 20;
 
-/// What one customer experienced.
+/// The result of one customer's attempts to buy a ticket.
 struct Customer {
     user: i64,
     got_it: bool,
@@ -33,7 +33,7 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
     for customer in customers.iter().filter(|customer| customer.got_it) {
         expected = expected.with(&reference(customer.user), customer.user, &items);
     }
-    // Every order that was confirmed is there, no other is.
+    // The databases must contain exactly the confirmed orders.
     settled_as(shop, expected).await?;
     let sold = i64::try_from(customers.iter().filter(|customer| customer.got_it).count())?;
     ensure!(
@@ -64,7 +64,7 @@ async fn buy(shop: &Shop, user: i64, items: &[Item]) -> Result<Customer> {
             Ok(_) => true,
             Err(status) => match status.code() {
                 Code::FailedPrecondition if status.message().contains("sold out") => false,
-                // Rolled back, nothing of it remains: as if it had not been tried.
+                // The order was rolled back completely, so it is safe to retry.
                 Code::Aborted => continue,
                 _ => bail!("customer {user}: {status}"),
             },

@@ -14,13 +14,11 @@ use crate::{
     shop::{Part, Shop},
 };
 
-/// How long a customer waits whose order nobody is left to decide: much longer than
-/// it takes until the front is killed.
+/// The timeout of the order whose front is killed. It is much longer than the time until the kill.
 const PATIENCE_MS: u32 = 6_000;
 
-/// The stock service dies with its branch committed locally; then the account
-/// has too little money. Stock's branch can be undone only once it is back,
-/// unless a proxy is its agent.
+/// Kills the stock service after its local commit, in an order that then fails for lack of money.
+/// The stock branch can be undone only once the service is back, unless its agent is a proxy.
 pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 2), item(SEAT, 1)];
@@ -41,8 +39,8 @@ pub(super) async fn service(shop: &mut Shop) -> Result<String> {
         return Ok("its proxy rolled back while the service was down".to_owned());
     }
     let detail = shop.operator.until_stands(&xid, Stand::RollingBack).await?;
-    // Where money is frozen the account's branch is there before it refuses. An observer's are not
-    // what this is about.
+    // Ignore observer steps, and the account's branch, which modes that reserve money register
+    // before the payment is refused.
     let branches = detail.branches.iter();
     let branches =
         branches.filter(|branch| !branch.resource.contains("account") && !is_observers(branch));
@@ -70,8 +68,8 @@ pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     Ok("rolled back automatically after the service restarted".to_owned())
 }
 
-/// The agents are frozen with all branches done, so nobody can acknowledge
-/// phase two; commit is decided, the coordinator dies and comes back.
+/// Kills and restarts the coordinator after it has decided to commit. The agents are suspended once
+/// all branches are done, so that none can acknowledge phase two before the kill.
 pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(CUP, 6), item(SEAT, 1)];
@@ -95,7 +93,7 @@ pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     shop.ready(Part::Coordinator).await?;
     let detail = shop.operator.until_stands(&xid, Stand::Committing).await?;
     let summary = detail.summary.unwrap_or_default();
-    // A parcel that is packed is packed.
+    // The parcel's saga step needs no phase two, so it is not counted.
     let unfinished = written_down(&items) + 1;
     ensure!(
         summary.decision() == Decision::Commit && summary.unfinished_branches == unfinished,
@@ -118,8 +116,8 @@ pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     Ok("the coordinator recovered the decision and completed phase two".to_owned())
 }
 
-/// A saga has no phase two; the step that is left is ordered by a coordinator that dies, from a
-/// service that is frozen, and again by the next one.
+/// Kills the coordinator during a saga, which has no phase two. The coordinator has ordered the
+/// last step from a suspended service, and must order it again after its restart.
 async fn coordinator_of_a_saga(shop: &mut Shop, before: Books, items: &[Item]) -> Result<String> {
     let mut placing = Placing::start(shop, "coordinator-killed", 2, items);
     let done = written_down(items);
@@ -153,7 +151,8 @@ async fn coordinator_of_a_saga(shop: &mut Shop, before: Books, items: &[Item]) -
     Ok("the coordinator recovered the saga and resumed it".to_owned())
 }
 
-/// Nobody is left to decide; the coordinator rolls back. A saga needs nobody, and goes on.
+/// Kills the front before it requests the decision, so the coordinator rolls the order back. A saga
+/// does not need the front, and continues.
 pub(super) async fn front(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 1), item(CUP, 1), item(SEAT, 1)];

@@ -101,7 +101,7 @@ async fn never_sent(shop: &mut Shop) -> Result<String> {
 
 async fn hot_product(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?.orders.len();
-    // The cup is taken first, and must go back if there is no ticket.
+    // The cup is deducted first, and must be restocked if no ticket is left.
     let customers = rush(shop, "hot", &[item(CUP, 1), item(LAST_TICKETS, 1)]);
     customers
         .join_all()
@@ -139,7 +139,8 @@ async fn broker_killed(shop: &mut Shop) -> Result<String> {
     played
 }
 
-/// Kills somebody as soon as the first of many orders is paid. All must be served once.
+/// Kills a process as soon as the first of many orders is paid, and checks that each order is
+/// processed exactly once.
 async fn amid_orders(
     shop: &mut Shop,
     name: &str,
@@ -171,7 +172,7 @@ async fn amid_orders(
     ))
 }
 
-/// All customers order, and each insists until the order is written down.
+/// Places an order for every customer concurrently, and retries each until it is saved.
 fn rush(shop: &Shop, name: &str, items: &[Item]) -> JoinSet<Result<()>> {
     let customers = (1..=RICH_USERS).map(|user| {
         let order = PlaceOrderRequest {

@@ -32,10 +32,10 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
 type Story<'a> = Pin<Box<dyn Future<Output = Result<String>> + 'a>>;
 
-/// One story; it returns what happened, for the table.
+/// A scenario of the demo. Running it returns a summary for the report.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
-    /// What must come out.
+    /// A one-line description of the scenario and its expected result.
     pub(crate) about: &'static str,
     pub(crate) run: fn(&mut Shop) -> Story<'_>,
 }
@@ -53,7 +53,7 @@ impl Layout {
     pub(crate) const ALL: [Self; 4] = [Self::Plain, Self::Cluster, Self::Gateway, Self::Proxies];
 }
 
-/// Those of a mode, in the order in which they run.
+/// Returns the scenarios for a mode and layout, in the order in which they run.
 pub(crate) fn of(mode: ShopMode, layout: Layout) -> Vec<&'static Scenario> {
     let common: &[Scenario] = match (layout, mode) {
         (Layout::Cluster, _) => &cluster::ALL,
@@ -128,7 +128,7 @@ impl Placing {
         Self::start_within(shop, reference, user, items, 0)
     }
 
-    /// The customer does not wait for longer than that, in milliseconds.
+    /// Starts placing an order with this timeout in milliseconds, or with the default if it is 0.
     fn start_within(
         shop: &Shop,
         reference: &str,
@@ -150,13 +150,13 @@ impl Placing {
         }
     }
 
-    /// Lets it go on by itself and returns what the customer hears.
+    /// Lets the order run to its end, and returns the response that the customer gets.
     async fn answer(self) -> Result<Result<PlaceOrderResponse, Status>> {
         drop(self.watch);
         Ok(self.answer.await?)
     }
 
-    /// As [`answer`](Self::answer), and it must be an order.
+    /// Like [`answer`](Self::answer), but fails unless the order was placed.
     async fn ordered(self) -> Result<PlaceOrderResponse> {
         let reference = self.reference.clone();
         self.answer()
@@ -164,7 +164,8 @@ impl Placing {
             .with_context(|| format!("order {reference} was refused"))
     }
 
-    /// As [`answer`](Self::answer), and it must be this refusal.
+    /// Like [`answer`](Self::answer), but fails unless the order was refused with this code and
+    /// text.
     async fn refused(self, code: Code, text: &str) -> Result<Status> {
         let reference = self.reference.clone();
         match self.answer().await? {
@@ -183,14 +184,14 @@ impl Placing {
     }
 }
 
-/// The number of an order's step that writes it down: goods and seats are taken by then.
+/// Returns the number of the step that saves the order, which follows one stock step per item.
 fn written_down(items: &[Item]) -> u32 {
     items.len() as u32 + 1
 }
 
 /// The number of an order's last step.
 fn last_step(shop: &Shop, items: &[Item]) -> u32 {
-    // The money, and perhaps a parcel.
+    // The debit follows the step that saves the order, and in mixed mode the parcel follows that.
     written_down(items) + 1 + u32::from(shop.mode == ShopMode::Mixed)
 }
 
@@ -201,8 +202,7 @@ fn item(product: Product, count: i64) -> Item {
     }
 }
 
-/// Waits until nothing is under way any more, then returns the books; they must
-/// hold what they always hold.
+/// Waits until no work is in progress and the invariants hold, and returns the databases' contents.
 pub(crate) async fn settled(shop: &Shop) -> Result<Books> {
     until(
         "all transactions have finished and the data adds up",
@@ -216,7 +216,7 @@ pub(crate) async fn settled(shop: &Shop) -> Result<Books> {
     .await
 }
 
-/// Reads the books, and fails unless they hold only whole orders.
+/// Reads the databases' contents, and fails if any order was applied only in part.
 async fn checked_books(shop: &Shop) -> Result<Books> {
     let books = shop.databases.read().await?;
     books.check()?;
@@ -226,7 +226,7 @@ async fn checked_books(shop: &Shop) -> Result<Books> {
     Ok(books)
 }
 
-/// Everything is settled and the books are these.
+/// Waits until no work is in progress, and checks that the databases contain `expected`.
 async fn settled_as(shop: &Shop, expected: Books) -> Result<()> {
     let books = settled(shop).await?;
     ensure!(

@@ -22,7 +22,7 @@ pub(super) async fn committed(shop: &mut Shop) -> Result<String> {
         .await?;
     let after = before.with("committed", 1, &items);
     settled_as(shop, after.clone()).await?;
-    // By mistake once more: the goods that it took by then go back.
+    // Send a duplicate order. The stock that it deducts before it is refused must be restored.
     Placing::start(shop, "committed", 1, &items)
         .refused(Code::AlreadyExists, "already exists")
         .await?;
@@ -37,8 +37,8 @@ pub(super) async fn short_of_money(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 3), item(SEAT, 1)];
     let mut placing = Placing::start(shop, "short", POOR_USER, &items);
-    // The order is written down and the goods are taken, both for all to see; what the database
-    // has only prepared, nobody sees.
+    // At this step the saved order and the deducted stock are visible, except for changes that XA
+    // has only prepared.
     let goods_seen = if shop.mode == ShopMode::Xa { 0 } else { 3 };
     let order_seen = !matches!(shop.mode, ShopMode::Xa | ShopMode::Mixed);
     let held = placing.watch.reach(written_down(&items)).await?;

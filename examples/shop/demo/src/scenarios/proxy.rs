@@ -25,7 +25,7 @@ async fn run(shop: &mut Shop) -> Result<String> {
     Ok("3 unfinished orders rolled back, and 1 finished order committed".to_owned())
 }
 
-/// The order has taken its first product, and still needs every service.
+/// Kills a proxy when the order has deducted its first product and still needs every service.
 async fn before_the_next_step(shop: &mut Shop, proxy: Part, user: i64) -> Result<()> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 1), item(CUP, 2)];
@@ -49,8 +49,8 @@ async fn before_the_next_step(shop: &mut Shop, proxy: Part, user: i64) -> Result
     settled_as(shop, before).await
 }
 
-/// All branches are done, so the order commits without any proxy. It gets that far only if every
-/// service has reconnected since the last kills.
+/// Kills all proxies when all branches are done, so the order must commit without them. The order
+/// gets that far only if every service has reconnected since the earlier kills.
 async fn after_the_last_step(shop: &mut Shop, user: i64) -> Result<()> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 1), item(CUP, 2)];

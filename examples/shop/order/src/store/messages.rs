@@ -63,7 +63,7 @@ macro_rules! handlers {
 
 shop_api::subscribers_by_database!(handlers);
 
-/// Writes an order down and tells of it, in one local transaction.
+/// A store that saves an order and publishes its message in one local transaction.
 pub(super) struct Telling(pub(super) Branches);
 
 macro_rules! place {

@@ -21,18 +21,18 @@ use shop_api::{database::DatabaseKind, home::Home, mode::ShopMode, news, v1::Cre
 
 use self::steps::Steps;
 
-/// The operator's name for the database.
+/// The database's resource name, which operators see.
 const RESOURCE: &str = "order-db";
 
-/// What the service wants of its database.
+/// The database operations that the service needs.
 #[tonic::async_trait]
 pub(crate) trait Store: Send + Sync {
-    /// Writes the order down and returns its number, or nothing if there is one
-    /// with its reference already.
+    /// Saves an order and returns its number, or `None` if an order with its reference already
+    /// exists.
     async fn write_down(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>>;
 }
 
-/// Starts the agent with the database behind the URL, and makes the tables.
+/// Starts the agent with the database at this URL, and creates the tables.
 pub(crate) async fn open(
     agent: RmAgentBuilder,
     url: &str,

@@ -15,7 +15,7 @@ use shop_api::{
 
 use crate::{OrderError, check};
 
-/// The order with its price, which those know who took the goods.
+/// Builds the order, and computes its total from the prices that the stock steps returned.
 fn priced(step: &StepInput<WriteDown>) -> Result<CreateOrderRequest, HandlerError> {
     let WriteDown {
         reference,
@@ -130,14 +130,14 @@ handlers!(postgres, accede_rm_agent::FencedTransaction);
 handlers!(mariadb, accede_rm_agent::mariadb::FencedTransaction);
 handlers!(sqlite, accede_rm_agent::sqlite::FencedTransaction);
 
-/// All steps; which of them an agent serves is a matter of the mode.
+/// All of the service's saga steps. The mode determines which of them the agent serves.
 pub(super) struct Steps {
     pub(super) write: SagaAction,
     pub(super) pack: SagaAction,
 }
 
 impl Steps {
-    /// Those for this kind of database.
+    /// Returns the steps for this kind of database.
     pub(super) fn of(kind: DatabaseKind) -> Self {
         match kind {
             DatabaseKind::Postgres => postgres::steps(),

@@ -23,7 +23,7 @@ use shop_api::{
 
 use super::{Outcome, Store};
 
-/// What an order wants frozen.
+/// The quantity of a product to reserve for an order.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Wanted {
     product: i64,
@@ -33,7 +33,7 @@ pub(super) struct Wanted {
 pub(super) type Freeze = Tcc<Wanted, NotTaken<Outcome>, Outcome>;
 pub(super) type Promise = Participant<Wanted, NotTaken<Outcome>, Outcome>;
 
-/// All there are; which of them an agent serves is a matter of the mode.
+/// All of the service's actions. The mode determines which of them the agent serves.
 pub(super) struct Actions {
     pub(super) freeze: Freeze,
     pub(super) promise: Promise,
@@ -141,7 +141,7 @@ handlers!(mariadb, accede_rm_agent::mariadb::FencedTransaction);
 handlers!(sqlite, accede_rm_agent::sqlite::FencedTransaction);
 
 impl Actions {
-    /// Those for this kind of database.
+    /// Returns the actions for this kind of database.
     pub(super) fn of(kind: DatabaseKind) -> Self {
         match kind {
             DatabaseKind::Postgres => postgres::actions(),

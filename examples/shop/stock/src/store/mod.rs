@@ -24,13 +24,13 @@ use shop_api::{
 use crate::StockError;
 use actions::{Actions, Promise};
 
-/// The operator's name for the database.
+/// The database's resource name, which operators see.
 const RESOURCE: &str = "stock-db";
 
-/// What came of taking goods.
+/// The result of deducting stock.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// `unit_price` is in cents, `left` is how many pieces are left.
+    /// The stock was deducted. `unit_price` is in cents, and `left` is the remaining quantity.
     Taken {
         unit_price: i64,
         left: i64,
@@ -40,7 +40,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// Price and what is left, or why there was nothing to take.
+    /// Returns the unit price and the remaining quantity, or the reason why nothing was deducted.
     pub(crate) fn taken(self, product: i64) -> Result<(i64, i64), StockError> {
         match self {
             Self::Taken { unit_price, left } => Ok((unit_price, left)),
@@ -50,14 +50,14 @@ impl Outcome {
     }
 }
 
-/// What the service wants of its database.
+/// The database operations that the service needs.
 #[tonic::async_trait]
 pub(crate) trait Store: Send + Sync {
-    /// Takes so many pieces out of the stock, or none if there are fewer.
+    /// Deducts this quantity from the stock, or nothing if too little is left.
     async fn take(&self, product: i64, count: i64) -> sqlx::Result<Outcome>;
 }
 
-/// Starts the agent with the database behind the URL, and makes the tables.
+/// Starts the agent with the database at this URL, and creates the tables.
 pub(crate) async fn open(
     agent: RmAgentBuilder,
     url: &str,
@@ -88,7 +88,7 @@ pub(crate) async fn open(
     home.create_tables(&agent, tables).await?;
     let goods = home.branches(&agent)?;
     let store: Box<dyn Store> = match mode {
-        // Steps are ordered by the coordinator; whoever calls the service is served as in AT.
+        // The coordinator runs steps and subscribers itself. Direct calls are served as in AT.
         ShopMode::At | ShopMode::Xa | ShopMode::Saga | ShopMode::Message => Box::new(goods),
         ShopMode::Tcc => Box::new(freeze),
         ShopMode::ThreePhase => Box::new(promise),
@@ -110,15 +110,15 @@ fn tables(kind: DatabaseKind) -> &'static str {
     }
 }
 
-/// Each product as it suits it.
+/// The store for mixed mode, which uses 3PC for seats and AT for other products.
 struct Mixed {
     goods: Branches,
     seats: Promise,
 }
 
 impl Mixed {
-    /// Whether the product is one that is promised. Looked up outside of the transaction, which
-    /// has no branch in AT for it then.
+    /// Whether the product is reserved with 3PC. The lookup runs outside the global transaction, so
+    /// that it creates no AT branch.
     async fn is_promised(&self, product: i64) -> sqlx::Result<bool> {
         let promised: Option<bool> = match &self.goods {
             Branches::Postgres(pool) => {
@@ -129,7 +129,7 @@ impl Mixed {
                 let sql = sqlx::query_scalar(sql::mariadb::IS_PROMISED).bind(product);
                 sql.fetch_optional(pool.plain()).await?
             }
-            // Not in this mode.
+            // Mixed mode never uses these pools for the stock.
             Branches::Sqlite(_) | Branches::PostgresXa(_) | Branches::MariaDbXa(_) => None,
         };
         Ok(promised.unwrap_or_default())

@@ -4,7 +4,7 @@ use sqlx::MySqlExecutor;
 
 use crate::store::Outcome;
 
-/// Takes so much money, whatever finishes the transaction.
+/// Debits this amount. The same SQL serves every transaction mode.
 pub(in crate::store) async fn take<T>(tx: &mut T, user: i64, cents: i64) -> sqlx::Result<Outcome>
 where
     for<'t> &'t mut T: MySqlExecutor<'t>,
@@ -27,13 +27,13 @@ where
     })
 }
 
-/// Notes that what was taken is not decided yet: cents, user.
+/// Marks debited money as reserved until the decision. Parameters: cents, user.
 pub(in crate::store) const FREEZE: &str =
     "UPDATE accounts SET frozen = frozen + ? WHERE user_id = ?";
-/// It is decided: cents, user.
+/// Confirms a reservation after a commit. Parameters: cents, user.
 pub(in crate::store) const SETTLE: &str =
     "UPDATE accounts SET frozen = frozen - ? WHERE user_id = ?";
-/// Frozen money goes back: cents, cents, user.
+/// Returns reserved money to the balance. Parameters: cents, cents, user.
 pub(in crate::store) const RELEASE: &str =
     "UPDATE accounts SET balance = balance + ?, frozen = frozen - ? WHERE user_id = ?";
 /// Refunds a committed debit. Parameters: cents, user.

@@ -3,7 +3,7 @@
 use shop_api::v1::CreateOrderRequest;
 use sqlx::MySqlExecutor;
 
-/// Writes an order down, whatever finishes the transaction.
+/// Saves an order. The same SQL serves every transaction mode.
 pub(in crate::store) async fn write_down<T>(
     tx: &mut T,
     order: &CreateOrderRequest,
@@ -37,13 +37,13 @@ where
     Ok(i64::try_from(id).ok())
 }
 
-/// Order.
+/// Deletes an order's items. Parameter: order.
 pub(in crate::store) const STRIKE_ITEMS: &str = "DELETE FROM order_items WHERE order_id = ?";
-/// Order.
+/// Deletes an order. Parameter: order.
 pub(in crate::store) const STRIKE: &str = "DELETE FROM orders WHERE id = ?";
-/// Reference, pieces.
+/// Inserts a parcel. Parameters: reference, pieces.
 pub(in crate::store) const PACK: &str = "INSERT INTO parcels (reference, pieces) VALUES (?, ?)";
-/// Reference.
+/// Deletes a parcel. Parameter: reference.
 pub(in crate::store) const UNPACK: &str = "DELETE FROM parcels WHERE reference = ?";
-/// Cents, order.
+/// Records the price paid for an order. Parameters: cents, order.
 pub(in crate::store) const PAID: &str = "UPDATE orders SET paid = ? WHERE id = ?";

@@ -3,7 +3,7 @@
 use shop_api::v1::CreateOrderRequest;
 use sqlx::PgExecutor;
 
-/// Writes an order down, whatever finishes the transaction.
+/// Saves an order. The same SQL serves every transaction mode.
 pub(in crate::store) async fn write_down<T>(
     tx: &mut T,
     order: &CreateOrderRequest,
@@ -38,13 +38,13 @@ where
     Ok(Some(id))
 }
 
-/// Order.
+/// Deletes an order's items. Parameter: order.
 pub(in crate::store) const STRIKE_ITEMS: &str = "DELETE FROM order_items WHERE order_id = $1";
-/// Order.
+/// Deletes an order. Parameter: order.
 pub(in crate::store) const STRIKE: &str = "DELETE FROM orders WHERE id = $1";
-/// Reference, pieces.
+/// Inserts a parcel. Parameters: reference, pieces.
 pub(in crate::store) const PACK: &str = "INSERT INTO parcels (reference, pieces) VALUES ($1, $2)";
-/// Reference.
+/// Deletes a parcel. Parameter: reference.
 pub(in crate::store) const UNPACK: &str = "DELETE FROM parcels WHERE reference = $1";
-/// Cents, order.
+/// Records the price paid for an order. Parameters: cents, order.
 pub(in crate::store) const PAID: &str = "UPDATE orders SET paid = $1 WHERE id = $2";

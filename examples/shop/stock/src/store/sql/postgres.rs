@@ -4,7 +4,7 @@ use sqlx::PgExecutor;
 
 use crate::store::Outcome;
 
-/// Takes so many pieces, whatever finishes the transaction.
+/// Deducts this quantity. The same SQL serves every transaction mode.
 pub(in crate::store) async fn take<T>(tx: &mut T, product: i64, count: i64) -> sqlx::Result<Outcome>
 where
     for<'t> &'t mut T: PgExecutor<'t>,
@@ -30,17 +30,17 @@ where
     })
 }
 
-/// Notes that what was taken is not decided yet: count, product.
+/// Marks deducted stock as reserved until the decision. Parameters: count, product.
 pub(in crate::store) const FREEZE: &str =
     "UPDATE stock SET frozen = frozen + $1 WHERE product = $2";
-/// It is decided: count, product.
+/// Confirms a reservation after a commit. Parameters: count, product.
 pub(in crate::store) const SETTLE: &str =
     "UPDATE stock SET frozen = frozen - $1 WHERE product = $2";
-/// Frozen goods go back: count, count, product.
+/// Returns reserved items to the stock. Parameters: count, count, product.
 pub(in crate::store) const RELEASE: &str =
     "UPDATE stock SET count = count + $1, frozen = frozen - $2 WHERE product = $3";
 /// Restocks a committed deduction. Parameters: count, product.
 pub(in crate::store) const GIVE_BACK: &str =
     "UPDATE stock SET count = count + $1 WHERE product = $2";
-/// Whether goods are promised in the mode mixed: product.
+/// Reads whether mixed mode reserves a product with 3PC. Parameter: product.
 pub(in crate::store) const IS_PROMISED: &str = "SELECT promised FROM stock WHERE product = $1";
