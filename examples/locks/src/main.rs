@@ -65,7 +65,7 @@ async fn main() -> Result<()> {
     let agent = agent.postgres("books", &args.database).start().await?;
     let books = agent.postgres_pool("books")?;
     if !args.sleeper {
-        return tell(&args, &books).await;
+        return run_scenario(&args, &books).await;
     }
     let sleep = async |token| {
         say(&format!(
@@ -88,7 +88,7 @@ async fn main() -> Result<()> {
     }
 }
 
-async fn tell(args: &Args, books: &AtPool) -> Result<()> {
+async fn run_scenario(args: &Args, books: &AtPool) -> Result<()> {
     let table = "CREATE TABLE IF NOT EXISTS month_end (id int PRIMARY KEY, closed_by text); \
                  INSERT INTO month_end VALUES (1, NULL) ON CONFLICT DO NOTHING";
     sqlx::raw_sql(table).execute(books.plain()).await?;
@@ -99,7 +99,7 @@ async fn tell(args: &Args, books: &AtPool) -> Result<()> {
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let mut said = BufReader::new(
+    let mut printed = BufReader::new(
         first
             .stdout
             .take()
@@ -110,7 +110,7 @@ async fn tell(args: &Args, books: &AtPool) -> Result<()> {
         .id()
         .and_then(|id| Pid::from_raw(id as i32))
         .context("the first holder has exited")?;
-    let line = said.next_line().await?.unwrap_or_default();
+    let line = printed.next_line().await?.unwrap_or_default();
     ensure!(line.contains("has the lock"), "{line}");
     say(&line)?;
     kill_process(process, Signal::STOP)?;
@@ -124,7 +124,7 @@ async fn tell(args: &Args, books: &AtPool) -> Result<()> {
     say("the second holder's write succeeded")?;
     kill_process(process, Signal::CONT)?;
     first.wait().await?;
-    say(&said.next_line().await?.unwrap_or_default())?;
+    say(&printed.next_line().await?.unwrap_or_default())?;
     let by: String = sqlx::query_scalar("SELECT closed_by FROM month_end")
         .fetch_one(books.plain())
         .await?;
@@ -143,7 +143,7 @@ async fn close_month(
     meanwhile: impl AsyncFnOnce(u64) -> Result<()>,
 ) -> Result<()> {
     let write = sqlx::query("UPDATE month_end SET closed_by = $1 WHERE id = 1").bind(who);
-    let Some(held) = take_elsewhere(&args.place, books).await? else {
+    let Some(held) = take_external_lock(&args.place, books).await? else {
         let client = TransactionClient::connect(&args.coordinator).await?;
         let lock = client.lock(NAME).wait(Duration::from_secs(60)).await?;
         // No token is needed: the coordinator decides both who has the lock and what commits.
@@ -163,7 +163,7 @@ async fn close_month(
     held.release.await
 }
 
-async fn take_elsewhere(place: &Place, books: &AtPool) -> Result<Option<Held>> {
+async fn take_external_lock(place: &Place, books: &AtPool) -> Result<Option<Held>> {
     let redis = async |url: &String| {
         redis::Client::open(url.as_str())?
             .get_multiplexed_async_connection()

@@ -25,36 +25,48 @@ const RAISE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then \
 
 /// Waits for the lock and acquires it for `term`. A minority of the servers may be down.
 pub async fn take(servers: Vec<MultiplexedConnection>, name: &str, term: Duration) -> Held {
-    let patience = term / 4;
+    let request_timeout = term / 4;
     loop {
         let owner = Uuid::new_v4();
         let call = |text| script(text, name, &owner.to_string());
         let release = call(RELEASE);
-        let counters = ask_all(&servers, call(TAKE).arg(term.as_millis() as u64), patience).await;
+        let counters = ask_all(
+            &servers,
+            call(TAKE).arg(term.as_millis() as u64),
+            request_timeout,
+        )
+        .await;
         let token = counters.iter().max().map_or(1, |highest| highest + 1);
         let is_majority = |answers: &[u64]| answers.len() > servers.len() / 2;
         if is_majority(&counters)
-            && is_majority(&ask_all(&servers, call(RAISE).arg(token), patience).await)
+            && is_majority(&ask_all(&servers, call(RAISE).arg(token), request_timeout).await)
         {
             let release = Box::pin(async move {
-                ask_all(&servers, &release, patience).await;
+                ask_all(&servers, &release, request_timeout).await;
                 Ok(())
             });
             return Held { token, release };
         }
-        ask_all(&servers, &release, patience).await;
+        ask_all(&servers, &release, request_timeout).await;
         // Add jitter, so that competing clients do not split the servers between them again.
         sleep(POLL + POLL * u32::from(owner.as_bytes()[0]) / 256).await;
     }
 }
 
 /// Sends a command to all servers, and returns the numbers that arrive within the timeout.
-async fn ask_all(servers: &[MultiplexedConnection], command: &Cmd, patience: Duration) -> Vec<u64> {
+async fn ask_all(
+    servers: &[MultiplexedConnection],
+    command: &Cmd,
+    request_timeout: Duration,
+) -> Vec<u64> {
     let ask = |mut server| async move {
-        timeout(patience, command.query_async::<Option<u64>>(&mut server))
-            .await
-            .ok()?
-            .ok()?
+        timeout(
+            request_timeout,
+            command.query_async::<Option<u64>>(&mut server),
+        )
+        .await
+        .ok()?
+        .ok()?
     };
     join_all(servers.iter().cloned().map(ask))
         .await

@@ -7,7 +7,7 @@ use accede_tests::daemon::{Daemon, free_port};
 use anyhow::{Result, ensure};
 use tokio::process::Command;
 
-async fn story(place: &[&str], refusal: &str) -> Result<()> {
+async fn run_example(place: &[&str], refusal: &str) -> Result<()> {
     let (folder, database) = (tempfile::tempdir()?, postgres::database().await);
     accede_rm_agent::schema::create(&database).await?;
     let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
@@ -17,12 +17,12 @@ async fn story(place: &[&str], refusal: &str) -> Result<()> {
         .args(place)
         .kill_on_drop(true);
     let output = tokio::time::timeout(Duration::from_secs(120), program.output()).await??;
-    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+    let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(
         output.status.success()
-            && said.contains("the first holder's write was refused")
-            && said.contains(refusal),
-        "{said}"
+            && printed.contains("the first holder's write was refused")
+            && printed.contains(refusal),
+        "{printed}"
     );
     Ok(())
 }
@@ -30,13 +30,13 @@ async fn story(place: &[&str], refusal: &str) -> Result<()> {
 const FENCED: &str = "a later holder has token";
 
 #[tokio::test]
-async fn in_the_coordinator() -> Result<()> {
-    story(&["coordinator"], "its lock was released or lost").await
+async fn coordinator_lock_refuses_expired_holders_write() -> Result<()> {
+    run_example(&["coordinator"], "its lock was released or lost").await
 }
 
 #[tokio::test]
-async fn in_the_database() -> Result<()> {
-    story(&["sql"], FENCED).await
+async fn sql_lease_fences_expired_holders_write() -> Result<()> {
+    run_example(&["sql"], FENCED).await
 }
 
 mod on_redis {
@@ -53,7 +53,7 @@ mod on_redis {
     }
 
     #[tokio::test]
-    async fn in_one_and_in_three() -> Result<()> {
+    async fn single_server_and_redlock_fence_expired_holders_write() -> Result<()> {
         let servers = [
             Server::new("redis").await?,
             Server::new("redis").await?,
@@ -62,11 +62,11 @@ mod on_redis {
         ];
         let [one, a, b, c] = servers.each_ref().map(url);
         let (alone, three) = (["redis", &one], ["redlock", &a, &b, &c]);
-        tokio::try_join!(story(&alone, FENCED), story(&three, FENCED)).map(drop)
+        tokio::try_join!(run_example(&alone, FENCED), run_example(&three, FENCED)).map(drop)
     }
 
     #[tokio::test]
-    async fn tokens_grow_while_one_server_after_the_other_is_down() -> Result<()> {
+    async fn redlock_tokens_increase_while_servers_fail_in_turn() -> Result<()> {
         let mut servers = [
             Server::new("redis").await?,
             Server::new("redis").await?,
@@ -90,7 +90,7 @@ mod on_redis {
     }
 
     #[tokio::test]
-    async fn a_sequence_takes_its_segments_there() -> Result<()> {
+    async fn sequences_allocate_disjoint_segments_from_redis() -> Result<()> {
         let server = Server::new("redis").await?;
         let redis = connect(&server).await?;
         let [one, other] = [redis.clone(), redis].map(|redis| {
@@ -114,8 +114,8 @@ mod on_zookeeper {
     use super::*;
 
     #[tokio::test]
-    async fn in_one() -> Result<()> {
+    async fn lock_fences_expired_holders_write() -> Result<()> {
         let server = Server::new("zookeeper").await?;
-        story(&["zookeeper", &server.address()], FENCED).await
+        run_example(&["zookeeper", &server.address()], FENCED).await
     }
 }

@@ -7,7 +7,7 @@ use actix_web::test::{TestRequest, call_and_read_body, init_service};
 use super::*;
 
 #[test]
-fn what_was_taken_comes_back_with_a_rollback() -> Result<(), BoxError> {
+fn rollback_restores_stock_and_commit_deducts_it() -> Result<(), BoxError> {
     actix_web::rt::System::new().block_on(async {
         let pool = sqlx::PgPool::connect(&accede_test_servers::postgres::database().await).await?;
         let service = TestService::start(&pool).await?;

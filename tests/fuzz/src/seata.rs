@@ -16,7 +16,7 @@ pub fn check_seata(input: &[u8]) {
     assert!(names::lock_keys(&text).all(|(_, key)| !key.contains([',', ';'])));
 }
 
-fn read(input: &[u8], at_once: usize) -> Vec<(u32, Incoming)> {
+fn read(input: &[u8], chunk_size: usize) -> Vec<(u32, Incoming)> {
     let (mut frames, mut bytes, mut all) = (
         Frames {
             most_bytes: 4 << 20,
@@ -24,7 +24,7 @@ fn read(input: &[u8], at_once: usize) -> Vec<(u32, Incoming)> {
         BytesMut::new(),
         Vec::new(),
     );
-    for piece in input.chunks(at_once) {
+    for piece in input.chunks(chunk_size) {
         bytes.extend_from_slice(piece);
         while let Some(read) = frames.decode(&mut bytes).transpose() {
             let Ok(message) = read else { return all };

@@ -39,11 +39,11 @@ pub fn check_state(input: &[u8]) {
         "a snapshot of a snapshot differs"
     );
     assert!(again == state, "the state does not round-trip");
-    look_at(&state);
+    inspect(&state);
 }
 
 /// Calls the state's read-only methods, and checks that its counts match its transactions.
-fn look_at(state: &State) {
+fn inspect(state: &State) {
     let counts = state.counts();
     let known: u64 = [
         counts.active,

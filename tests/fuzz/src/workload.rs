@@ -391,8 +391,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sagas_are_done_and_compensated() {
-        let (mut done, mut under_way, mut compensated) = (0, 0, 0);
+    fn workload_has_done_running_and_compensated_sagas() {
+        let (mut done, mut running, mut compensated) = (0, 0, 0);
         for seed in 0..12 {
             let mut work = Workload::new(seed);
             (0..120).for_each(|_| drop(work.step()));
@@ -407,13 +407,13 @@ mod tests {
                 match transaction.decision() {
                     _ if saga.is_done() => done += 1,
                     Some(Decision::RollBack) => compensated += over.count(),
-                    _ => under_way += 1,
+                    _ => running += 1,
                 }
             }
         }
         assert!(
-            done > 0 && under_way > 0 && compensated > 0,
-            "{done} done, {under_way} under way, {compensated} steps compensated"
+            done > 0 && running > 0 && compensated > 0,
+            "{done} done, {running} under way, {compensated} steps compensated"
         );
     }
 }

@@ -22,7 +22,7 @@ fn corpus(target: &str) -> PathBuf {
 }
 
 /// Reads a target's stored corpus, sorted by file name.
-fn kept(target: &str) -> Vec<(String, Vec<u8>)> {
+fn stored_inputs(target: &str) -> Vec<(String, Vec<u8>)> {
     let mut found: Vec<_> = fs::read_dir(corpus(target))
         .unwrap_or_else(|error| panic!("the corpus of {target}: {error}"))
         .map(|file| {
@@ -66,62 +66,62 @@ fn replay(name: &str) {
         .iter()
         .find(|target| target.name == name)
         .expect("the target is in the table");
-    let kept = kept(name);
-    for (name, input) in &kept {
+    let stored_inputs = stored_inputs(name);
+    for (name, input) in &stored_inputs {
         run(target, name, input);
     }
     for seed in 0..MUTATIONS {
         let mut random = Random::new(seed);
-        let one = &kept[random.below(kept.len())].1;
-        let other = &kept[random.below(kept.len())].1;
+        let one = &stored_inputs[random.below(stored_inputs.len())].1;
+        let other = &stored_inputs[random.below(stored_inputs.len())].1;
         let input = (target.make)(&mut random, one, other);
         run(target, &format!("seed-{seed}"), &input);
     }
 }
 
 #[test]
-fn log() {
+fn log_target_passes_corpus_and_mutations() {
     replay("log");
 }
 
 #[test]
-fn snapshot_file() {
+fn snapshot_file_target_passes_corpus_and_mutations() {
     replay("snapshot-file");
 }
 
 #[test]
-fn state() {
+fn state_target_passes_corpus_and_mutations() {
     replay("state");
 }
 
 #[test]
-fn batch() {
+fn batch_target_passes_corpus_and_mutations() {
     replay("batch");
 }
 
 #[test]
-fn wire() {
+fn wire_target_passes_corpus_and_mutations() {
     replay("wire");
 }
 
 #[test]
-fn seata() {
+fn seata_target_passes_corpus_and_mutations() {
     replay("seata");
 }
 
 #[test]
-fn proxy() {
+fn proxy_target_passes_corpus_and_mutations() {
     replay("proxy");
 }
 
 #[test]
-fn dtm() {
+fn dtm_target_passes_corpus_and_mutations() {
     replay("dtm");
 }
 
 #[test]
-fn the_corpus_stays_small() {
-    let all = TARGETS.iter().flat_map(|target| kept(target.name));
+fn stored_corpus_stays_under_its_size_limit() {
+    let all = TARGETS.iter().flat_map(|target| stored_inputs(target.name));
     let bytes: usize = all.map(|(_, input)| input.len()).sum();
     assert!(bytes < CORPUS_BYTES, "{bytes} bytes");
 }

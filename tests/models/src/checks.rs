@@ -48,8 +48,8 @@ fn check<M: Model + Sync + 'static>(
 
 fn two_phase() -> Vec<Check> {
     let nodes = format!("1 coordinator, {} participants", limits::PARTICIPANTS);
-    let two_phase = |name, faults, expected, comes_back| {
-        check(name, &nodes, faults, expected, TwoPhase { comes_back })
+    let two_phase = |name, faults, expected, restarts| {
+        check(name, &nodes, faults, expected, TwoPhase { restarts })
     };
     vec![
         two_phase(
@@ -77,7 +77,7 @@ fn skeen() -> Vec<Check> {
             "textbook 3pc, partial broadcast",
             "detected crashes, including between two orders",
             Some(Finding::Tear),
-            Fault::CutShort,
+            Fault::PartialBroadcast,
         ),
         skeen(
             "textbook 3pc, partition",
@@ -90,9 +90,9 @@ fn skeen() -> Vec<Check> {
 
 fn e3pc() -> Vec<Check> {
     let nodes = format!("{} nodes", limits::E3PC_NODES);
-    let e3pc = |name, expected, goes_by_newest_attempt, faults: Faults| {
+    let e3pc = |name, expected, follows_newest_attempt, faults: Faults| {
         let model = E3pc {
-            goes_by_newest_attempt,
+            follows_newest_attempt,
             faults,
         };
         check(name, &nodes, &faults.text(), expected, model)
@@ -242,7 +242,7 @@ fn registration() -> Vec<Check> {
         lacks(
             "registration, early, late commits not fenced",
             Finding::Tear,
-            Safeguard::Bar,
+            Safeguard::Fence,
         ),
         lacks(
             "registration, early, only changed rows recorded",
@@ -299,9 +299,13 @@ pub struct Report {
 impl Check {
     fn report(&self) -> Report {
         let explored = (self.run)();
-        let story = explored.worst;
-        let found = story.as_ref().map(|story| story.finding);
-        let (trace, end) = story.map(|story| (story.steps, story.end)).unzip();
+        let counterexample = explored.worst;
+        let found = counterexample
+            .as_ref()
+            .map(|counterexample| counterexample.finding);
+        let (trace, end) = counterexample
+            .map(|counterexample| (counterexample.steps, counterexample.end))
+            .unzip();
         Report {
             model: self.name,
             nodes: self.nodes.clone(),

@@ -44,7 +44,7 @@ pub(crate) trait Model {
     fn has_ended(&self, state: &Self::State) -> bool;
 
     /// Whether the step is eventually taken once faults stop.
-    fn helps(&self, state: &Self::State, step: Self::Step) -> bool;
+    fn is_fair_step(&self, state: &Self::State, step: Self::Step) -> bool;
 
     /// Describes a state in one line, for the end of a trace.
     fn describe(&self, state: &Self::State) -> String;
@@ -79,11 +79,11 @@ pub(crate) struct Explored {
     /// Whether the search stayed within the state limit. Stopping at a partial commit counts as
     /// complete.
     pub(crate) whole: bool,
-    pub(crate) worst: Option<Story>,
+    pub(crate) worst: Option<Counterexample>,
 }
 
 /// A finding, and the steps that lead to it.
-pub(crate) struct Story {
+pub(crate) struct Counterexample {
     pub(crate) finding: Finding,
     pub(crate) steps: Vec<String>,
     /// A description of the final state.
@@ -97,14 +97,14 @@ pub(crate) fn explore<M: Model>(model: &M, limit: usize) -> Explored {
         ids: HashMap::default(),
         reached: Vec::new(),
         ended: Vec::new(),
-        helping: Vec::new(),
+        fair_edges: Vec::new(),
         found: BTreeMap::new(),
     };
     let start = model.start();
-    search.meet(&start, None);
+    search.visit(&start, None);
     let (mut layer, mut depth) = (vec![(0, start)], 0);
     let whole = loop {
-        layer = search.go_on(&layer);
+        layer = search.expand(&layer);
         depth += usize::from(!layer.is_empty());
         let fits = search.reached.len() <= limit;
         if layer.is_empty() || !fits || search.found.contains_key(&Finding::Tear) {
@@ -112,14 +112,14 @@ pub(crate) fn explore<M: Model>(model: &M, limit: usize) -> Explored {
         }
     };
     if layer.is_empty() {
-        search.look_for_blocked();
+        search.find_blocked_state();
     }
     let worst = search.found.first_key_value();
     Explored {
         states: search.reached.len(),
         depth,
         whole,
-        worst: worst.map(|(finding, (id, last))| search.story(*finding, *id, *last)),
+        worst: worst.map(|(finding, (id, last))| search.counterexample(*finding, *id, *last)),
     }
 }
 
@@ -131,7 +131,7 @@ struct Search<'a, M: Model> {
     reached: Vec<Option<(u32, M::Step)>>,
     ended: Vec<bool>,
     /// The transitions that are eventually taken once faults stop, as (to, from).
-    helping: Vec<(u32, u32)>,
+    fair_edges: Vec<(u32, u32)>,
     /// For each finding, the nearest state that shows it, and the offending step if a step is at
     /// fault.
     found: BTreeMap<Finding, (u32, Option<M::Step>)>,
@@ -139,7 +139,7 @@ struct Search<'a, M: Model> {
 
 impl<M: Model> Search<'_, M> {
     /// Visits a state. Returns its number, and whether it is new.
-    fn meet(&mut self, state: &M::State, from: Option<(u32, M::Step)>) -> (u32, bool) {
+    fn visit(&mut self, state: &M::State, from: Option<(u32, M::Step)>) -> (u32, bool) {
         let fingerprint = FixedState::default().hash_one(self.model.canonical(state));
         match self.ids.entry(fingerprint) {
             Entry::Occupied(known) => (*known.get(), false),
@@ -154,16 +154,16 @@ impl<M: Model> Search<'_, M> {
     }
 
     /// Returns the new states that are one step away from this layer.
-    fn go_on(&mut self, layer: &[(u32, M::State)]) -> Vec<(u32, M::State)> {
+    fn expand(&mut self, layer: &[(u32, M::State)]) -> Vec<(u32, M::State)> {
         let mut further = Vec::new();
         let mut next = Next(Vec::new());
         for (id, state) in layer {
             let before = self.model.parties(state);
             self.model.steps(state, &mut next);
             for (step, state_after) in next.0.drain(..) {
-                let (to, is_new) = self.meet(&state_after, Some((*id, step)));
-                if self.model.helps(state, step) {
-                    self.helping.push((to, *id));
+                let (to, is_new) = self.visit(&state_after, Some((*id, step)));
+                if self.model.is_fair_step(state, step) {
+                    self.fair_edges.push((to, *id));
                 }
                 let after = self.model.parties(&state_after);
                 if rules::reverses(&before, &after) {
@@ -171,7 +171,7 @@ impl<M: Model> Search<'_, M> {
                     self.found.entry(Finding::Reversal).or_insert(reversal);
                 }
                 if is_new {
-                    self.judge(&state_after, &after, to);
+                    self.check_state(&state_after, &after, to);
                     further.push((to, state_after));
                 }
             }
@@ -179,7 +179,7 @@ impl<M: Model> Search<'_, M> {
         further
     }
 
-    fn judge(&mut self, state: &M::State, parties: &[Party], id: u32) {
+    fn check_state(&mut self, state: &M::State, parties: &[Party], id: u32) {
         if let Some(finding) = rules::broken(parties) {
             self.found.entry(finding).or_insert((id, None));
         }
@@ -193,16 +193,19 @@ impl<M: Model> Search<'_, M> {
     ///
     /// If such steps lead to termination from every state, then every run terminates, provided that
     /// faults stop and that every step that is enabled infinitely often is eventually taken.
-    fn look_for_blocked(&mut self) {
-        self.helping.sort_unstable();
+    fn find_blocked_state(&mut self) {
+        self.fair_edges.sort_unstable();
         let mut can_end = self.ended.clone();
         let mut open: Vec<u32> = (0..)
             .zip(&can_end)
             .filter_map(|(id, e)| e.then_some(id))
             .collect();
         while let Some(to) = open.pop() {
-            let first = self.helping.partition_point(|edge| edge.0 < to);
-            for (_, from) in self.helping[first..].iter().take_while(|edge| edge.0 == to) {
+            let first = self.fair_edges.partition_point(|edge| edge.0 < to);
+            for (_, from) in self.fair_edges[first..]
+                .iter()
+                .take_while(|edge| edge.0 == to)
+            {
                 if !std::mem::replace(&mut can_end[*from as usize], true) {
                     open.push(*from);
                 }
@@ -214,23 +217,23 @@ impl<M: Model> Search<'_, M> {
     }
 
     /// Replays the path to a state to build its trace.
-    fn story(&self, finding: Finding, id: u32, last: Option<M::Step>) -> Story {
-        let (mut way, mut at) = (Vec::from_iter(last), id);
+    fn counterexample(&self, finding: Finding, id: u32, last: Option<M::Step>) -> Counterexample {
+        let (mut path, mut at) = (Vec::from_iter(last), id);
         while let Some((from, step)) = self.reached[at as usize] {
-            way.push(step);
+            path.push(step);
             at = from;
         }
-        way.reverse();
+        path.reverse();
         let mut state = self.model.start();
-        for step in &way {
+        for step in &path {
             let mut next = Next(Vec::new());
             self.model.steps(&state, &mut next);
             let taken = next.0.into_iter().find(|(possible, _)| possible == step);
             state = taken.expect("the search took this step from this state").1;
         }
-        Story {
+        Counterexample {
             finding,
-            steps: way.iter().map(ToString::to_string).collect(),
+            steps: path.iter().map(ToString::to_string).collect(),
             end: self.model.describe(&state),
         }
     }
@@ -247,13 +250,13 @@ mod tests {
         /// Each party follows the other's decision.
         Agrees,
         /// Each party decides independently.
-        Tears,
+        Disagrees,
         /// The second party never decides.
         Waits,
         /// The first party can revoke its decision.
         Reverses,
         /// A party commits before the other has voted yes.
-        Hurries,
+        CommitsEarly,
         /// A counter grows forever, so the state space is infinite.
         Grows,
         /// The model reports a contradiction once both parties have decided.
@@ -265,7 +268,7 @@ mod tests {
     impl Toy {
         fn may_decide(self, state: &State, at: usize, outcome: Outcome) -> bool {
             let other = state.0[1 - at];
-            let agrees = other.is_none_or(|other| other == outcome) || self == Self::Tears;
+            let agrees = other.is_none_or(|other| other == outcome) || self == Self::Disagrees;
             let waits = self == Self::Waits && at == 1;
             state.0[at].is_none() && agrees && !waits
         }
@@ -300,10 +303,10 @@ mod tests {
         }
 
         fn parties(&self, state: &State) -> Vec<Party> {
-            let said_yes = |at: usize| *self != Self::Hurries || state.0[at].is_some();
+            let voted_yes = |at: usize| *self != Self::CommitsEarly || state.0[at].is_some();
             let party = |at: usize| Party {
                 decided: state.0[at],
-                said_yes: said_yes(at),
+                voted_yes: voted_yes(at),
             };
             vec![party(0), party(1)]
         }
@@ -316,7 +319,7 @@ mod tests {
             state.0.iter().all(Option::is_some)
         }
 
-        fn helps(&self, _: &State, step: char) -> bool {
+        fn is_fair_step(&self, _: &State, step: char) -> bool {
             step != 'r'
         }
 
@@ -327,17 +330,17 @@ mod tests {
 
     fn found(toy: Toy) -> (Option<Finding>, String, Explored) {
         let mut explored = explore(&toy, 100);
-        let story = explored.worst.take();
-        let steps = story.as_ref().map(|s| s.steps.concat());
+        let counterexample = explored.worst.take();
+        let steps = counterexample.as_ref().map(|s| s.steps.concat());
         (
-            story.map(|s| s.finding),
+            counterexample.map(|s| s.finding),
             steps.unwrap_or_default(),
             explored,
         )
     }
 
     #[test]
-    fn nothing_is_found_where_nothing_is() {
+    fn correct_model_has_no_finding() {
         let (finding, _, explored) = found(Toy::Agrees);
         assert_eq!(finding, None);
         // One initial state, two for each party deciding alone, and two in which both have decided.
@@ -348,23 +351,23 @@ mod tests {
     }
 
     #[test]
-    fn each_finding_has_a_shortest_story() {
+    fn each_flaw_is_found_with_a_shortest_trace() {
         for (toy, finding, steps) in [
-            (Toy::Tears, Finding::Tear, "cA"),
+            (Toy::Disagrees, Finding::Tear, "cA"),
             (Toy::Waits, Finding::Blocked, ""),
             (Toy::Reverses, Finding::Reversal, "cr"),
-            (Toy::Hurries, Finding::UnvotedCommit, "c"),
+            (Toy::CommitsEarly, Finding::UnvotedCommit, "c"),
             (Toy::Contradicts, Finding::Contradiction, "cC"),
         ] {
-            let (worst, story, explored) = found(toy);
+            let (worst, counterexample, explored) = found(toy);
             assert_eq!(worst, Some(finding));
             assert!(explored.whole);
-            assert_eq!(story, steps, "{finding:?}");
+            assert_eq!(counterexample, steps, "{finding:?}");
         }
     }
 
     #[test]
-    fn a_world_that_is_too_large_is_not_whole() {
+    fn search_over_the_state_limit_is_incomplete() {
         let (finding, _, explored) = found(Toy::Grows);
         assert_eq!(finding, None);
         assert!(!explored.whole && explored.states > 100);

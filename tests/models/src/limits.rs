@@ -39,7 +39,7 @@ pub(crate) struct Faults {
     pub(crate) crashes: u8,
     /// Maximum number of elections while the leader is up, which the leader may not notice. While
     /// no leader is up, there are as many elections as needed.
-    pub(crate) needless_elections: u8,
+    pub(crate) spurious_elections: u8,
     /// Participants that take no part in elections can crash, any number of times.
     pub(crate) participants_crash: bool,
 }
@@ -49,7 +49,7 @@ pub(crate) struct Faults {
 pub(crate) const E3PC_OVERTAKEN: Faults = Faults {
     loses_messages: false,
     crashes: 0,
-    needless_elections: 2,
+    spurious_elections: 2,
     participants_crash: false,
 };
 
@@ -57,7 +57,7 @@ pub(crate) const E3PC_OVERTAKEN: Faults = Faults {
 pub(crate) const E3PC_CRASHED: Faults = Faults {
     loses_messages: true,
     crashes: 1,
-    needless_elections: 1,
+    spurious_elections: 1,
     participants_crash: false,
 };
 
@@ -65,7 +65,7 @@ pub(crate) const E3PC_CRASHED: Faults = Faults {
 pub(crate) const ACCEDE_OVERTAKEN: Faults = Faults {
     loses_messages: false,
     crashes: 0,
-    needless_elections: 3,
+    spurious_elections: 3,
     participants_crash: false,
 };
 
@@ -75,7 +75,7 @@ pub(crate) const ACCEDE_OVERTAKEN: Faults = Faults {
 pub(crate) const ACCEDE_CRASHED: Faults = Faults {
     loses_messages: true,
     crashes: 1,
-    needless_elections: 1,
+    spurious_elections: 1,
     participants_crash: true,
 };
 
@@ -83,7 +83,7 @@ pub(crate) const ACCEDE_CRASHED: Faults = Faults {
 pub(crate) const ACCEDE_ALONE: Faults = Faults {
     loses_messages: true,
     crashes: 3,
-    needless_elections: 0,
+    spurious_elections: 0,
     participants_crash: true,
 };
 
@@ -96,7 +96,7 @@ impl Faults {
         for (count, one, many) in [
             (self.crashes, "crash", "crashes"),
             (
-                self.needless_elections,
+                self.spurious_elections,
                 "spurious election",
                 "spurious elections",
             ),

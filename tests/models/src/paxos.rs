@@ -222,10 +222,10 @@ impl Model for Paxos {
     }
 
     fn parties(&self, state: &State) -> Vec<Party> {
-        let said_yes = |p: usize| state.ballots[0].proposed[p] == Some(Outcome::Committed);
+        let voted_yes = |p: usize| state.ballots[0].proposed[p] == Some(Outcome::Committed);
         let party = |p| Party {
             decided: state.learned[p],
-            said_yes: !self.votes || said_yes(p),
+            voted_yes: !self.votes || voted_yes(p),
         };
         (0..PARTIES).map(party).collect()
     }
@@ -256,7 +256,7 @@ impl Model for Paxos {
     }
 
     /// The protocol must terminate without the last acceptor, and without further votes.
-    fn helps(&self, _: &State, step: Step) -> bool {
+    fn is_fair_step(&self, _: &State, step: Step) -> bool {
         match step {
             Step::Vote(..) => false,
             Step::Promise(at, _) | Step::Accept(at, ..) => at < MAJORITY,

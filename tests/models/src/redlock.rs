@@ -145,7 +145,7 @@ impl Model for RedLock {
         true
     }
 
-    fn helps(&self, _: &State, _: Step) -> bool {
+    fn is_fair_step(&self, _: &State, _: Step) -> bool {
         true
     }
 

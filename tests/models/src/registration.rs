@@ -34,7 +34,7 @@ pub(crate) enum Answer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Safeguard {
     /// A report fences off the local commits of branches that were acknowledged before the crash.
-    Bar,
+    Fence,
     /// An undo record lists all row locks of its branch, including those on unchanged rows.
     AllLocks,
     /// A transaction that was open at a crash is not forgotten while a database has not reported.
@@ -75,7 +75,7 @@ struct Database {
     owes_report: bool,
     is_away: bool,
     /// Registrations acknowledged after fewer crashes than this may no longer commit locally.
-    barred_below: u8,
+    fenced_below: u8,
     /// The row that the other transaction holds, if any.
     taken: Option<Row>,
 }
@@ -87,14 +87,14 @@ pub(crate) struct State {
     /// Whether the transaction was undecided at a crash. Only then can it have a branch that the
     /// coordinator does not know.
     was_open_at_crash: bool,
-    is_said_to_have_ended: bool,
+    is_reported_ended: bool,
     is_forgotten: bool,
     crashes: u8,
 }
 
 impl State {
     /// An fsync makes all earlier writes durable.
-    fn force(&mut self) {
+    fn fsync(&mut self) {
         for known in self.databases.iter_mut().flat_map(|d| &mut d.known) {
             known.is_durable = true;
         }
@@ -110,7 +110,7 @@ pub(crate) enum Step {
     Take(usize, Row),
     Finish(usize),
     Leave(usize),
-    Force,
+    Fsync,
     Decide(Outcome),
     End,
     Forget,
@@ -135,7 +135,7 @@ impl fmt::Display for Step {
             ),
             Self::Finish(b) => write!(f, "branch {} is finished", b + 1),
             Self::Leave(b) => write!(f, "the agents of database {} go down", b + 1),
-            Self::Force => f.write_str("the log is fsynced"),
+            Self::Fsync => f.write_str("the log is fsynced"),
             Self::Decide(outcome) => write!(f, "the coordinator decides: {outcome:?}"),
             Self::End => f.write_str("the coordinator reports that the transaction has ended"),
             Self::Forget => f.write_str("the coordinator forgets the transaction"),
@@ -176,7 +176,7 @@ impl Registration {
                 add(Step::GiveUp(b), &|d| {
                     d.local = Local::Ended(Outcome::Aborted)
                 });
-                if crashes >= database.barred_below || !self.has(Safeguard::Bar) {
+                if crashes >= database.fenced_below || !self.has(Safeguard::Fence) {
                     add(Step::CommitLocally(b), &|d| d.local = Local::Committed);
                 }
             }
@@ -202,7 +202,7 @@ impl Registration {
     }
 
     fn report(self, state: &State, database: &mut Database) {
-        (database.owes_report, database.barred_below) = (false, state.crashes);
+        (database.owes_report, database.fenced_below) = (false, state.crashes);
         if database.local != Local::Committed || database.known.is_some() {
             return;
         }
@@ -232,21 +232,21 @@ impl Model for Registration {
             self.branch_steps(state, b, next);
         }
         let all = |is: fn(&Database) -> bool| state.databases.iter().all(is);
-        next.add(state, Step::Force, State::force);
+        next.add(state, Step::Fsync, State::fsync);
         for outcome in [Outcome::Committed, Outcome::Aborted] {
             // The caller requests the commit only when all its calls have succeeded.
             let may = outcome == Outcome::Aborted || all(|d| d.local == Local::Committed);
             if may && state.decision.is_none() {
                 next.add(state, Step::Decide(outcome), |s| {
                     s.decision = Some(outcome);
-                    s.force();
+                    s.fsync();
                 });
             }
         }
         if state.decision.is_some() && all(|d| d.known.is_none()) {
             let knows_all = !state.was_open_at_crash || all(|d| !d.owes_report);
             if knows_all || !self.has(Safeguard::LateEnd) {
-                next.add(state, Step::End, |s| s.is_said_to_have_ended = true);
+                next.add(state, Step::End, |s| s.is_reported_ended = true);
             }
             if knows_all || !self.has(Safeguard::KeptDecisions) {
                 next.add(state, Step::Forget, |s| s.is_forgotten = true);
@@ -271,7 +271,7 @@ impl Model for Registration {
         });
         let party = |decided| Party {
             decided,
-            said_yes: true,
+            voted_yes: true,
         };
         ended.chain([state.decision]).map(party).collect()
     }
@@ -280,7 +280,7 @@ impl Model for Registration {
     /// or although its own transaction is reported as rolled back.
     fn contradicts(&self, state: &State) -> bool {
         let is_exposed = |d: &Database| {
-            d.local == Local::Committed && (d.taken.is_some() || state.is_said_to_have_ended)
+            d.local == Local::Committed && (d.taken.is_some() || state.is_reported_ended)
         };
         state.decision != Some(Outcome::Committed) && state.databases.iter().any(is_exposed)
     }
@@ -290,10 +290,10 @@ impl Model for Registration {
         let is_over = |d: &Database| matches!(d.local, Local::Unregistered | Local::Ended(_));
         let is_missed = |d: &Database| d.is_away && d.local != Local::Unregistered;
         state.databases.iter().any(is_missed)
-            || (state.is_said_to_have_ended && state.databases.iter().all(is_over))
+            || (state.is_reported_ended && state.databases.iter().all(is_over))
     }
 
-    fn helps(&self, _: &State, step: Step) -> bool {
+    fn is_fair_step(&self, _: &State, step: Step) -> bool {
         !matches!(step, Step::Crash | Step::Leave(_))
     }
 

@@ -12,7 +12,7 @@ pub(crate) enum Outcome {
 pub(crate) struct Party {
     pub(crate) decided: Option<Outcome>,
     /// Whether the node voted to commit.
-    pub(crate) said_yes: bool,
+    pub(crate) voted_yes: bool,
 }
 
 /// A violation that the search can find, most severe first.
@@ -53,7 +53,7 @@ pub(crate) fn broken(parties: &[Party]) -> Option<Finding> {
         None
     } else if any(Outcome::Aborted) {
         Some(Finding::Tear)
-    } else if parties.iter().any(|p| !p.said_yes) {
+    } else if parties.iter().any(|p| !p.voted_yes) {
         Some(Finding::UnvotedCommit)
     } else {
         None

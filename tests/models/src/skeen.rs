@@ -23,7 +23,7 @@ pub(crate) struct Skeen {
 pub(crate) enum Fault {
     None,
     /// The coordinator crashes after it has notified only some participants.
-    CutShort,
+    PartialBroadcast,
     /// Participants are partitioned from the coordinator at most once, and the partition may heal.
     Partition,
 }
@@ -56,7 +56,7 @@ struct Participant {
     is_up: bool,
     /// Whether the participant has restarted. It must then ask for what it missed, and cannot act
     /// on timeouts.
-    is_back: bool,
+    has_restarted: bool,
     /// Whether the participant is partitioned from the coordinator.
     is_cut_off: bool,
     phase: Phase,
@@ -75,7 +75,7 @@ pub(crate) enum Step {
     VoteYes(usize),
     VoteNo(usize),
     Follow(usize, Phase),
-    HearReply(usize, Phase),
+    ReceiveReply(usize, Phase),
     Advance(Phase),
     /// Like `Advance`, but the coordinator crashes after notifying only the participants in this
     /// bit set.
@@ -97,7 +97,7 @@ impl fmt::Display for Step {
             Self::VoteYes(p) => write!(f, "participant {} is asked and votes yes", p + 1),
             Self::VoteNo(p) => write!(f, "participant {} is asked, votes no and aborts", p + 1),
             Self::Follow(p, phase) => write!(f, "participant {} receives: {}", p + 1, phase.name()),
-            Self::HearReply(p, phase) => {
+            Self::ReceiveReply(p, phase) => {
                 let what = phase.name();
                 write!(
                     f,
@@ -112,8 +112,8 @@ impl fmt::Display for Step {
                     phase.name()
                 )
             }
-            Self::AdvanceInPart(phase, told) => {
-                let (who, what) = (numbers(told), phase.name());
+            Self::AdvanceInPart(phase, notified) => {
+                let (who, what) = (numbers(notified), phase.name());
                 write!(
                     f,
                     "the coordinator notifies only participants [{who}]: {what}, and crashes"
@@ -181,7 +181,7 @@ impl Phase {
 impl Participant {
     /// Whether the coordinator has stopped waiting for this participant.
     fn is_gone(&self) -> bool {
-        !self.is_up || self.is_back || (self.is_cut_off && self.reply.is_none())
+        !self.is_up || self.has_restarted || (self.is_cut_off && self.reply.is_none())
     }
 
     fn take(&mut self, phase: Phase) {
@@ -200,11 +200,11 @@ impl Participant {
 
 impl State {
     /// Moves the coordinator to a phase, and sends that phase to the participants in the bit set.
-    fn advance(&mut self, phase: Phase, told: u8) {
+    fn advance(&mut self, phase: Phase, notified: u8) {
         self.coordinator.phase = phase;
         for (at, p) in self.participants.iter_mut().enumerate() {
             let reachable = p.is_up && !p.is_cut_off && p.phase.outcome().is_none();
-            if reachable && told & (1 << at) != 0 && p.orders.last() != Some(&phase) {
+            if reachable && notified & (1 << at) != 0 && p.orders.last() != Some(&phase) {
                 p.orders.push(phase);
             }
         }
@@ -251,19 +251,19 @@ impl Skeen {
         });
         for phase in state.next_phases() {
             next.add(state, Step::Advance(phase), |s| s.advance(phase, s.all()));
-            if self.fault != Fault::CutShort {
+            if self.fault != Fault::PartialBroadcast {
                 continue;
             }
-            for told in 1..state.all() {
-                next.add(state, Step::AdvanceInPart(phase, told), |s| {
-                    s.advance(phase, told);
+            for notified in 1..state.all() {
+                next.add(state, Step::AdvanceInPart(phase, notified), |s| {
+                    s.advance(phase, notified);
                     s.coordinator.is_up = false;
                 });
             }
         }
         for (at, p) in state.participants.iter().enumerate() {
             if let Some(reply) = p.reply {
-                next.add(state, Step::HearReply(at, reply), |s| {
+                next.add(state, Step::ReceiveReply(at, reply), |s| {
                     (s.participants[at].known, s.participants[at].reply) = (reply, None);
                 });
             }
@@ -275,7 +275,7 @@ impl Skeen {
         if !p.is_up {
             next.add(state, Step::Restart(at), |s| {
                 let p = &mut s.participants[at];
-                (p.is_up, p.is_back) = (true, true);
+                (p.is_up, p.has_restarted) = (true, true);
                 if p.phase == Phase::Working {
                     p.take(Phase::Aborted);
                 }
@@ -293,13 +293,13 @@ impl Skeen {
             Self::order_steps(state, at, order, next);
         }
         let cut = p.is_cut_off || !state.coordinator.is_up;
-        if cut && p.orders.is_empty() && !p.is_back {
+        if cut && p.orders.is_empty() && !p.has_restarted {
             let phase = p.phase.alone();
             next.add(state, Step::TimeOut(at, phase), |s| {
                 s.participants[at].take(phase)
             });
         }
-        if p.is_back {
+        if p.has_restarted {
             let side = |cut_off| p.is_cut_off == cut_off;
             let coordinator =
                 Some(state.coordinator.phase).filter(|_| state.coordinator.is_up && side(false));
@@ -365,7 +365,7 @@ impl Model for Skeen {
     fn start(&self) -> State {
         let participant = Participant {
             is_up: true,
-            is_back: false,
+            has_restarted: false,
             is_cut_off: false,
             phase: Phase::Working,
             orders: vec![Phase::Waiting],
@@ -395,11 +395,11 @@ impl Model for Skeen {
     fn parties(&self, state: &State) -> Vec<Party> {
         let mut parties = vec![Party {
             decided: state.coordinator.phase.outcome(),
-            said_yes: true,
+            voted_yes: true,
         }];
         parties.extend(state.participants.iter().map(|p| Party {
             decided: p.phase.outcome(),
-            said_yes: p.phase != Phase::Working,
+            voted_yes: p.phase != Phase::Working,
         }));
         parties
     }
@@ -414,15 +414,15 @@ impl Model for Skeen {
     /// decide.
     fn has_ended(&self, state: &State) -> bool {
         let mut participants = state.participants.iter();
-        participants.all(|p| !p.is_up || p.is_back || p.phase.outcome().is_some())
+        participants.all(|p| !p.is_up || p.has_restarted || p.phase.outcome().is_some())
     }
 
-    fn helps(&self, _: &State, step: Step) -> bool {
+    fn is_fair_step(&self, _: &State, step: Step) -> bool {
         match step {
             Step::VoteYes(_)
             | Step::VoteNo(_)
             | Step::Follow(..)
-            | Step::HearReply(..)
+            | Step::ReceiveReply(..)
             | Step::Advance(_)
             | Step::TimeOut(..)
             | Step::AskPeers(_) => true,

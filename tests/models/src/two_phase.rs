@@ -17,7 +17,7 @@ use crate::{
 /// Two-phase commit with presumed abort and cooperative termination.
 pub(crate) struct TwoPhase {
     /// Whether a crashed coordinator eventually restarts. If not, its crash is the only fault.
-    pub(crate) comes_back: bool,
+    pub(crate) restarts: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -45,7 +45,7 @@ struct Participant {
     /// Whether the participant's yes vote is in flight.
     yes: bool,
     /// The decision that is in flight to the participant, if any.
-    told: Option<Outcome>,
+    decision_in_flight: Option<Outcome>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,10 +62,10 @@ pub(crate) enum Step {
     AbortAlone(usize),
     RepeatYes(usize),
     Decide(Outcome),
-    Tell,
+    Broadcast,
     /// The first participant asks the second for the decision.
     AskPeer(usize, usize),
-    Hear(usize),
+    ReceiveDecision(usize),
     LoseMessages,
     CrashCoordinator,
     RestartCoordinator,
@@ -87,9 +87,9 @@ impl fmt::Display for Step {
                 f.write_str("the coordinator has all yes votes and decides to commit")
             }
             Self::Decide(Outcome::Aborted) => f.write_str("the coordinator decides to abort"),
-            Self::Tell => f.write_str("the coordinator broadcasts its decision"),
+            Self::Broadcast => f.write_str("the coordinator broadcasts its decision"),
             Self::AskPeer(p, q) => write!(f, "participant {} asks participant {}", p + 1, q + 1),
-            Self::Hear(p) => write!(f, "participant {} receives the decision", p + 1),
+            Self::ReceiveDecision(p) => write!(f, "participant {} receives the decision", p + 1),
             Self::LoseMessages => f.write_str("all in-flight messages are lost"),
             Self::CrashCoordinator => f.write_str("the coordinator crashes"),
             Self::RestartCoordinator => f.write_str("the coordinator restarts"),
@@ -101,7 +101,7 @@ impl fmt::Display for Step {
 
 impl Participant {
     fn decide(&mut self, outcome: Outcome) {
-        (self.phase, self.asked, self.told) = (Phase::Decided(outcome), false, None);
+        (self.phase, self.asked, self.decision_in_flight) = (Phase::Decided(outcome), false, None);
     }
 
     fn is_open(&self) -> bool {
@@ -131,9 +131,9 @@ impl TwoPhase {
                     next.add(state, step, decide(Outcome::Committed));
                 }
             }
-            Some(outcome) => next.add(state, Step::Tell, |s| {
+            Some(outcome) => next.add(state, Step::Broadcast, |s| {
                 for p in s.participants.iter_mut().filter(|p| p.is_open()) {
-                    p.told = Some(outcome);
+                    p.decision_in_flight = Some(outcome);
                 }
             }),
         }
@@ -152,11 +152,11 @@ impl TwoPhase {
             // response.
             return;
         }
-        if self.comes_back {
+        if self.restarts {
             next.add(state, Step::Crash(at), |s| s.participants[at].is_up = false);
         }
-        if let Some(outcome) = p.told {
-            next.add(state, Step::Hear(at), |s| {
+        if let Some(outcome) = p.decision_in_flight {
+            next.add(state, Step::ReceiveDecision(at), |s| {
                 s.participants[at].decide(outcome)
             });
         }
@@ -190,7 +190,7 @@ fn ask_peer(state: &mut State, at: usize, peer: usize) {
         q.decide(Outcome::Aborted);
     }
     if let Phase::Decided(outcome) = q.phase {
-        state.participants[at].told = Some(outcome);
+        state.participants[at].decision_in_flight = Some(outcome);
     }
 }
 
@@ -204,7 +204,7 @@ impl Model for TwoPhase {
             phase: Phase::Working,
             asked: true,
             yes: false,
-            told: None,
+            decision_in_flight: None,
         };
         State {
             coordinator: Coordinator {
@@ -221,10 +221,10 @@ impl Model for TwoPhase {
             self.participant_steps(state, at, next);
         }
         Self::coordinator_steps(state, next);
-        if self.comes_back {
+        if self.restarts {
             next.add(state, Step::LoseMessages, |s| {
                 for p in &mut s.participants {
-                    (p.asked, p.yes, p.told) = (false, false, None);
+                    (p.asked, p.yes, p.decision_in_flight) = (false, false, None);
                 }
             });
         }
@@ -233,14 +233,14 @@ impl Model for TwoPhase {
     fn parties(&self, state: &State) -> Vec<Party> {
         let mut parties = vec![Party {
             decided: state.coordinator.decided,
-            said_yes: true,
+            voted_yes: true,
         }];
         parties.extend(state.participants.iter().map(|p| Party {
             decided: match p.phase {
                 Phase::Decided(outcome) => Some(outcome),
                 Phase::Working | Phase::VotedYes => None,
             },
-            said_yes: p.phase != Phase::Working,
+            voted_yes: p.phase != Phase::Working,
         }));
         parties
     }
@@ -256,19 +256,19 @@ impl Model for TwoPhase {
         participants.all(|p| !p.is_up || !p.is_open())
     }
 
-    fn helps(&self, _: &State, step: Step) -> bool {
+    fn is_fair_step(&self, _: &State, step: Step) -> bool {
         match step {
             Step::LoseMessages | Step::CrashCoordinator | Step::Crash(_) | Step::Restart(_) => {
                 false
             }
-            Step::RestartCoordinator => self.comes_back,
+            Step::RestartCoordinator => self.restarts,
             Step::VoteYes(_)
             | Step::AbortAlone(_)
             | Step::RepeatYes(_)
             | Step::Decide(_)
-            | Step::Tell
+            | Step::Broadcast
             | Step::AskPeer(..)
-            | Step::Hear(_) => true,
+            | Step::ReceiveDecision(_) => true,
         }
     }
 

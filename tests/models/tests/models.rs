@@ -16,12 +16,12 @@ fn assert_on_page(name: &str, table: &str) {
 }
 
 #[test]
-fn what_a_participant_may_do_alone_is_documented() {
+fn manual_shows_the_current_participant_decision_table() {
     assert_on_page("alone", &alone_table());
 }
 
 #[test]
-fn every_model_comes_to_what_it_must() {
+fn every_model_has_its_expected_finding() {
     let reports = explore_all();
     println!("{}", text(&reports));
     let wrong: Vec<&Report> = reports.iter().filter(|r| !r.as_expected).collect();
@@ -31,13 +31,16 @@ fn every_model_comes_to_what_it_must() {
         assert_eq!(report.found.is_some(), report.end.is_some());
         assert_eq!(report.found.is_some(), !report.trace.is_empty());
     }
-    let holes = |finding| reports.iter().filter(|r| r.found == Some(finding)).count();
-    assert_eq!((holes(Finding::Blocked), holes(Finding::Tear)), (3, 10));
+    let count_of = |finding| reports.iter().filter(|r| r.found == Some(finding)).count();
+    assert_eq!(
+        (count_of(Finding::Blocked), count_of(Finding::Tear)),
+        (3, 10)
+    );
     assert_on_page("models", &docs_table(&reports));
 }
 
 #[test]
-fn wrong_use_is_refused() {
+fn unknown_argument_fails_and_help_prints_usage() {
     let run = |argument| {
         let program = env!("CARGO_BIN_EXE_accede-models");
         let output = Command::new(program).arg(argument).output();
@@ -45,8 +48,8 @@ fn wrong_use_is_refused() {
     };
     let refused = run("--jsonn");
     assert_eq!(refused.status.code(), Some(2));
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(said.contains("unknown argument \"--jsonn\"") && said.contains("usage:"));
+    let stderr = String::from_utf8_lossy(&refused.stderr);
+    assert!(stderr.contains("unknown argument \"--jsonn\"") && stderr.contains("usage:"));
     let helped = run("--help");
     assert!(helped.status.success());
     assert!(String::from_utf8_lossy(&helped.stdout).starts_with("usage: accede-models"));

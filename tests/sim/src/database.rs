@@ -104,7 +104,7 @@ pub(crate) enum NotCommitted {
     /// The give-up time has passed.
     GaveUp,
     /// The branch was rolled back before it committed.
-    Defended,
+    FencedOff,
 }
 
 /// Why a branch could not be undone.
@@ -132,7 +132,7 @@ pub(crate) enum Fence {
     /// The step has run.
     Done,
     /// The step was compensated, or must never run.
-    Barred,
+    FencedOff,
 }
 
 /// Returns the name of a database's action, which serves its 3PC, TCC, saga and message branches.
@@ -167,7 +167,7 @@ impl Database {
 
     /// Compensates a saga step and blocks it from running later. Returns its previous fence.
     pub(crate) fn compensate(&mut self, key: BranchKey) -> Option<Fence> {
-        self.steps.insert(key, Fence::Barred)
+        self.steps.insert(key, Fence::FencedOff)
     }
 
     pub(crate) fn new(number: usize, rows: usize) -> Self {
@@ -319,11 +319,11 @@ impl Database {
             key: key_of(*row),
             mode: LockMode::Shared,
         });
-        let comes_or_goes = |row: usize| {
+        let inserts_or_deletes = |row: usize| {
             let value = local.changed.get(&row);
             value.is_some_and(|value| value.is_some() != self.rows[row].value.is_some())
         };
-        let reference = reference_lock(comes_or_goes(PARENT), comes_or_goes(CHILD));
+        let reference = reference_lock(inserts_or_deletes(PARENT), inserts_or_deletes(CHILD));
         let mut locks: Vec<RowLock> = changed.chain(read).chain(reference).collect();
         locks.sort_unstable();
         locks
@@ -346,7 +346,7 @@ impl Database {
         let result = if now >= give_up_at {
             Err(NotCommitted::GaveUp)
         } else if self.undo.contains_key(&key) {
-            Err(NotCommitted::Defended)
+            Err(NotCommitted::FencedOff)
         } else {
             let local = self.locals.get(&id);
             let (changed, escrow) = local
@@ -416,14 +416,14 @@ impl Database {
             return Err(NotCommitted::GaveUp);
         }
         if self.promises.contains_key(&key) {
-            return Err(NotCommitted::Defended);
+            return Err(NotCommitted::FencedOff);
         }
-        self.turn(key, mode, Phase::Prepared, now);
+        self.set_phase(key, mode, Phase::Prepared, now);
         Ok(())
     }
 
     /// Records the new phase of a 3PC, TCC or XA branch.
-    pub(crate) fn turn(&mut self, key: BranchKey, mode: Mode, phase: Phase, since: u64) {
+    pub(crate) fn set_phase(&mut self, key: BranchKey, mode: Mode, phase: Phase, since: u64) {
         let promise = Promise { mode, phase, since };
         self.promises.insert(key, promise);
     }
@@ -436,7 +436,7 @@ impl Database {
     }
 
     /// Returns the unfinished 3PC branches whose phase last changed earlier than `before`.
-    pub(crate) fn unheard_promises(&self, before: u64) -> Vec<BranchKey> {
+    pub(crate) fn timed_out_promises(&self, before: u64) -> Vec<BranchKey> {
         let of_three_phase = |p: &Promise| p.mode == Mode::ThreePhase;
         let promises = self.promises.iter();
         let old = promises.filter(|(_, promise)| {

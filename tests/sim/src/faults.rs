@@ -109,11 +109,11 @@ pub(crate) struct Plan {
 }
 
 /// One in this many runs has no faults.
-pub(crate) const HARMLESS_SHARE: u64 = 25;
+pub(crate) const FAULT_FREE_ONE_IN: u64 = 25;
 
 impl Plan {
     pub(crate) fn draw(random: &mut Random) -> Self {
-        let harmless = random.below(HARMLESS_SHARE) == 0;
+        let harmless = random.below(FAULT_FREE_ONE_IN) == 0;
         let crowded = random.chance(300);
         let mut plan = Self {
             rates: if harmless {

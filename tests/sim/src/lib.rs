@@ -8,19 +8,19 @@
 //!
 //! A seed always produces the same run, so any failure can be replayed.
 
-mod agenda;
 mod agent;
 mod args;
 mod client;
 mod coordinator;
 mod database;
+mod environment;
+mod event_queue;
 mod faults;
 mod invariants;
 mod message;
 mod network;
 mod operator;
 mod oracle;
-mod outside;
 mod planted;
 mod random;
 mod runner;

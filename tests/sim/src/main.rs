@@ -20,7 +20,7 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let result = match arguments {
         Arguments::Seeds { from, count, json } => seeds(from, count, json),
-        Arguments::Seed(seed) => one(seed),
+        Arguments::Seed(seed) => trace_seed(seed),
         Arguments::Planted { json } => planted(json),
         Arguments::Help => writeln!(io::stdout(), "{USAGE}").map(|()| ExitCode::SUCCESS),
     };
@@ -28,9 +28,9 @@ fn main() -> ExitCode {
     result.unwrap_or(ExitCode::FAILURE)
 }
 
-fn one(seed: u64) -> io::Result<ExitCode> {
-    let (run, story) = run_traced(seed);
-    io::stdout().lock().write_all(story.as_bytes())?;
+fn trace_seed(seed: u64) -> io::Result<ExitCode> {
+    let (run, text) = run_traced(seed);
+    io::stdout().lock().write_all(text.as_bytes())?;
     Ok(exit_code(run.violation.is_none()))
 }
 
@@ -114,14 +114,14 @@ fn detail(bug: &Found) -> String {
 }
 
 /// The maximum number of failed runs to report in detail.
-const TOLD: usize = 20;
+const MAX_REPORTED: usize = 20;
 
 fn report(summary: &Summary) {
     let mut stderr = io::stderr().lock();
-    for (seed, run) in summary.broken.iter().take(TOLD) {
+    for (seed, run) in summary.broken.iter().take(MAX_REPORTED) {
         let _ = writeln!(stderr, "{}", accede_sim::verdict(*seed, run));
     }
-    let more = summary.broken.len().saturating_sub(TOLD);
+    let more = summary.broken.len().saturating_sub(MAX_REPORTED);
     if more > 0 {
         let _ = writeln!(stderr, "and {more} more");
     }

@@ -35,7 +35,7 @@ impl fmt::Display for Address {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: Address,
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     /// The random id by which the coordinator knows this incarnation.
     pub(crate) process: ProcessId,
     /// The number of the process's current connection to the coordinator.
@@ -43,17 +43,17 @@ pub(crate) struct Peer {
 }
 
 /// A resource that an agent serves: a database with its id, or an action.
-pub(crate) type Shown = (Resource, Option<DatabaseId>);
+pub(crate) type ServedResource = (Resource, Option<DatabaseId>);
 
 /// A request to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum Request {
     /// A command to append to the log.
     Command(Command),
     /// The first frame of a client's connection, which requests a lease.
     Open(Command),
     /// The first frame of an agent's connection.
-    Attach(Vec<Shown>),
+    Attach(Vec<ServedResource>),
     /// The agent is still executing the order for this branch.
     InProgress(Xid, accede_core::BranchId),
     /// Asks which of these transactions have ended.
@@ -68,7 +68,7 @@ pub(crate) enum Ask {
 
 /// A response from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Reply(Reply),
     Attached,
     /// The coordinator's queue is full, and the command was not logged.
@@ -93,14 +93,14 @@ pub(crate) enum Outcome {
 /// A message on the simulated network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
-    Ask {
+    Request {
         from: Peer,
         tag: u64,
-        ask: Ask,
+        ask: Request,
     },
-    Answer {
+    Response {
         tag: u64,
-        answer: Answer,
+        answer: Response,
     },
     Order(Order),
     /// A client asks an agent to run a branch of a transaction.
@@ -121,8 +121,8 @@ impl Message {
     pub(crate) fn is_begin(&self) -> bool {
         matches!(
             self,
-            Self::Ask {
-                ask: Ask::Command(Command::Begin(_) | Command::BeginUnderLock(_)),
+            Self::Request {
+                ask: Request::Command(Command::Begin(_) | Command::BeginUnderLock(_)),
                 ..
             }
         )

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    agenda::{Agenda, Event},
+    event_queue::{Event, EventQueue},
     faults::Rates,
-    message::{Address, Ask, Message, Peer},
+    message::{Address, Message, Peer, Request},
     random::Random,
 };
 
@@ -24,7 +24,7 @@ pub(crate) struct Network {
 
 /// What the network did with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Delivery {
     Sent,
     /// The message is delayed by up to several seconds.
     Slow,
@@ -36,11 +36,11 @@ impl Network {
     /// Schedules the delivery of a message, which may be lost, delayed or duplicated.
     pub(crate) fn send(
         &mut self,
-        (agenda, random, rates): (&mut Agenda, &mut Random, &Rates),
+        (event_queue, random, rates): (&mut EventQueue, &mut Random, &Rates),
         now: u64,
-        (from, to, life): (Address, Address, Option<u32>),
+        (from, to, incarnation): (Address, Address, Option<u32>),
         message: Message,
-    ) -> Fate {
+    ) -> Delivery {
         let apart = |a: Address, b: Address| b == Address::Coordinator && self.cut.contains(&a);
         let cut = apart(from, to) || apart(to, from);
         if let Some(session) = begin_session(&message) {
@@ -48,47 +48,61 @@ impl Network {
                 self.broken.insert(from, session);
             }
             if self.broken.get(&from) == Some(&session) {
-                return Fate::Lost;
+                return Delivery::Lost;
             }
             let floor = self.begins_until.get(&from).copied().unwrap_or(0);
             let at = floor.max(now + random.between(1, 4));
             self.begins_until.insert(from, at);
-            agenda.plan(at, Event::Deliver { to, life, message });
-            return Fate::Sent;
-        }
-        if cut || random.chance(rates.drop) {
-            return Fate::Lost;
-        }
-        let mut fate = Fate::Sent;
-        // Calls between a client and an agent are never duplicated.
-        let through_coordinator = to == Address::Coordinator || from == Address::Coordinator;
-        if through_coordinator && random.chance(rates.repeat) {
-            fate = Fate::Repeated;
-            let at = now + random.between(1, 6_000);
-            agenda.plan(
+            event_queue.schedule(
                 at,
                 Event::Deliver {
                     to,
-                    life,
+                    incarnation,
+                    message,
+                },
+            );
+            return Delivery::Sent;
+        }
+        if cut || random.chance(rates.drop) {
+            return Delivery::Lost;
+        }
+        let mut delivery = Delivery::Sent;
+        // Calls between a client and an agent are never duplicated.
+        let through_coordinator = to == Address::Coordinator || from == Address::Coordinator;
+        if through_coordinator && random.chance(rates.repeat) {
+            delivery = Delivery::Repeated;
+            let at = now + random.between(1, 6_000);
+            event_queue.schedule(
+                at,
+                Event::Deliver {
+                    to,
+                    incarnation,
                     message: message.clone(),
                 },
             );
         }
         let mut at = now + random.between(1, 4);
         if random.chance(rates.slow) {
-            fate = Fate::Slow;
+            delivery = Delivery::Slow;
             at += random.between(20, 4_000);
         }
-        agenda.plan(at, Event::Deliver { to, life, message });
-        fate
+        event_queue.schedule(
+            at,
+            Event::Deliver {
+                to,
+                incarnation,
+                message,
+            },
+        );
+        delivery
     }
 }
 
 fn begin_session(message: &Message) -> Option<u64> {
     match message {
-        Message::Ask {
+        Message::Request {
             from: Peer { session, .. },
-            ask: Ask::Command(_),
+            ask: Request::Command(_),
             ..
         } if message.is_begin() => Some(*session),
         _ => None,

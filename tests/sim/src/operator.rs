@@ -3,13 +3,13 @@
 use accede_core::{Command, ProcessId, RemoveSubscription, Repair, RepairVerb};
 
 use crate::{
-    agenda::Event,
-    message::{Address, Answer, Ask, Message, Peer},
-    outside::Outside,
+    environment::Env,
+    event_queue::Event,
+    message::{Address, Message, Peer, Request, Response},
 };
 
 /// How often the operator looks for stuck transactions.
-const LOOK_MS: u64 = 3_000;
+const POLL_MS: u64 = 3_000;
 
 /// A model operator, which never crashes.
 #[derive(Debug, Default)]
@@ -18,30 +18,30 @@ pub(crate) struct Operator {
 }
 
 impl Operator {
-    fn ask(&mut self, out: &mut Outside, ask: Ask) {
+    fn ask(&mut self, env: &mut Env, ask: Request) {
         self.last_tag += 1;
         let me = Peer {
             address: Address::Operator,
-            life: 0,
+            incarnation: 0,
             process: ProcessId(1),
             session: 0,
         };
-        out.ask(me, self.last_tag, ask);
+        env.ask(me, self.last_tag, ask);
     }
 
-    pub(crate) fn look(&mut self, out: &mut Outside) {
-        out.later(LOOK_MS, Event::Operator);
-        self.ask(out, Ask::Stuck);
-        if !out.calm && out.random.chance(30) {
-            self.remove_subscription(out);
+    pub(crate) fn poll(&mut self, env: &mut Env) {
+        env.later(POLL_MS, Event::Operator);
+        self.ask(env, Request::Stuck);
+        if !env.calm && env.random.chance(30) {
+            self.remove_subscription(env);
         }
     }
 
     /// Removes a random subscription. Agents recreate it when they reconnect.
-    fn remove_subscription(&mut self, out: &mut Outside) {
-        let database = out.random.below(out.databases.len() as u64) as usize;
-        let name = out.databases[database].action.clone();
-        out.note(Address::Operator, None, || {
+    fn remove_subscription(&mut self, env: &mut Env) {
+        let database = env.random.below(env.databases.len() as u64) as usize;
+        let name = env.databases[database].action.clone();
+        env.note(Address::Operator, None, || {
             format!("removes subscription {name}")
         });
         let remove = RemoveSubscription {
@@ -49,24 +49,24 @@ impl Operator {
             by: "ada".to_owned(),
             reason: "nobody needs it".to_owned(),
         };
-        self.ask(out, Ask::Command(Command::RemoveSubscription(remove)));
+        self.ask(env, Request::Command(Command::RemoveSubscription(remove)));
     }
 
-    pub(crate) fn receive(&mut self, out: &mut Outside, message: Message) {
-        let Message::Answer {
-            answer: Answer::Stuck(stuck),
+    pub(crate) fn receive(&mut self, env: &mut Env, message: Message) {
+        let Message::Response {
+            answer: Response::Stuck(stuck),
             ..
         } = message
         else {
             return;
         };
         for xid in stuck {
-            let verb = if out.random.chance(800) {
+            let verb = if env.random.chance(800) {
                 RepairVerb::Retry
             } else {
                 RepairVerb::Apply
             };
-            out.note(Address::Operator, Some(xid), || {
+            env.note(Address::Operator, Some(xid), || {
                 format!("repairs with {verb:?}")
             });
             let repair = Repair {
@@ -76,7 +76,7 @@ impl Operator {
                 by: "ada".to_owned(),
                 reason: "looked at it".to_owned(),
             };
-            self.ask(out, Ask::Command(Command::Repair(repair)));
+            self.ask(env, Request::Command(Command::Repair(repair)));
         }
     }
 }

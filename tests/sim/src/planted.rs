@@ -35,8 +35,8 @@ pub fn names() -> Vec<&'static str> {
     bugs().into_iter().map(|(name, _)| name).collect()
 }
 
-/// Searches for each planted bug in turn, and calls `tell` with each result.
-pub fn find_all(tell: &mut dyn FnMut(&Found)) -> Vec<Found> {
+/// Searches for each planted bug in turn, and calls `on_result` with each result.
+pub fn find_all(on_result: &mut dyn FnMut(&Found)) -> Vec<Found> {
     let find = |(name, plant): (&'static str, Box<dyn Fn(bool)>)| {
         plant(true);
         let summary = crate::run_many(0, SEEDS, true, &|_, _| {});
@@ -44,7 +44,7 @@ pub fn find_all(tell: &mut dyn FnMut(&Found)) -> Vec<Found> {
         let first = summary.broken.into_iter().next();
         let by = first.and_then(|(seed, run)| Some((seed, run.violation?)));
         let found = Found { name, by };
-        tell(&found);
+        on_result(&found);
         found
     };
     bugs().into_iter().map(find).collect()

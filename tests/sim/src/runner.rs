@@ -28,10 +28,10 @@ pub fn run(seed: u64) -> Run {
 pub fn run_traced(seed: u64) -> (Run, String) {
     let trace = Trace::new(true);
     let run = run_with(seed, &trace);
-    let mut story = trace.take();
-    story.push_str(&verdict(seed, &run));
-    story.push('\n');
-    (run, story)
+    let mut text = trace.take();
+    text.push_str(&verdict(seed, &run));
+    text.push('\n');
+    (run, text)
 }
 
 fn run_with(seed: u64, trace: &Trace) -> Run {

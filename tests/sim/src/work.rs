@@ -48,13 +48,16 @@ impl Work {
             RowLock { key, mode }
         });
         let mut locks: Vec<RowLock> = locks.collect();
-        let comes_or_goes = |wanted: usize| {
+        let inserts_or_deletes = |wanted: usize| {
             let mut rows = self.rows.iter();
             rows.any(|(row, change)| {
                 *row == wanted && matches!(change, Change::Insert(_) | Change::Delete)
             })
         };
-        locks.extend(reference_lock(comes_or_goes(PARENT), comes_or_goes(CHILD)));
+        locks.extend(reference_lock(
+            inserts_or_deletes(PARENT),
+            inserts_or_deletes(CHILD),
+        ));
         locks.sort_unstable();
         locks
     }

@@ -1,15 +1,15 @@
 //! One run: its processes, their interactions, and its end condition.
 
 use crate::{
-    agenda::Event,
     agent::{Agent, AgentEvent},
     client::{Client, ClientEvent},
-    coordinator::{Coordinator, CoordinatorEvent, Death},
+    coordinator::{Coordinator, CoordinatorEvent, CrashKind},
+    environment::Env,
+    event_queue::Event,
     faults::{Fault, Plan, Rates},
     message::{Address, Message, Peer},
     operator::Operator,
-    oracle::{News, Violation},
-    outside::Outside,
+    oracle::{Observation, Violation},
     random::Random,
     sender::Sender,
     trace::Trace,
@@ -18,11 +18,11 @@ use crate::{
 /// The simulated time after the last fault within which all work must finish.
 pub(crate) const END_WITHIN_MS: u64 = 240_000;
 /// How often the run checks whether all work has finished.
-const LOOK_MS: u64 = 1_000;
+const POLL_MS: u64 = 1_000;
 /// How long the coordinator remembers ended transactions, plus a margin.
 const FORGOTTEN_WITHIN_MS: u64 = accede_core::limits::RETENTION_MS + 60_000;
 /// A run with more events than this is considered endless.
-const MOST_EVENTS: u64 = 2_000_000;
+const MAX_EVENTS: u64 = 2_000_000;
 
 /// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,14 +39,14 @@ pub struct Run {
 
 /// All the processes of one run, and their environment.
 pub(crate) struct World {
-    out: Outside,
+    env: Env,
     coordinator: Coordinator,
     clients: Vec<Client>,
     agents: Vec<Agent>,
     operator: Operator,
     sender: Sender,
     events: u64,
-    next_look: u64,
+    next_poll: u64,
     quiet_since: Option<u64>,
     /// Whether all work has finished at some point, even if transactions were not yet forgotten.
     was_over: bool,
@@ -67,8 +67,8 @@ impl World {
                 Agent::new(number, (0..plan.databases).filter(serves).collect())
             })
             .collect();
-        let mut out = Outside::new(plan, random, trace);
-        out.serving = (0..out.plan.databases)
+        let mut env = Env::new(plan, random, trace);
+        env.serving = (0..env.plan.databases)
             .map(|database| {
                 let serves = agents
                     .iter()
@@ -77,104 +77,115 @@ impl World {
             })
             .collect();
         let mut world = Self {
-            out,
+            env,
             coordinator: Coordinator::new(disk_seed),
             clients,
             agents,
             operator: Operator::default(),
             sender: Sender::default(),
             events: 0,
-            next_look: 0,
+            next_poll: 0,
             quiet_since: None,
             was_over: false,
         };
-        world.plan_start();
+        world.schedule_start();
         world
     }
 
-    fn plan_start(&mut self) {
-        let out = &mut self.out;
-        let plan = out.plan.clone();
-        out.note(Address::Operator, None, || {
+    fn schedule_start(&mut self) {
+        let env = &mut self.env;
+        let plan = env.plan.clone();
+        env.note(Address::Operator, None, || {
             format!(
                 "{} clients, {} agents, {} databases of {} rows; {:?}",
                 plan.clients, plan.agents, plan.databases, plan.rows, plan.rates
             )
         });
-        out.later(0, Event::Coordinator(0, CoordinatorEvent::Start));
+        env.later(0, Event::Coordinator(0, CoordinatorEvent::Start));
         for number in 0..self.agents.len() {
-            out.later(1, Event::Agent(number, 0, AgentEvent::Start));
+            env.later(1, Event::Agent(number, 0, AgentEvent::Start));
         }
         for number in 0..self.clients.len() {
-            out.later(2, Event::Client(number, 0, ClientEvent::Start));
+            env.later(2, Event::Client(number, 0, ClientEvent::Start));
         }
-        out.later(5_000, Event::Operator);
-        out.later(500, Event::Sender);
+        env.later(5_000, Event::Operator);
+        env.later(500, Event::Sender);
         for (at, fault) in &plan.faults {
-            out.agenda.plan(*at, Event::Fault(*fault));
+            env.event_queue.schedule(*at, Event::Fault(*fault));
         }
-        out.agenda.plan(plan.calm_at, Event::Fault(Fault::Calm));
+        env.event_queue
+            .schedule(plan.calm_at, Event::Fault(Fault::Calm));
     }
 
     /// Runs until all work has finished or an invariant is violated.
     pub(crate) fn run(mut self) -> Run {
-        while let Some((at, event)) = self.out.agenda.next() {
-            self.out.now = at;
+        while let Some((at, event)) = self.env.event_queue.next() {
+            self.env.now = at;
             self.step(event);
             self.events += 1;
-            if self.out.oracle.violation().is_some() || self.is_over() {
+            if self.env.oracle.violation().is_some() || self.is_over() {
                 break;
             }
         }
         Run {
-            transactions: self.out.oracle.transactions,
-            faults: self.out.faults,
-            violation: self.out.oracle.violation().cloned(),
-            ended_at_ms: self.out.now,
+            transactions: self.env.oracle.transactions,
+            faults: self.env.faults,
+            violation: self.env.oracle.violation().cloned(),
+            ended_at_ms: self.env.now,
         }
     }
 
     fn step(&mut self, event: Event) {
-        let out = &mut self.out;
-        let coordinator_life = self.coordinator.life();
+        let env = &mut self.env;
+        let coordinator_incarnation = self.coordinator.incarnation();
         match event {
-            Event::Deliver { to, life, message } => self.deliver(to, life, message),
-            Event::Coordinator(life, event) => self.coordinator.handle(out, life, event),
-            Event::Agent(number, life, event) => self.agents[number].handle(out, life, event),
-            Event::Client(number, life, event) => self.clients[number].handle(out, life, event),
+            Event::Deliver {
+                to,
+                incarnation,
+                message,
+            } => self.deliver(to, incarnation, message),
+            Event::Coordinator(incarnation, event) => {
+                self.coordinator.handle(env, incarnation, event)
+            }
+            Event::Agent(number, incarnation, event) => {
+                self.agents[number].handle(env, incarnation, event)
+            }
+            Event::Client(number, incarnation, event) => {
+                self.clients[number].handle(env, incarnation, event)
+            }
             Event::DeposedLeaders => {
-                for peer in self.coordinator.wake_deposed(out) {
+                for peer in self.coordinator.wake_deposed(env) {
                     self.lose_connection(1, peer);
                 }
             }
-            Event::Operator => self.operator.look(out),
-            Event::Sender => self.sender.look(out),
-            Event::Fault(fault) => self.strike(fault),
+            Event::Operator => self.operator.poll(env),
+            Event::Sender => self.sender.poll(env),
+            Event::Fault(fault) => self.inject(fault),
         }
-        if self.coordinator.life() != coordinator_life {
+        if self.coordinator.incarnation() != coordinator_incarnation {
             self.break_all();
         }
     }
 
-    fn deliver(&mut self, to: Address, life: Option<u32>, message: Message) {
-        let out = &mut self.out;
+    fn deliver(&mut self, to: Address, incarnation: Option<u32>, message: Message) {
+        let env = &mut self.env;
         match to {
             Address::Coordinator => {
-                if let Message::Ask { from, tag, ask } = message {
-                    self.coordinator.receive(out, from, tag, ask);
+                if let Message::Request { from, tag, ask } = message {
+                    self.coordinator.receive(env, from, tag, ask);
                 }
             }
-            Address::Client(number) => self.clients[number].receive(out, life, message),
-            Address::Agent(number) if self.agents[number].lives(life) => {
-                self.agents[number].receive(out, message);
+            Address::Client(number) => self.clients[number].receive(env, incarnation, message),
+            Address::Agent(number) if self.agents[number].is_running(incarnation) => {
+                self.agents[number].receive(env, message);
             }
             Address::Agent(_) => {
-                if let Some(life) = life {
-                    self.coordinator.not_delivered(out, to, life);
+                if let Some(incarnation) = incarnation {
+                    self.coordinator.not_delivered(env, to, incarnation);
                 }
             }
-            Address::Operator => self.operator.receive(out, message),
-            Address::Sender => self.sender.receive(out, message),
+            Address::Operator => self.operator.receive(env, message),
+            Address::Sender => self.sender.receive(env, message),
         }
     }
 
@@ -197,20 +208,20 @@ impl World {
     /// Breaks every connection to the coordinator, as when its process exits.
     fn break_all(&mut self) {
         for peer in self.peers() {
-            let ms = self.out.random.between(1, 60);
+            let ms = self.env.random.between(1, 60);
             self.lose_connection(ms, peer);
         }
     }
 
     fn lose_connection(&mut self, ms: u64, peer: Peer) {
-        self.out
+        self.env
             .agent_later(ms, peer, AgentEvent::ConnectionLost(peer.session));
-        self.out
+        self.env
             .client_later(ms, peer, ClientEvent::ConnectionLost(peer.session));
     }
 
-    fn strike(&mut self, fault: Fault) {
-        if self.out.calm {
+    fn inject(&mut self, fault: Fault) {
+        if self.env.calm {
             return;
         }
         if let Fault::Reset(address) | Fault::Cut(address) = fault
@@ -221,66 +232,66 @@ impl World {
             let ms = if reset {
                 0
             } else {
-                self.out.random.between(500, 3_000)
+                self.env.random.between(500, 3_000)
             };
             self.lose_connection(ms, peer);
-            self.coordinator.detach(&mut self.out, peer);
+            self.coordinator.detach(&mut self.env, peer);
         }
-        let out = &mut self.out;
+        let env = &mut self.env;
         if !matches!(fault, Fault::Calm | Fault::Heal(_) | Fault::DatabaseUp(_)) {
-            out.faults += 1;
+            env.faults += 1;
         }
-        out.trace
-            .line(out.now, "fault", None, || format!("{fault:?}"));
+        env.trace
+            .line(env.now, "fault", None, || format!("{fault:?}"));
         match fault {
-            Fault::Kill if self.coordinator.is_up() => self.coordinator.die(out, Death::Killed),
+            Fault::Kill if self.coordinator.is_up() => self.coordinator.die(env, CrashKind::Killed),
             Fault::PowerLoss if self.coordinator.is_up() => {
-                self.coordinator.die(out, Death::PowerLost);
+                self.coordinator.die(env, CrashKind::PowerLost);
             }
             Fault::Kill | Fault::PowerLoss => {}
             Fault::PowerLossAtOperation(operations) => {
                 self.coordinator.power_off_after(operations);
             }
             Fault::SyncError => self.coordinator.fail_next_sync(),
-            Fault::Reelection => self.coordinator.reelect(out),
+            Fault::Reelection => self.coordinator.reelect(env),
             Fault::Deposed(ms) => {
                 let mut sessions = self.peers();
-                sessions.retain(|_| self.out.random.chance(500));
-                self.coordinator.depose(&mut self.out, sessions, ms);
+                sessions.retain(|_| self.env.random.chance(500));
+                self.coordinator.depose(&mut self.env, sessions, ms);
             }
             Fault::ClockJump(ms) => self.coordinator.wall_offset += ms,
-            Fault::Cut(address) => drop(out.network.cut.insert(address)),
+            Fault::Cut(address) => drop(env.network.cut.insert(address)),
             Fault::Reset(_) => {}
-            Fault::Heal(address) => drop(out.network.cut.remove(&address)),
+            Fault::Heal(address) => drop(env.network.cut.remove(&address)),
             Fault::KillAgent(number) => {
-                if let Some(peer) = self.agents[number].die(out) {
-                    self.coordinator.detach(out, peer);
+                if let Some(peer) = self.agents[number].die(env) {
+                    self.coordinator.detach(env, peer);
                 }
             }
-            Fault::KillClient(number) => self.clients[number].die(out),
+            Fault::KillClient(number) => self.clients[number].die(env),
             Fault::DatabaseDown(number) => self.stop_database(number),
-            Fault::DatabaseUp(number) => out.databases[number].up = true,
+            Fault::DatabaseUp(number) => env.databases[number].up = true,
             Fault::Calm => self.calm(),
         }
     }
 
     fn stop_database(&mut self, number: usize) {
-        let out = &mut self.out;
-        out.databases[number].up = false;
+        let env = &mut self.env;
+        env.databases[number].up = false;
         for agent in &mut self.agents {
-            agent.database_stopped(out, number);
+            agent.database_stopped(env, number);
         }
-        let granted = out.databases[number].end_all(None);
+        let granted = env.databases[number].end_all(None);
         debug_assert!(granted.is_empty(), "a stopped database grants no locks");
     }
 
     /// Stops injecting faults, and repairs the network, the databases and the disk.
     fn calm(&mut self) {
-        let out = &mut self.out;
-        out.calm = true;
-        out.rates = Rates::default();
-        out.network.cut.clear();
-        for database in &mut out.databases {
+        let env = &mut self.env;
+        env.calm = true;
+        env.rates = Rates::default();
+        env.network.cut.clear();
+        for database in &mut env.databases {
             database.up = true;
         }
         self.coordinator.heal_disk();
@@ -294,14 +305,14 @@ impl World {
 
     /// Describes the ended transactions that are not yet forgotten, if the run must wait for that.
     fn known(&self) -> Option<String> {
-        let counts = self.out.oracle.facts.witness.counts();
+        let counts = self.env.oracle.facts.witness.counts();
         let known = counts.committed + counts.rolled_back;
-        (self.out.plan.until_forgotten && known > 0)
+        (self.env.plan.until_forgotten && known > 0)
             .then(|| format!("{known} transactions are not forgotten"))
     }
 
     fn open(&self) -> Option<String> {
-        let counts = self.out.oracle.facts.witness.counts();
+        let counts = self.env.oracle.facts.witness.counts();
         let open = counts.active
             + counts.delegated
             + counts.pre_committed
@@ -310,7 +321,7 @@ impl World {
             + counts.stuck;
         let agents = self.agents.iter().find_map(Agent::unfinished);
         let clients = self.clients.iter().find_map(Client::unfinished);
-        let left = self.out.databases.iter().find_map(|database| {
+        let left = self.env.databases.iter().find_map(|database| {
             let ((xid, branch), _) = database.undo.first_key_value()?;
             let (name, open) = (&database.resource, database.open_locals());
             Some(format!(
@@ -318,7 +329,7 @@ impl World {
                 branch.0
             ))
         });
-        let promised = self.out.databases.iter().find_map(|database| {
+        let promised = self.env.databases.iter().find_map(|database| {
             let ((xid, branch), phase) = database.open_promise()?;
             let name = &database.action;
             Some(format!("{name}: branch {} of {xid} is {phase:?}", branch.0))
@@ -334,19 +345,19 @@ impl World {
 
     /// Whether the run is over. If so, the invariants run their final checks.
     fn is_over(&mut self) -> bool {
-        if !self.out.calm || self.out.now < self.next_look {
-            return self.events > MOST_EVENTS;
+        if !self.env.calm || self.env.now < self.next_poll {
+            return self.events > MAX_EVENTS;
         }
-        self.next_look = self.out.now + LOOK_MS;
-        let calm_for = self.out.now - self.out.plan.calm_at;
+        self.next_poll = self.env.now + POLL_MS;
+        let calm_for = self.env.now - self.env.plan.calm_at;
         let Some(what) = self.unfinished() else {
             // Wait for delayed messages that may still be in flight.
-            let since = *self.quiet_since.get_or_insert(self.out.now);
-            if self.out.now < since + 7_000 {
+            let since = *self.quiet_since.get_or_insert(self.env.now);
+            if self.env.now < since + 7_000 {
                 return false;
             }
-            let databases = std::mem::take(&mut self.out.databases);
-            self.out.tell(&News::Over(&databases));
+            let databases = std::mem::take(&mut self.env.databases);
+            self.env.observe(&Observation::Over(&databases));
             return true;
         };
         self.quiet_since = None;
@@ -357,8 +368,8 @@ impl World {
         } else {
             0
         } + END_WITHIN_MS;
-        if calm_for > within || self.events > MOST_EVENTS {
-            self.out.tell(&News::Unfinished(&what));
+        if calm_for > within || self.events > MAX_EVENTS {
+            self.env.observe(&Observation::Unfinished(&what));
             return true;
         }
         false

@@ -17,7 +17,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn thirty_seeds_are_clean() {
+fn thirty_seeds_violate_no_invariant() {
     let summary = run_many(0, 30, false, &|_, _| {});
     assert_eq!(summary.broken, []);
     assert_eq!(summary.seeds, 30);
@@ -27,7 +27,7 @@ fn thirty_seeds_are_clean() {
 }
 
 #[test]
-fn a_seed_repeats_byte_for_byte() {
+fn same_seed_gives_identical_trace() {
     for seed in [1, 7, 11] {
         let (first, second) = (run_traced(seed), run_traced(seed));
         assert!(first == second, "seed {seed}");
@@ -37,14 +37,14 @@ fn a_seed_repeats_byte_for_byte() {
 }
 
 #[test]
-fn a_trace_says_time_who_and_what_and_ends_in_the_verdict() {
+fn trace_has_time_actor_and_xid_and_ends_with_verdict() {
     let output = accede_sim(&["--seed", "3"]);
     assert_eq!(output.status.code(), Some(0));
-    let story = text(&output.stdout);
-    assert_eq!(story, run_traced(3).1);
-    let last = story.lines().last().expect("not empty");
+    let trace = text(&output.stdout);
+    assert_eq!(trace, run_traced(3).1);
+    let last = trace.lines().last().expect("not empty");
     assert!(last.starts_with("seed 3: all invariants hold; "), "{last}");
-    let begins = story
+    let begins = trace
         .lines()
         .find(|line| line.contains("begins"))
         .expect("the trace has a begin");
@@ -57,7 +57,7 @@ fn a_trace_says_time_who_and_what_and_ends_in_the_verdict() {
 }
 
 #[test]
-fn the_last_line_is_json() {
+fn json_flag_prints_summary_as_one_line() {
     let output = accede_sim(&["--seeds", "3", "--from", "5", "--json"]);
     assert_eq!(output.status.code(), Some(0));
     let summary = run_many(5, 3, false, &|_, _| {});
@@ -72,7 +72,7 @@ fn the_last_line_is_json() {
 }
 
 #[test]
-fn wrong_use_is_explained() {
+fn invalid_arguments_print_reason_and_usage() {
     let wrong: &[(&[&str], &str)] = &[
         (&[], "one of --seeds, --seed or --planted is required"),
         (&["--seeds"], "--seeds needs a number"),
@@ -96,10 +96,10 @@ fn wrong_use_is_explained() {
     for (arguments, reason) in wrong {
         let output = accede_sim(arguments);
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");
-        let said = text(&output.stderr);
+        let stderr = text(&output.stderr);
         assert!(
-            said.contains(reason) && said.contains("usage: accede-sim"),
-            "{said}"
+            stderr.contains(reason) && stderr.contains("usage: accede-sim"),
+            "{stderr}"
         );
         assert!(output.stdout.is_empty());
     }
@@ -111,7 +111,7 @@ fn wrong_use_is_explained() {
 
 #[cfg(not(feature = "planted-bugs"))]
 #[test]
-fn planted_bugs_need_their_feature() {
+fn planted_flag_fails_without_planted_bugs_feature() {
     let output = accede_sim(&["--planted"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("--features planted-bugs"));

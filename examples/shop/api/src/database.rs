@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_scheme_tells() {
+    fn url_scheme_determines_database_kind() {
         for (url, kind) in [
             ("postgres://h/a", Ok(DatabaseKind::Postgres)),
             ("postgresql://h/a", Ok(DatabaseKind::Postgres)),

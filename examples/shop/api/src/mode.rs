@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_and_wrong_ones_told() {
+    fn mode_names_parse_and_unknown_name_lists_valid_ones() {
         for mode in ShopMode::ALL {
             assert_eq!(parse(mode.name()), Ok(mode));
         }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_sqlite_cannot_do_is_refused() {
+    fn only_sqlite_refuses_xa_3pc_and_mixed_modes() {
         let refused = |mode: &ShopMode| mode.check(DatabaseKind::Sqlite).is_err();
         let refused: Vec<ShopMode> = ShopMode::ALL.into_iter().filter(refused).collect();
         let expected = [ShopMode::Xa, ShopMode::ThreePhase, ShopMode::Mixed];

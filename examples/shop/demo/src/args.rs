@@ -113,7 +113,7 @@ fn scenario_names() -> PossibleValuesParser {
     names.into()
 }
 
-fn wrong(text: String) -> clap::Error {
+fn usage_error(text: String) -> clap::Error {
     Args::command().error(ErrorKind::ValueValidation, text)
 }
 
@@ -123,7 +123,7 @@ fn place(
     url: &str,
 ) -> Result<(DatabaseKind, String, u16, Option<String>), clap::Error> {
     // The error omits the URL, which may contain a password.
-    let refuse = |error: &dyn Display| wrong(format!("invalid {name}: {error}"));
+    let refuse = |error: &dyn Display| usage_error(format!("invalid {name}: {error}"));
     let kind = DatabaseKind::of(url).map_err(|error| refuse(&error))?;
     let (host, port, database) = match kind {
         DatabaseKind::Postgres => {
@@ -166,7 +166,7 @@ impl Args {
             .find(|name| !known.contains(&name.as_str()))
         {
             None => Ok(()),
-            Some(name) => Err(wrong(format!(
+            Some(name) => Err(usage_error(format!(
                 "mode {} has no scenario {name}; expected one of {}",
                 self.mode.name(),
                 known.join(", ")
@@ -194,20 +194,20 @@ impl Args {
                 .map(|(name, _)| *name)
                 .collect();
             if missing.len() < given.len() {
-                return Err(wrong(format!(
+                return Err(usage_error(format!(
                     "set all three database URLs or none; missing: {}",
                     missing.join(" and ")
                 )));
             }
             if self.reset {
-                return Err(wrong(
+                return Err(usage_error(
                     "--reset applies only to your own databases: set ORDER_DATABASE_URL, \
                      STOCK_DATABASE_URL and ACCOUNT_DATABASE_URL"
                         .to_owned(),
                 ));
             }
             let kind = self.database.unwrap_or(DatabaseKind::ALL[0]);
-            self.mode.check(kind).map_err(wrong)?;
+            self.mode.check(kind).map_err(usage_error)?;
             return Ok(Chosen {
                 kind,
                 mode: self.clients.map_or(self.mode, Clients::mode),
@@ -222,7 +222,7 @@ impl Args {
             places.push(place(name, url.as_deref().unwrap_or_default())?);
         }
         if places[0] == places[1] || places[1] == places[2] || places[0] == places[2] {
-            return Err(wrong(
+            return Err(usage_error(
                 "the URLs must name three different databases: the demo shows a transaction \
                  that spans three"
                     .to_owned(),
@@ -236,12 +236,12 @@ impl Args {
         };
         let mut others = given.iter().zip(&places);
         if let Some(((name, _), _)) = others.find(|(_, place)| place.0 != of_url) {
-            return Err(wrong(format!(
+            return Err(usage_error(format!(
                 "{name} is not a {} URL: all three databases must be of the same kind",
                 kind.name()
             )));
         }
-        self.mode.check(kind).map_err(wrong)?;
+        self.mode.check(kind).map_err(usage_error)?;
         let own = Some(DatabaseUrls {
             order,
             stock,
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_use_is_told() {
+    fn invalid_arguments_are_explained_and_valid_ones_accepted() {
         let own = |order, stock, account| {
             [
                 "--order-database-url",

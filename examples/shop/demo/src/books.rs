@@ -192,7 +192,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn whole_orders_keep_the_books() {
+    fn complete_order_passes_the_invariant_check() {
         full().check().expect("nothing happened");
         let books = full().with("a", 7, &items());
         books.check().expect("one order");
@@ -202,7 +202,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn every_half_order_is_found() {
+    fn partial_order_fails_the_invariant_check() {
         let whole = full().with("a", 7, &items());
         let goods_only = Books {
             stock: whole.stock.clone(),

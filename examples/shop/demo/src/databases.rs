@@ -328,7 +328,7 @@ pub(crate) mod tests {
         }
     }
 
-    async fn are_read_from_real_databases(kind: DatabaseKind) {
+    async fn check_fill_and_read_back(kind: DatabaseKind) {
         let server = TemporaryServer::start(kind).await;
         let databases = Databases::connect(&server.urls, ShopMode::Mixed)
             .await
@@ -378,22 +378,22 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn the_books_are_read_from_postgres() {
-        are_read_from_real_databases(DatabaseKind::Postgres).await;
+    async fn shop_data_is_written_and_read_back_on_postgres() {
+        check_fill_and_read_back(DatabaseKind::Postgres).await;
     }
 
     #[tokio::test]
-    async fn the_books_are_read_from_mariadb() {
-        are_read_from_real_databases(DatabaseKind::MariaDb).await;
+    async fn shop_data_is_written_and_read_back_on_mariadb() {
+        check_fill_and_read_back(DatabaseKind::MariaDb).await;
     }
 
     #[tokio::test]
-    async fn the_books_are_read_from_mysql() {
-        are_read_from_real_databases(DatabaseKind::MySql).await;
+    async fn shop_data_is_written_and_read_back_on_mysql() {
+        check_fill_and_read_back(DatabaseKind::MySql).await;
     }
 
     #[tokio::test]
-    async fn the_books_are_read_from_sqlite() {
-        are_read_from_real_databases(DatabaseKind::Sqlite).await;
+    async fn shop_data_is_written_and_read_back_on_sqlite() {
+        check_fill_and_read_back(DatabaseKind::Sqlite).await;
     }
 }

@@ -19,7 +19,7 @@ impl Gateway {
     pub(crate) fn of(plan: &Plan) -> Self {
         Self {
             file: plan.home.join("routes.toml"),
-            inside: format!("127.0.0.1:{}", plan.door),
+            inside: format!("127.0.0.1:{}", plan.extra_port),
         }
     }
 

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_are_told_apart() {
+    fn process_with_reused_pid_is_not_signaled() {
         let own = i32::try_from(std::process::id()).expect("a process id fits in i32");
         assert_eq!(started(own), started(own));
         assert!(started(own).is_some());
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_folders_are_left_alone() {
+    async fn stop_refuses_directory_without_process_list() {
         let folder = tempfile::tempdir().expect("a folder");
         let error = stop(folder.path()).await.unwrap_err();
         assert!(

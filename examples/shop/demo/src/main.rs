@@ -93,7 +93,7 @@ async fn run(args: &Args, on: Chosen) -> Result<bool> {
     ));
 
     let ended = tokio::select! {
-        () = play(&mut shop, &chosen, &mut report, &progress) => None,
+        () = run_scenarios(&mut shop, &chosen, &mut report, &progress) => None,
         name = &mut interrupted => Some(name),
     };
     if let Some(name) = ended {
@@ -110,7 +110,7 @@ async fn run(args: &Args, on: Chosen) -> Result<bool> {
     }
     if args.keep {
         drop(progress);
-        tell_how_to_stop(shop)?;
+        leave_running(shop)?;
     } else {
         let began = clock::now();
         progress.doing("stopping the shop");
@@ -124,7 +124,12 @@ async fn run(args: &Args, on: Chosen) -> Result<bool> {
 }
 
 /// Runs the scenarios, and continues with the next one after a failure.
-async fn play(shop: &mut Shop, chosen: &[&Scenario], report: &mut Report, progress: &Progress) {
+async fn run_scenarios(
+    shop: &mut Shop,
+    chosen: &[&Scenario],
+    report: &mut Report,
+    progress: &Progress,
+) {
     let mut books_hold = true;
     for scenario in chosen {
         let began = clock::now();
@@ -156,15 +161,15 @@ async fn play(shop: &mut Shop, chosen: &[&Scenario], report: &mut Report, progre
         });
         if failed {
             progress.doing("restoring the shop after the failure");
-            let mended = shop.mend().await;
-            books_hold &= mended.is_ok() && scenarios::settled(shop).await.is_ok();
+            let restored = shop.restore().await;
+            books_hold &= restored.is_ok() && scenarios::settled(shop).await.is_ok();
         }
     }
     report.invariants_hold = books_hold && !chosen.is_empty();
 }
 
 /// Leaves the shop running, and prints its addresses and how to stop it.
-fn tell_how_to_stop(shop: Shop) -> Result<()> {
+fn leave_running(shop: Shop) -> Result<()> {
     let mut text = String::from("The shop is still running:\n");
     for (name, address) in shop.addresses() {
         text += &format!("  {name:<17} {address}\n");

@@ -33,7 +33,7 @@ use tonic::{Request, Response, Status, service::Routes};
 /// How long the next step of an order may take.
 const STEP_LIMIT: Duration = Duration::from_secs(30);
 
-type Watched = Arc<Mutex<HashMap<String, mpsc::Sender<Held>>>>;
+type Watched = Arc<Mutex<HashMap<String, mpsc::Sender<PausedOrder>>>>;
 
 /// The server to which the front reports each step of an order.
 pub(crate) struct Observers {
@@ -43,14 +43,14 @@ pub(crate) struct Observers {
 }
 
 /// An order that is paused between two steps. Dropping this resumes it.
-pub(crate) struct Held {
+pub(crate) struct PausedOrder {
     pub(crate) step: Step,
-    _go_on: oneshot::Sender<()>,
+    _resume: oneshot::Sender<()>,
 }
 
 /// Receives the steps of one order as they happen.
 pub(crate) struct Watch {
-    steps: mpsc::Receiver<Held>,
+    steps: mpsc::Receiver<PausedOrder>,
 }
 
 #[derive(Clone)]
@@ -118,10 +118,10 @@ impl Watch {
     }
 
     /// Lets the order run until it has completed step `number`, and pauses it there.
-    pub(crate) async fn reach(&mut self, number: u32) -> Result<Held> {
+    pub(crate) async fn reach(&mut self, number: u32) -> Result<PausedOrder> {
         let mut reached = 0;
         loop {
-            let held = tokio::time::timeout(STEP_LIMIT, self.steps.recv())
+            let paused = tokio::time::timeout(STEP_LIMIT, self.steps.recv())
                 .await
                 .with_context(|| {
                     format!(
@@ -131,9 +131,9 @@ impl Watch {
                     )
                 })?
                 .context("the observer has stopped")?;
-            reached = held.step.number;
+            reached = paused.step.number;
             if reached == number {
-                return Ok(held);
+                return Ok(paused);
             }
             if reached > number {
                 bail!("the order is already past step {number}");
@@ -145,22 +145,22 @@ impl Watch {
 impl Service {
     /// Reports a step to its watcher, and returns when the order may continue.
     async fn hold(&self, step: Step) {
-        let (go_on, told) = oneshot::channel::<()>();
+        let (resume, resumed) = oneshot::channel::<()>();
         let watching = self
             .watched
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(&step.reference)
             .cloned();
-        let held = Held {
+        let paused = PausedOrder {
             step,
-            _go_on: go_on,
+            _resume: resume,
         };
         if let Some(watch) = watching
-            && watch.send(held).await.is_ok()
+            && watch.send(paused).await.is_ok()
         {
             // This resolves when the watcher drops the paused order.
-            let _ = told.await;
+            let _ = resumed.await;
         }
     }
 }

@@ -6,23 +6,23 @@ use accede_proto::{
     Xid,
     v1::{
         BranchDetail, ClusterMember, CoordinatorStatus, Decision, Empty, GetStatusRequest,
-        GetTransactionRequest, ListTransactionsRequest, Search, Status as Stand, TransactionDetail,
-        cluster_client::ClusterClient, insight_client::InsightClient,
+        GetTransactionRequest, ListTransactionsRequest, Search, Status as TransactionStatus,
+        TransactionDetail, cluster_client::ClusterClient, insight_client::InsightClient,
         operator_client::OperatorClient,
     },
 };
 use anyhow::{Context as _, Result, bail, ensure};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::wait::{InVain, until};
+use crate::wait::{PermanentError, until};
 
 /// How long a transaction may take to reach an expected status. This exceeds its timeout plus the
 /// coordinator's grace period after a restart. Seata's clients may take over a minute to reconnect.
-const STAND_LIMIT: Duration = Duration::from_secs(120);
+const STATUS_LIMIT: Duration = Duration::from_secs(120);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// Whether the branch is a saga step that only notifies the observer.
-pub(crate) fn is_observers(branch: &BranchDetail) -> bool {
+pub(crate) fn is_observer_step(branch: &BranchDetail) -> bool {
     branch.resource.starts_with("grpc://")
 }
 
@@ -94,11 +94,11 @@ impl Operator {
     /// Fails if a transaction has not ended, a row lock is held or a request is waiting.
     pub(crate) async fn nothing_open(&self) -> Result<()> {
         let statuses = [
-            Stand::Active,
-            Stand::PreCommitted,
-            Stand::Committing,
-            Stand::RollingBack,
-            Stand::Stuck,
+            TransactionStatus::Active,
+            TransactionStatus::PreCommitted,
+            TransactionStatus::Committing,
+            TransactionStatus::RollingBack,
+            TransactionStatus::Stuck,
         ];
         let request = ListTransactionsRequest {
             statuses: statuses.map(i32::from).to_vec(),
@@ -130,13 +130,13 @@ impl Operator {
     pub(crate) async fn until_done(&self, xid: &str, branches: u32) -> Result<()> {
         until(
             format_args!("{branches} branches of {xid} are done"),
-            STAND_LIMIT,
+            STATUS_LIMIT,
             async || {
                 let detail = self.transaction(xid).await?;
                 let done = detail
                     .branches
                     .iter()
-                    .filter(|branch| branch.status == "done" && !is_observers(branch));
+                    .filter(|branch| branch.status == "done" && !is_observer_step(branch));
                 let done = done.count();
                 ensure!(done == branches as usize, "{done} are done");
                 Ok(())
@@ -149,7 +149,7 @@ impl Operator {
     pub(crate) async fn until_runs(&self, xid: &str, step: &str) -> Result<()> {
         until(
             format_args!("step {step} of {xid} is running"),
-            STAND_LIMIT,
+            STATUS_LIMIT,
             async || {
                 let detail = self.transaction(xid).await?;
                 let branch = detail.branches.iter().find(|branch| branch.step == step);
@@ -163,20 +163,24 @@ impl Operator {
 
     /// Waits until the transaction has this status. Fails immediately if it gets the opposite
     /// decision.
-    pub(crate) async fn until_stands(&self, xid: &str, wanted: Stand) -> Result<TransactionDetail> {
+    pub(crate) async fn until_status(
+        &self,
+        xid: &str,
+        wanted: TransactionStatus,
+    ) -> Result<TransactionDetail> {
         let excluded = match wanted {
-            Stand::Committing | Stand::Committed => Decision::RollBack,
+            TransactionStatus::Committing | TransactionStatus::Committed => Decision::RollBack,
             _ => Decision::Commit,
         };
         until(
             format_args!("transaction {xid} is {}", wanted.as_str_name()),
-            STAND_LIMIT,
+            STATUS_LIMIT,
             async || {
                 let detail = self.transaction(xid).await?;
                 let summary = detail.summary.clone().unwrap_or_default();
                 if summary.decision() == excluded {
                     let why = summary.reason.unwrap_or_default();
-                    return Err(InVain(format!(
+                    return Err(PermanentError(format!(
                         "transaction {xid} has the opposite decision: {} {}",
                         why.code().as_str_name(),
                         why.detail

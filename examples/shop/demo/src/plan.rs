@@ -28,7 +28,7 @@ pub(crate) struct Plan {
     pub(crate) clients: Option<Clients>,
     pub(crate) gateway: bool,
     /// The coordinator's port for Seata or DTM clients, or the gateway's port for metrics.
-    pub(crate) door: u16,
+    pub(crate) extra_port: u16,
     pub(crate) ports: [u16; Part::ALL.len()],
     /// Where each of [`Part::PROXIES`] accepts SQL. Its port in `ports` serves HTTP.
     pub(crate) sql_ports: [u16; Part::PROXIES.len()],
@@ -95,7 +95,7 @@ impl Plan {
         let mut callbacks = vec![self.observers.clone()];
         command.arg("serve");
         if let Some(flag) = self.clients.and_then(Clients::flag) {
-            command.args([flag, &self.door()]);
+            command.args([flag, &self.extra_address()]);
             callbacks.extend(Part::SERVICES.map(|part| self.url(part)));
         }
         command
@@ -106,8 +106,8 @@ impl Plan {
         command
     }
 
-    fn door(&self) -> String {
-        format!("127.0.0.1:{}", self.door)
+    fn extra_address(&self) -> String {
+        format!("127.0.0.1:{}", self.extra_port)
     }
 
     /// The databases of [`Part::SERVICES`].
@@ -146,7 +146,7 @@ impl Plan {
         let mut command;
         if let Some(clients) = self.clients {
             let coordinator = match clients.flag() {
-                Some(_) => self.door(),
+                Some(_) => self.extra_address(),
                 None => self.coordinators(),
             };
             command = clients.command(&self.programs, part);

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::wait::{InVain, until};
+use crate::wait::{PermanentError, until};
 
 /// How long a process may take to stop when it is asked to.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
@@ -62,7 +62,7 @@ impl Process {
         let mut command = if keep {
             command
         } else {
-            dies_with_us(command, end)
+            with_parent_death_signal(command, end)
         };
         let child = command
             .stdin(Stdio::null())
@@ -103,7 +103,7 @@ impl Process {
         match self.exited()? {
             None => Ok(()),
             Some(status) => {
-                Err(InVain(format!("{} exited unexpectedly: {status}", self.name)).into())
+                Err(PermanentError(format!("{} exited unexpectedly: {status}", self.name)).into())
             }
         }
     }
@@ -182,7 +182,7 @@ impl Drop for Process {
 
 /// Makes the kernel send `signal` to the process when the demo is killed. The kernel tracks the
 /// thread that started the process, which is why the demo has only one.
-fn dies_with_us(command: Command, signal: Signal) -> Command {
+fn with_parent_death_signal(command: Command, signal: Signal) -> Command {
     let setpriv = Path::new("/usr/bin/setpriv");
     if !setpriv.exists() {
         return command;
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_process_is_gone_even_when_it_is_stopped() {
+    async fn drop_kills_a_suspended_process() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut process = start(folder.path(), "echo up; exec sleep 1000");
         logged(&process, "up").await;
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_ended_by_itself_is_told_so() {
+    async fn unexpected_exit_is_reported_with_status_and_log() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut process = start(folder.path(), "echo bad luck >&2; exit 3");
         let error = until("never", Duration::from_secs(20), async || {
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stopping_in_order_is_told_from_a_crash() {
+    async fn stop_fails_unless_process_exits_cleanly() {
         let folder = tempfile::tempdir().expect("a folder");
         let polite = "trap 'exit 0' TERM; echo up; while :; do sleep 0.01; done";
         let mut process = start(folder.path(), polite);

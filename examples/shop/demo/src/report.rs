@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_json_has_the_promised_fields() {
+    fn json_report_has_the_documented_fields() {
         let mut report = Report::new(DatabaseKind::Postgres, ShopMode::At, 2);
         report.invariants_hold = true;
         report.add(Detail {

@@ -35,8 +35,8 @@ pub(crate) fn script(name: &str) -> Command {
 /// Runs a script to completion, and fails with its stderr if the script fails.
 pub(crate) fn run(script: &mut Command) -> Result<()> {
     let output = script.output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", stderr.trim());
     Ok(())
 }
 

@@ -159,7 +159,7 @@ impl Shop {
             mode: chosen.mode,
             clients: chosen.clients,
             gateway: chosen.gateway,
-            door: free_port()?,
+            extra_port: free_port()?,
             ports: free_ports()?,
             sql_ports: free_ports()?,
             cluster: match chosen.cluster {
@@ -316,7 +316,7 @@ impl Shop {
         for part in Part::SERVICES {
             self.stop_part(part).await?;
         }
-        self.mend().await
+        self.restore().await
     }
 
     pub(crate) fn gateway(&self) -> Gateway {
@@ -346,7 +346,7 @@ impl Shop {
     }
 
     /// Heals any partition, restarts or resumes every process, and waits until all are ready.
-    pub(crate) async fn mend(&mut self) -> Result<()> {
+    pub(crate) async fn restore(&mut self) -> Result<()> {
         if let Some(cluster) = &self.plan.cluster {
             cluster.cut_off(None);
         }

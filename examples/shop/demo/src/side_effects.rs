@@ -111,7 +111,7 @@ mod tests {
     use crate::{clients::Clients, databases::tests::TemporaryServer};
 
     #[tokio::test]
-    async fn an_undo_that_misses_a_cascade_or_a_trigger_is_found() {
+    async fn check_detects_undo_that_misses_a_cascade_or_trigger() {
         let kind = DatabaseKind::Postgres;
         let server = TemporaryServer::start(kind).await;
         let databases = Databases::connect(&server.urls, ShopMode::At)

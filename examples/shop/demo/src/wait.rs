@@ -7,28 +7,28 @@ use anyhow::{Result, anyhow};
 use crate::clock;
 
 /// How often a condition is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An error that ends the polling immediately, because the condition can no longer come true.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct InVain(pub(crate) String);
+pub(crate) struct PermanentError(pub(crate) String);
 
-/// Polls until `look` succeeds. Each error from `look` says what is still missing, and the timeout
-/// error includes the last one.
+/// Polls until `check` succeeds. Each error from `check` says what is still missing, and the
+/// timeout error includes the last one.
 pub(crate) async fn until<T>(
     what: impl Display,
     limit: Duration,
-    mut look: impl AsyncFnMut() -> Result<T>,
+    mut check: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
     let end = clock::now() + limit;
     let mut missing = anyhow!("no response");
     loop {
         // A check may hang, for example if a process is suspended.
         let left = end.saturating_duration_since(clock::now());
-        match tokio::time::timeout(left, look()).await {
+        match tokio::time::timeout(left, check()).await {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(error)) if error.is::<InVain>() => return Err(error),
+            Ok(Err(error)) if error.is::<PermanentError>() => return Err(error),
             Ok(Err(error)) => missing = error,
             Err(_) => {}
         }
@@ -38,7 +38,7 @@ pub(crate) async fn until<T>(
                 limit.as_secs()
             ));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn says_what_was_missing() {
+    async fn timeout_error_includes_last_failure() {
         let error = until("it rains", Duration::from_millis(30), async || {
             Err::<(), _>(anyhow!("no clouds"))
         })
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_look_that_hangs_is_given_up() {
+    async fn hanging_check_times_out() {
         let error = until("it ends", Duration::from_millis(30), async || {
             std::future::pending::<Result<()>>().await
         })
@@ -70,14 +70,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ends_at_once_when_it_is_in_vain() {
-        let mut looks = 0;
+    async fn permanent_error_ends_polling_immediately() {
+        let mut checks = 0;
         let error = until("never", Duration::from_secs(3600), async || {
-            looks += 1;
-            Err::<(), _>(InVain("it is dead".into()).into())
+            checks += 1;
+            Err::<(), _>(PermanentError("it is dead".into()).into())
         })
         .await
         .unwrap_err();
-        assert_eq!((looks, error.to_string().as_str()), (1, "it is dead"));
+        assert_eq!((checks, error.to_string().as_str()), (1, "it is dead"));
     }
 }

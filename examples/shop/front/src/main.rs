@@ -160,21 +160,21 @@ async fn place_order(
 }
 
 /// How long an order may stay undecided, unless its request sets another timeout.
-const PATIENCE: Duration = Duration::from_secs(20);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Shop {
     async fn place(&self, order: PlaceOrderRequest) -> Result<PlaceOrderResponse, ShopError> {
-        let patience = match order.patience_ms {
-            0 => PATIENCE,
+        let timeout = match order.patience_ms {
+            0 => DEFAULT_TIMEOUT,
             millis => Duration::from_millis(millis.into()),
         };
         let mut observer = Observer::new(&order)?;
         match self.mode {
             ShopMode::Message => message::place(self, order, &mut observer).await,
-            ShopMode::Saga => saga::place(self, order, patience).await,
-            ShopMode::Mixed => mixed::place(self, order, patience, true, &mut observer).await,
-            _ if patience != PATIENCE => {
-                mixed::place(self, order, patience, false, &mut observer).await
+            ShopMode::Saga => saga::place(self, order, timeout).await,
+            ShopMode::Mixed => mixed::place(self, order, timeout, true, &mut observer).await,
+            _ if timeout != DEFAULT_TIMEOUT => {
+                mixed::place(self, order, timeout, false, &mut observer).await
             }
             _ => place_order(self, order, &mut observer).await,
         }

@@ -15,12 +15,12 @@ use crate::{Shop, ShopError, observer::Observer, place_order};
 pub(crate) async fn place(
     shop: &Shop,
     order: PlaceOrderRequest,
-    patience: Duration,
+    timeout: Duration,
     has_parcel: bool,
     observer: &mut Observer,
 ) -> Result<PlaceOrderResponse, ShopError> {
     let parcel = has_parcel.then(|| parcel(&order)).transpose()?;
-    let options = Options::new("place-order").timeout(patience);
+    let options = Options::new("place-order").timeout(timeout);
     let transaction = shop.transactions.begin(options).await?;
     let work = async {
         // `place_order` joins the current transaction instead of beginning its own.

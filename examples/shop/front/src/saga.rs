@@ -18,9 +18,9 @@ use crate::{Shop, ShopError};
 pub(crate) async fn place(
     shop: &Shop,
     order: PlaceOrderRequest,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<PlaceOrderResponse, ShopError> {
-    let saga = plan(order, patience)?;
+    let saga = plan(order, timeout)?;
     let done = saga.run(&shop.transactions).await?;
     let written: WrittenDown = done.result(ORDER)?;
     Ok(PlaceOrderResponse {
@@ -30,7 +30,7 @@ pub(crate) async fn place(
     })
 }
 
-fn plan(order: PlaceOrderRequest, patience: Duration) -> Result<Saga, accede_tm_client::Error> {
+fn plan(order: PlaceOrderRequest, timeout: Duration) -> Result<Saga, accede_tm_client::Error> {
     let PlaceOrderRequest {
         reference,
         user,
@@ -42,7 +42,7 @@ fn plan(order: PlaceOrderRequest, patience: Duration) -> Result<Saga, accede_tm_
         // The coordinator calls the observer like any other service that runs a step.
         url: observer.replacen("http://", "grpc://", 1),
         reference: reference.clone(),
-        patience,
+        timeout,
         steps: Vec::new(),
         number: 0,
     };
@@ -69,7 +69,7 @@ fn plan(order: PlaceOrderRequest, patience: Duration) -> Result<Saga, accede_tm_
     observed.add("order", Step::new(ORDER, WRITE_DOWN).input(&order)?)?;
     let money = TakeMoney { user };
     observed.add("account", Step::new("account", TAKE_MONEY).input(&money)?)?;
-    let saga = Saga::builder("place-order").timeout(patience);
+    let saga = Saga::builder("place-order").timeout(timeout);
     let saga = observed
         .steps
         .into_iter()
@@ -81,7 +81,7 @@ fn plan(order: PlaceOrderRequest, patience: Duration) -> Result<Saga, accede_tm_
 struct Observed {
     url: String,
     reference: String,
-    patience: Duration,
+    timeout: Duration,
     steps: Vec<Step>,
     number: u32,
 }
@@ -101,7 +101,7 @@ impl Observed {
             number: self.number,
         };
         let step = Step::callback(format!("seen-{}", self.number), &self.url);
-        let step = step.input(&seen)?.attempt_timeout(self.patience);
+        let step = step.input(&seen)?.attempt_timeout(self.timeout);
         self.steps.push(step.retry_forward());
         Ok(())
     }
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn customers_hear_what_the_services_would_have_told() {
+    fn saga_errors_map_to_the_services_status_codes() {
         let back = |cause, detail: &str| {
             SagaError::RolledBack(RolledBack {
                 xid: accede_tm_client::Xid::from_u64(7).expect("an id"),

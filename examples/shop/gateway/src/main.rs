@@ -50,7 +50,12 @@ async fn main() -> Result<()> {
         .await
         .with_context(|| options.routes.display().to_string())?;
     let (new_routes, current) = watch::channel(routes::read(&text, &client)?);
-    tokio::spawn(follow(options.routes, text, client.clone(), new_routes));
+    tokio::spawn(reload_routes(
+        options.routes,
+        text,
+        client.clone(),
+        new_routes,
+    ));
 
     let trace = TraceLayer::new_for_http()
         .make_span_with(|request: &Request| tracing::info_span!("request", method = %request.method(), path = request.uri().path()))
@@ -78,7 +83,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-async fn follow(
+async fn reload_routes(
     file: PathBuf,
     mut known: String,
     client: TransactionClient,

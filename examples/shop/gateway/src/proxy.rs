@@ -40,14 +40,14 @@ pub fn to(to: Upstream) -> MethodRouter {
             .build(connector.clone())
     };
     // Shared, because the router clones its state several times for each request.
-    any(pass_on).with_state(Arc::new(Proxy {
+    any(forward).with_state(Arc::new(Proxy {
         to,
         http1: client(false),
         http2: client(true),
     }))
 }
 
-async fn pass_on(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
+async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let silent = crate::reason(&request, "the upstream service did not respond\n");
     proxy.send(request).await.unwrap_or_else(|error| {
         tracing::warn!(
@@ -67,20 +67,20 @@ impl Proxy {
         let mut target = endpoint.into_parts();
         target.path_and_query = request.uri().path_and_query().cloned();
         *request.uri_mut() = Uri::from_parts(target)?;
-        leave_out_own(request.headers_mut());
+        remove_hop_headers(request.headers_mut());
         let client = if request.version() == Version::HTTP_2 {
             &self.http2
         } else {
             &self.http1
         };
         let mut response = client.request(request).await?;
-        leave_out_own(response.headers_mut());
+        remove_hop_headers(response.headers_mut());
         Ok(response.map(Body::new))
     }
 }
 
 /// Removes the headers that are meant for the gateway or apply to only one connection.
-fn leave_out_own(headers: &mut HeaderMap) {
+fn remove_hop_headers(headers: &mut HeaderMap) {
     for name in [
         "authorization",
         "host",

@@ -117,14 +117,14 @@ mod tests {
     const FILE: &str = include_str!("../routes.toml");
 
     #[tokio::test]
-    async fn a_mistake_is_named_and_never_a_panic() {
+    async fn invalid_routes_file_is_explained_without_panic() {
         let own = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TransactionClient::builder(format!("http://{}", own.local_addr().unwrap()))
             .build()
             .unwrap();
         assert!(read(&format!("\u{feff}{}", FILE.replace('\n', "\r\n")), &client).is_ok());
         let twice = format!("{FILE}{}", &FILE[FILE.find("[[route]]").unwrap()..]);
-        for (text, said) in [
+        for (text, expected) in [
             (String::new(), "caller"),
             (twice, "conflict"),
             (FILE.replace("\"/shop", "\"shop"), "slash"),
@@ -139,7 +139,7 @@ mod tests {
             (FILE.replace("\"0000", "\""), "64 hex digits"),
         ] {
             let error = format!("{:#}", read(&text, &client).unwrap_err());
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

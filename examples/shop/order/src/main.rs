@@ -69,8 +69,8 @@ struct OrderService {
 }
 
 impl OrderService {
-    async fn write_down(&self, order: &Arc<CreateOrderRequest>) -> Result<i64, OrderError> {
-        let written = self.store.write_down(order).await?;
+    async fn save_order(&self, order: &Arc<CreateOrderRequest>) -> Result<i64, OrderError> {
+        let written = self.store.save_order(order).await?;
         written.ok_or_else(|| OrderError::Exists(order.reference.clone()))
     }
 }
@@ -108,7 +108,7 @@ impl Orders for OrderService {
     ) -> Result<Response<CreateOrderResponse>, Status> {
         let order = Arc::new(request.into_inner());
         check(&order)?;
-        let id = self.write_down(&order).await?;
+        let id = self.save_order(&order).await?;
         tracing::info!(order = id, reference = order.reference, "order saved");
         Ok(Response::new(CreateOrderResponse { order: id }))
     }

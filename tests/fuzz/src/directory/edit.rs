@@ -6,9 +6,9 @@ use crate::input::Input;
 /// The number of input bytes that most edits consume.
 pub(super) const OPERANDS: usize = 8;
 /// The maximum number of edits in one program.
-const MOST_EDITS: usize = 16;
+const MAX_EDITS: usize = 16;
 /// The maximum size to which a file may grow, in bytes.
-const LARGEST_FILE: usize = 64 * 1024;
+const MAX_FILE_BYTES: usize = 64 * 1024;
 
 /// A kind of edit. Failure messages list the edits that were applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,13 +66,13 @@ pub(super) fn apply(
     damageable: fn(&str) -> bool,
 ) -> Vec<Edit> {
     let mut done = Vec::new();
-    while !input.is_empty() && done.len() < MOST_EDITS {
-        done.push(one(input, files, damageable));
+    while !input.is_empty() && done.len() < MAX_EDITS {
+        done.push(apply_one(input, files, damageable));
     }
     done
 }
 
-fn one(input: &mut Input<'_>, files: &mut Files, damageable: fn(&str) -> bool) -> Edit {
+fn apply_one(input: &mut Input<'_>, files: &mut Files, damageable: fn(&str) -> bool) -> Edit {
     let what = ALL[usize::from(input.u8()) % ALL.len()];
     let names: Vec<String> = files
         .keys()
@@ -90,10 +90,10 @@ fn one(input: &mut Input<'_>, files: &mut Files, damageable: fn(&str) -> bool) -
             let bytes = files.get_mut(name).expect("the name comes from the files");
             match what {
                 Edit::DuplicateRecord | Edit::SwapRecords | Edit::ChangeLength => {
-                    return with_records(what, input, bytes);
+                    return edit_records(what, input, bytes);
                 }
                 Edit::Sign => sign(input, name, bytes),
-                _ => return in_bytes(what, input, bytes),
+                _ => return edit_bytes(what, input, bytes),
             }
         }
     }
@@ -101,7 +101,7 @@ fn one(input: &mut Input<'_>, files: &mut Files, damageable: fn(&str) -> bool) -
 }
 
 /// Picks an offset, usually within the used part of the file.
-fn place(input: &mut Input<'_>, bytes: &[u8]) -> usize {
+fn pick_offset(input: &mut Input<'_>, bytes: &[u8]) -> usize {
     let at = usize::from(input.u16());
     let used = bytes
         .iter()
@@ -116,8 +116,8 @@ fn place(input: &mut Input<'_>, bytes: &[u8]) -> usize {
     at
 }
 
-fn in_bytes(what: Edit, input: &mut Input<'_>, bytes: &mut Vec<u8>) -> Edit {
-    let at = place(input, bytes);
+fn edit_bytes(what: Edit, input: &mut Input<'_>, bytes: &mut Vec<u8>) -> Edit {
+    let at = pick_offset(input, bytes);
     let length = usize::from(input.u8());
     let end = (at + length).min(bytes.len());
     match what {
@@ -133,10 +133,10 @@ fn in_bytes(what: Edit, input: &mut Input<'_>, bytes: &mut Vec<u8>) -> Edit {
         }
         Edit::Zero => bytes.get_mut(at..end).unwrap_or_default().fill(0),
         Edit::Cut => bytes.truncate(at),
-        Edit::Grow => bytes.resize((bytes.len() + length * 8).min(LARGEST_FILE), 0),
+        Edit::Grow => bytes.resize((bytes.len() + length * 8).min(MAX_FILE_BYTES), 0),
         // Replace the file's contents with the rest of the input.
         _ => {
-            let mut new = input.bytes(LARGEST_FILE);
+            let mut new = input.bytes(MAX_FILE_BYTES);
             if length % 2 == 0 {
                 // Keep the valid header, and overwrite only the bytes after it.
                 let header = signed::SEGMENT_HEADER.min(bytes.len());
@@ -153,13 +153,13 @@ fn in_bytes(what: Edit, input: &mut Input<'_>, bytes: &mut Vec<u8>) -> Edit {
 fn copy_range(input: &mut Input<'_>, files: &mut Files, names: &[String], from: &str) {
     let to = &names[usize::from(input.u8()) % names.len()];
     let source = files[from].clone();
-    let at = place(input, &source);
+    let at = pick_offset(input, &source);
     let piece = &source[at.min(source.len())
         ..(at + 8 * usize::from(input.u8()))
             .min(source.len())
             .max(at.min(source.len()))];
     let target = files.get_mut(to).expect("the name comes from the files");
-    let at = place(input, target).min(target.len());
+    let at = pick_offset(input, target).min(target.len());
     let room = piece.len().min(target.len() - at);
     target[at..at + room].copy_from_slice(&piece[..room]);
 }
@@ -179,7 +179,7 @@ fn copy_file(input: &mut Input<'_>, files: &mut Files, from: &str) {
     files.insert(to, content);
 }
 
-fn with_records(what: Edit, input: &mut Input<'_>, bytes: &mut [u8]) -> Edit {
+fn edit_records(what: Edit, input: &mut Input<'_>, bytes: &mut [u8]) -> Edit {
     let records = signed::records(bytes);
     let one = records.get(usize::from(input.u8()) % records.len().max(1));
     let other = records.get(usize::from(input.u8()) % records.len().max(1));

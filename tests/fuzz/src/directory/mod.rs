@@ -120,7 +120,7 @@ fn check(input: &[u8], damageable: fn(&str) -> bool) {
     let original = Original::of(input.u8());
     let mut files = original.files.clone();
     let edits = edit::apply(&mut input, &mut files, damageable);
-    let told = Told {
+    let context = FailureContext {
         original: &original,
         files: &files,
         edits: &edits,
@@ -129,7 +129,7 @@ fn check(input: &[u8], damageable: fn(&str) -> bool) {
     let before = match open(&fs) {
         Ok(mut log) => {
             let found = std::mem::take(&mut log.machine().0);
-            told.expect(original.written.starts_with(&found), || {
+            context.expect(original.written.starts_with(&found), || {
                 format!(
                     "{} entries are not a prefix of what was written",
                     found.len()
@@ -137,7 +137,7 @@ fn check(input: &[u8], damageable: fn(&str) -> bool) {
             });
             let whole = found.len() == original.written.len();
             let small = matches!(edits[..], [edit::Edit::Flip]);
-            told.expect(whole || !small || !original.closed, || {
+            context.expect(whole || !small || !original.closed, || {
                 format!(
                     "one bit made {} entries of {}",
                     found.len(),
@@ -146,35 +146,35 @@ fn check(input: &[u8], damageable: fn(&str) -> bool) {
             });
             log.machine().0.clone_from(&found);
             let proposed = log.propose(NEW.into());
-            told.expect(proposed.is_ok(), || format!("it opened, then {proposed:?}"));
+            context.expect(proposed.is_ok(), || format!("it opened, then {proposed:?}"));
             found
         }
-        Err(error) => return refused_again(&told, &fs, &error),
+        Err(error) => return check_refusal_repeats(&context, &fs, &error),
     };
-    goes_on(&told, &fs.crash_losing_all(), before);
+    check_continues(&context, &fs.crash_losing_all(), before);
 }
 
-fn refused_again(told: &Told<'_>, fs: &SimFs, error: &OpenError) {
+fn check_refusal_repeats(context: &FailureContext<'_>, fs: &SimFs, error: &OpenError) {
     assert!(!error.to_string().is_empty());
     // Only corruption may be the reason, since the disk works and no other process uses it.
     let fits = !matches!(
         error,
         OpenError::AnotherDaemon { .. } | OpenError::DiskFull { .. } | OpenError::Config { .. }
     );
-    told.expect(fits, || format!("refused as {error}"));
+    context.expect(fits, || format!("refused as {error}"));
     match open(&fs.kill()) {
         Err(again) if again.to_string() == error.to_string() => {}
-        again => told.expect(false, || format!("refused as {error}, then {again:?}")),
+        again => context.expect(false, || format!("refused as {error}, then {again:?}")),
     }
 }
 
-fn goes_on(told: &Told<'_>, fs: &SimFs, mut expected: Vec<Vec<u8>>) {
+fn check_continues(context: &FailureContext<'_>, fs: &SimFs, mut expected: Vec<Vec<u8>>) {
     expected.push(NEW.to_vec());
     match open(fs) {
         Ok(mut log) => {
             let found = &log.machine().0;
             let same = *found == expected;
-            told.expect(same, || {
+            context.expect(same, || {
                 format!(
                     "{} entries after {} were acknowledged",
                     found.len(),
@@ -182,18 +182,18 @@ fn goes_on(told: &Told<'_>, fs: &SimFs, mut expected: Vec<Vec<u8>>) {
                 )
             });
         }
-        Err(error) => told.expect(false, || format!("it opened, then: {error}")),
+        Err(error) => context.expect(false, || format!("it opened, then: {error}")),
     }
 }
 
 /// The corruption that was applied, for failure messages.
-struct Told<'a> {
+struct FailureContext<'a> {
     original: &'a Original,
     files: &'a Files,
     edits: &'a [edit::Edit],
 }
 
-impl Told<'_> {
+impl FailureContext<'_> {
     fn expect(&self, holds: bool, what: impl FnOnce() -> String) {
         if holds || signed::is_forged(&self.original.files, self.files) {
             return;

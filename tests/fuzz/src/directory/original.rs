@@ -22,26 +22,26 @@ pub(super) struct Original {
 
 impl Original {
     /// Returns the directory that this seed byte generates, creating it on first use.
-    pub(super) fn of(recipe: u8) -> Arc<Self> {
+    pub(super) fn of(seed: u8) -> Arc<Self> {
         static MADE: [OnceLock<Arc<Original>>; 256] = [const { OnceLock::new() }; 256];
-        let made = MADE[usize::from(recipe)].get_or_init(|| Arc::new(Self::run(recipe)));
+        let made = MADE[usize::from(seed)].get_or_init(|| Arc::new(Self::run(seed)));
         Arc::clone(made)
     }
 
-    fn run(recipe: u8) -> Self {
-        let mut random = Random::new(recipe.into());
-        let mut fs = SimFs::new(recipe.into());
+    fn run(seed: u8) -> Self {
+        let mut random = Random::new(seed.into());
+        let mut fs = SimFs::new(seed.into());
         let mut original = Self::default();
         let snapshots = random.below(4) != 0;
         for _ in 0..=random.below(3) {
-            fs = original.life(&mut random, &fs, snapshots);
+            fs = original.run_once(&mut random, &fs, snapshots);
         }
         original.files = read(&fs);
         original
     }
 
     /// Opens the log, writes to it, and closes or crashes it. Returns the resulting disk.
-    fn life(&mut self, random: &mut Random, fs: &SimFs, snapshots: bool) -> SimFs {
+    fn run_once(&mut self, random: &mut Random, fs: &SimFs, snapshots: bool) -> SimFs {
         let mut log = open(fs).expect("nothing was damaged yet");
         // An entry lost in a power failure was never acknowledged, and a new entry takes its index.
         self.written.clone_from(&log.machine().0);

@@ -16,12 +16,13 @@ pub(crate) struct Branch {
     pub(crate) asked: bool,
     /// Whether the participant's yes vote is in flight.
     pub(crate) yes: bool,
-    /// Which of [`NEWS`] are in flight to the participant, as orders or responses.
-    news: [bool; NEWS.len()],
+    /// Which of [`NOTIFICATIONS`] are in flight to the participant, as orders or responses.
+    news: [bool; NOTIFICATIONS.len()],
 }
 
 /// The notifications that can change a participant's phase.
-pub(crate) const NEWS: [Knows; 3] = [Knows::PreCommitted, Knows::Committing, Knows::RollingBack];
+pub(crate) const NOTIFICATIONS: [Knows; 3] =
+    [Knows::PreCommitted, Knows::Committing, Knows::RollingBack];
 
 impl Branch {
     pub(crate) fn new() -> Self {
@@ -30,7 +31,7 @@ impl Branch {
             phase: Phase::Working,
             asked: false,
             yes: false,
-            news: [false; NEWS.len()],
+            news: [false; NOTIFICATIONS.len()],
         }
     }
 
@@ -53,9 +54,10 @@ impl Branch {
 
     /// Returns the notifications in flight to the participant.
     pub(crate) fn news(&self) -> impl Iterator<Item = Knows> {
-        NEWS.into_iter()
+        NOTIFICATIONS
+            .into_iter()
             .zip(self.news)
-            .filter_map(|(news, under_way)| under_way.then_some(news))
+            .filter_map(|(news, in_flight)| in_flight.then_some(news))
     }
 
     /// Whether a notification in flight is impossible in the participant's phase.
@@ -65,7 +67,7 @@ impl Branch {
 
     /// Sends the transaction's status to the participant. Messages that it would ignore are
     /// dropped, since their delivery would change nothing.
-    pub(crate) fn tell(&mut self, status: Status) {
+    pub(crate) fn notify(&mut self, status: Status) {
         match status {
             Status::Active => {}
             Status::Preparing => self.asked = self.phase == Phase::Working,
@@ -76,7 +78,7 @@ impl Branch {
         self.drop_useless();
     }
 
-    pub(crate) fn go_on(&mut self, phase: Phase) {
+    pub(crate) fn enter_phase(&mut self, phase: Phase) {
         self.phase = phase;
         self.asked = false;
         self.drop_useless();
@@ -84,8 +86,8 @@ impl Branch {
 
     /// Drops notifications that would have no effect. Impossible ones stay for `is_contradicted`.
     fn drop_useless(&mut self) {
-        for (under_way, news) in self.news.iter_mut().zip(NEWS) {
-            *under_way &= match may(self.phase, news) {
+        for (in_flight, news) in self.news.iter_mut().zip(NOTIFICATIONS) {
+            *in_flight &= match may(self.phase, news) {
                 May::Rest => false,
                 // A pre-committed participant commits on its own timeout anyway.
                 May::Commit => self.phase != Phase::PreCommitted,
@@ -95,7 +97,7 @@ impl Branch {
     }
 
     pub(crate) fn lose_messages(&mut self) {
-        (self.asked, self.yes, self.news) = (false, false, [false; NEWS.len()]);
+        (self.asked, self.yes, self.news) = (false, false, [false; NOTIFICATIONS.len()]);
     }
 
     pub(crate) fn party(&self) -> Party {
@@ -105,7 +107,7 @@ impl Branch {
                 Phase::Aborted => Some(Outcome::Aborted),
                 Phase::Working | Phase::Prepared | Phase::PreCommitted => None,
             },
-            said_yes: self.phase != Phase::Working,
+            voted_yes: self.phase != Phase::Working,
         }
     }
 

@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// Each leader's first entry. The leader sends nothing until this entry is committed.
-    TakeOffice,
+    LeaderStart,
     Prepare,
     PreCommit,
     Commit,
@@ -19,7 +19,7 @@ pub(crate) struct Entry {
 }
 
 const COMMANDS: [Command; 5] = [
-    Command::TakeOffice,
+    Command::LeaderStart,
     Command::Prepare,
     Command::PreCommit,
     Command::Commit,
@@ -30,7 +30,7 @@ const COMMANDS: [Command; 5] = [
 const BITS: usize = 8;
 const COMMAND_BITS: u8 = 3;
 /// The maximum log length, which is enough for each command once and a dozen leaders.
-const MOST: usize = 16;
+const MAX_ENTRIES: usize = 16;
 
 /// Entries of a log, in order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,7 +46,7 @@ impl Entries {
 
     pub(crate) fn push(&mut self, entry: Entry) {
         assert!(
-            self.length < MOST && entry.term < 32,
+            self.length < MAX_ENTRIES && entry.term < 32,
             "the limits allow more leaders than fit"
         );
         let byte = entry.term << COMMAND_BITS | entry.command as u8;
@@ -84,13 +84,13 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
-    use super::{COMMANDS, Entries, Entry, MOST};
+    use super::{COMMANDS, Entries, Entry, MAX_ENTRIES};
 
     #[test]
-    fn what_was_pushed_is_there() {
+    fn pushed_entries_are_read_back_from_every_prefix() {
         let mut log = Entries::default();
         let mut pushed = Vec::new();
-        for at in 0..MOST {
+        for at in 0..MAX_ENTRIES {
             let entry = Entry {
                 term: 31 - at as u8,
                 command: COMMANDS[at % COMMANDS.len()],
@@ -106,6 +106,6 @@ mod tests {
                 assert_eq!(log.first(length).len(), length);
             }
         }
-        assert!(log.first(MOST) == log, "whole");
+        assert!(log.first(MAX_ENTRIES) == log, "whole");
     }
 }

@@ -56,7 +56,7 @@ fn status(log: &Entries, planted: Planted) -> Status {
             (Status::PreCommitted, Command::RollBack) if is_revocable => Status::RollingBack,
             (
                 unchanged,
-                Command::TakeOffice
+                Command::LeaderStart
                 | Command::Prepare
                 | Command::PreCommit
                 | Command::Commit
@@ -70,12 +70,12 @@ fn status(log: &Entries, planted: Planted) -> Status {
 impl Log {
     /// Creates this many coordinators, with the first as the leader.
     pub(crate) fn new(nodes: usize) -> Self {
-        let took_office = Entry {
+        let first_entry = Entry {
             term: 1,
-            command: Command::TakeOffice,
+            command: Command::LeaderStart,
         };
         let mut log = Entries::default();
-        log.push(took_office);
+        log.push(first_entry);
         let node = |at| Node {
             is_up: true,
             term: 1,
@@ -110,17 +110,20 @@ impl Log {
 
     /// Returns the committed entries that this node may act on, if it is a leader whose first entry
     /// is committed.
-    fn in_office(&self, at: usize) -> Option<Entries> {
+    fn leader_entries(&self, at: usize) -> Option<Entries> {
         let node = &self.nodes[at];
-        let decided = node.log.first(node.leads?);
-        let took_office = decided.last().is_some_and(|entry| entry.term == node.term);
-        (node.is_up && took_office).then_some(decided)
+        let committed = node.log.first(node.leads?);
+        let has_own_entry = committed
+            .last()
+            .is_some_and(|entry| entry.term == node.term);
+        (node.is_up && has_own_entry).then_some(committed)
     }
 
     /// Returns the status that this node, as leader, may send to participants unasked. It is based
     /// only on entries that the node knows are committed.
-    pub(crate) fn status_in_office(&self, at: usize, planted: Planted) -> Option<Status> {
-        self.in_office(at).map(|decided| status(&decided, planted))
+    pub(crate) fn leader_status(&self, at: usize, planted: Planted) -> Option<Status> {
+        self.leader_entries(at)
+            .map(|committed| status(&committed, planted))
     }
 
     /// Returns this node's response to a query: the committed status from a leader that neither a
@@ -138,18 +141,18 @@ impl Log {
             self.follows_majority(leader) && node.term <= leader.term
         };
         let mut leaders = (0..self.nodes.len()).filter(leads);
-        leaders.find_map(|leader| self.status_in_office(leader, planted))
+        leaders.find_map(|leader| self.leader_status(leader, planted))
     }
 
     /// Returns the commands that this node may propose as leader, given its committed entries. A
     /// log holds each command at most once, and an outdated proposal is refused when it is applied.
     pub(crate) fn proposals(&self, at: usize, all_yes: bool, planted: Planted) -> Vec<Command> {
-        let Some(decided) = self.in_office(at) else {
+        let Some(committed) = self.leader_entries(at) else {
             return Vec::new();
         };
         let node = &self.nodes[at];
         let revokes = planted == Planted::RevocablePreCommit;
-        let mut proposals = match status(&decided, planted) {
+        let mut proposals = match status(&committed, planted) {
             Status::Active => vec![Command::Prepare, Command::RollBack],
             Status::Preparing if all_yes => vec![Command::PreCommit, Command::RollBack],
             Status::Preparing if planted == Planted::NoExpiry => Vec::new(),
@@ -166,7 +169,7 @@ impl Log {
         let node = &mut self.nodes[at];
         let term = node.term;
         node.log.push(Entry { term, command });
-        self.learn(at);
+        self.advance_commit_index(at);
     }
 
     /// Whether `to` would accept the log of the leader `from`, and does not have it yet.
@@ -181,22 +184,22 @@ impl Log {
         let (term, log) = (self.nodes[from].term, self.nodes[from].log);
         let follower = &mut self.nodes[to];
         (follower.term, follower.log, follower.leads) = (term, log, None);
-        self.learn(from);
+        self.advance_commit_index(from);
     }
 
     /// Advances a leader's commit index to the last entry of its term that a majority in that term
     /// has.
-    fn learn(&mut self, at: usize) {
+    fn advance_commit_index(&mut self, at: usize) {
         let node = &self.nodes[at];
-        let is_decided = |length: &usize| {
+        let is_committed = |length: &usize| {
             let entries = node.log.first(*length);
             let holds = |n: &&Node| n.term == node.term && n.log.first(*length) == entries;
             let of_its_term = entries.last().is_some_and(|entry| entry.term == node.term);
             of_its_term && self.nodes.iter().filter(holds).count() >= self.majority()
         };
         let known = node.leads.unwrap_or(0);
-        let decided = (known + 1..=node.log.len()).rev().find(is_decided);
-        self.nodes[at].leads = Some(decided.unwrap_or(known));
+        let committed = (known + 1..=node.log.len()).rev().find(is_committed);
+        self.nodes[at].leads = Some(committed.unwrap_or(known));
     }
 
     /// Whether this node can be elected with the vote of `voter`. If it is the voter itself, it
@@ -206,10 +209,10 @@ impl Log {
         let length = |n: &Node| (n.log.last().map(|entry| entry.term), n.log.len());
         // A leader runs for election again only when a majority no longer follows it.
         let leads = candidate.leads.is_some() && self.follows_majority(candidate);
-        let may_stand = candidate.is_up && !leads;
+        let may_run = candidate.is_up && !leads;
         let votes = if at == voter { 1 } else { 2 };
         let enough = votes >= self.majority();
-        may_stand && v.is_up && enough && length(candidate) >= length(v)
+        may_run && v.is_up && enough && length(candidate) >= length(v)
     }
 
     /// Makes the node the leader of a new term. A former leader learns of that only if it is the
@@ -218,14 +221,14 @@ impl Log {
         let term = self.nodes[at].term.max(self.nodes[voter].term) + 1;
         (self.nodes[voter].term, self.nodes[voter].leads) = (term, None);
         (self.nodes[at].term, self.nodes[at].leads) = (term, Some(0));
-        self.propose(at, Command::TakeOffice);
+        self.propose(at, Command::LeaderStart);
     }
 
     /// Returns the transaction's outcome according to each leader's committed entries.
     pub(crate) fn outcomes(&self, planted: Planted) -> impl Iterator<Item = Outcome> {
         let known = move |n: &Node| {
             n.leads
-                .map(|decided| status(&n.log.first(decided), planted))
+                .map(|committed| status(&n.log.first(committed), planted))
         };
         self.nodes.iter().filter_map(move |n| known(n)?.outcome())
     }

@@ -51,7 +51,7 @@ pub(crate) enum Planted {
 pub(crate) struct State {
     log: Log,
     branches: Vec<Branch>,
-    needless_elections: u8,
+    spurious_elections: u8,
     crashes: u8,
 }
 
@@ -69,7 +69,7 @@ pub(crate) enum Step {
     VoteYes(usize),
     RepeatYes(usize),
     /// A participant acts on a notification or a timeout, and enters this phase.
-    GoOn(usize, Knows, Phase),
+    EnterPhase(usize, Knows, Phase),
     LoseMessages,
     CrashCoordinator(usize),
     RestartCoordinator(usize),
@@ -82,7 +82,7 @@ impl fmt::Display for Step {
         match *self {
             Self::Propose(c, command) => {
                 let what = match command {
-                    Command::TakeOffice => "TakeOffice",
+                    Command::LeaderStart => "TakeOffice",
                     Command::Prepare => "Preparing",
                     Command::PreCommit => "PreCommitted, since all voted yes",
                     Command::Commit => "Committing",
@@ -126,14 +126,14 @@ impl fmt::Display for Step {
             }
             Self::VoteYes(p) => write!(f, "participant {} is asked and votes yes", p + 1),
             Self::RepeatYes(p) => write!(f, "participant {} resends its yes vote", p + 1),
-            Self::GoOn(p, Knows::Silence, phase) => {
+            Self::EnterPhase(p, Knows::Silence, phase) => {
                 write!(
                     f,
                     "participant {} times out and acts on its own: {phase:?}",
                     p + 1
                 )
             }
-            Self::GoOn(p, knows, phase) => {
+            Self::EnterPhase(p, knows, phase) => {
                 write!(f, "participant {} receives {knows:?}: {phase:?}", p + 1)
             }
             Self::LoseMessages => f.write_str("all in-flight messages are lost"),
@@ -166,28 +166,28 @@ impl Accede {
                 s.log.propose(at, command)
             });
         }
-        let is_needless = log.has_leader();
+        let is_spurious = log.has_leader();
         for other in 0..log.nodes.len() {
             if log.can_replicate(at, other) {
                 next.add(state, Step::Replicate(at, other), |s| {
                     s.log.replicate(at, other)
                 });
             }
-            if log.can_elect(at, other) && (!is_needless || state.needless_elections > 0) {
+            if log.can_elect(at, other) && (!is_spurious || state.spurious_elections > 0) {
                 next.add(state, Step::Elect(at, other), |s| {
-                    s.needless_elections -= u8::from(is_needless);
+                    s.spurious_elections -= u8::from(is_spurious);
                     s.log.elect(at, other);
                 });
             }
         }
-        self.tell_steps(state, at, next);
+        self.notification_steps(state, at, next);
     }
 
-    fn tell_steps(&self, state: &State, at: usize, next: &mut Next<Self>) {
-        if let Some(status) = state.log.status_in_office(at, self.planted) {
+    fn notification_steps(&self, state: &State, at: usize, next: &mut Next<Self>) {
+        if let Some(status) = state.log.leader_status(at, self.planted) {
             next.add(state, Step::Order(at, status), |s| {
                 for branch in &mut s.branches {
-                    branch.tell(status);
+                    branch.notify(status);
                 }
             });
         }
@@ -199,7 +199,7 @@ impl Accede {
         for (asking, branch) in state.branches.iter().enumerate() {
             if branch.is_up && branch.phase == Phase::Prepared {
                 let step = Step::Answer(at, asking, status);
-                next.add(state, step, |s| s.branches[asking].tell(status));
+                next.add(state, step, |s| s.branches[asking].notify(status));
             }
         }
     }
@@ -219,7 +219,7 @@ impl Accede {
         }
         if branch.phase == Phase::Working && branch.asked {
             next.add(state, Step::VoteYes(at), |s| {
-                s.branches[at].go_on(Phase::Prepared);
+                s.branches[at].enter_phase(Phase::Prepared);
                 s.branches[at].yes = true;
             });
         }
@@ -228,8 +228,8 @@ impl Accede {
         }
         for knows in branch.news().chain([Knows::Silence]) {
             if let Some(phase) = branch.next_phase(knows, self.planted) {
-                let step = Step::GoOn(at, knows, phase);
-                next.add(state, step, |s| s.branches[at].go_on(phase));
+                let step = Step::EnterPhase(at, knows, phase);
+                next.add(state, step, |s| s.branches[at].enter_phase(phase));
             }
         }
     }
@@ -243,7 +243,7 @@ impl Model for Accede {
         State {
             log: Log::new(self.coordinators),
             branches: vec![Branch::new(); limits::BRANCHES],
-            needless_elections: self.faults.needless_elections,
+            spurious_elections: self.faults.spurious_elections,
             crashes: self.faults.crashes,
         }
     }
@@ -291,7 +291,7 @@ impl Model for Accede {
 
     /// A majority of coordinators must suffice, so others restart only if needed for a majority. No
     /// participant may depend on another's restart.
-    fn helps(&self, state: &State, step: Step) -> bool {
+    fn is_fair_step(&self, state: &State, step: Step) -> bool {
         match step {
             Step::LoseMessages | Step::CrashCoordinator(_) | Step::Crash(_) | Step::Restart(_) => {
                 false
@@ -304,7 +304,7 @@ impl Model for Accede {
             | Step::Answer(..)
             | Step::VoteYes(_)
             | Step::RepeatYes(_)
-            | Step::GoOn(..) => true,
+            | Step::EnterPhase(..) => true,
         }
     }
 

@@ -24,7 +24,7 @@ use crate::{
 pub(crate) struct E3pc {
     /// Whether a leader follows the newest attempt. In the planted bug, it follows any reported
     /// pre-commit, however old.
-    pub(crate) goes_by_newest_attempt: bool,
+    pub(crate) follows_newest_attempt: bool,
     pub(crate) faults: Faults,
 }
 
@@ -42,8 +42,8 @@ pub(crate) enum Step {
     RepeatAttempt(usize),
     Take(usize, Election),
     Decide(usize, Outcome),
-    Tell(usize),
-    Hear(usize, Outcome),
+    Broadcast(usize),
+    ReceiveDecision(usize, Outcome),
     LoseMessages,
     Crash(usize),
     Restart(usize),
@@ -92,8 +92,8 @@ impl fmt::Display for Step {
                     decision_name(outcome)
                 )
             }
-            Self::Tell(n) => write!(f, "node {} broadcasts the decision", n + 1),
-            Self::Hear(n, outcome) => {
+            Self::Broadcast(n) => write!(f, "node {} broadcasts the decision", n + 1),
+            Self::ReceiveDecision(n, outcome) => {
                 write!(
                     f,
                     "node {} receives the decision and has {}",
@@ -135,7 +135,7 @@ impl E3pc {
         let newest = known.iter().map(|r| r.attempt).max().unwrap_or(0);
         let is_pre_commit = |r: &Report| r.phase == Phase::Attempted(Outcome::Committed);
         let mut of_newest = known.iter().filter(|r| r.attempt == newest);
-        let commits = if self.goes_by_newest_attempt {
+        let commits = if self.follows_newest_attempt {
             of_newest.all(is_pre_commit)
         } else {
             known.iter().any(is_pre_commit)
@@ -227,7 +227,7 @@ impl E3pc {
             });
         }
         if let Some(outcome) = node.phase.outcome() {
-            add(next, state, Step::Tell(at), |s| {
+            add(next, state, Step::Broadcast(at), |s| {
                 s.send(Message::Decided(outcome))
             });
         } else {
@@ -254,13 +254,13 @@ impl E3pc {
     }
 
     fn election_steps(state: &State, at: usize, next: &mut Next<Self>) {
-        let is_needless = state.has_leader();
-        if is_needless && state.needless_elections == 0 {
+        let is_spurious = state.has_leader();
+        if is_spurious && state.spurious_elections == 0 {
             return;
         }
         let number = state.nodes[at].elected.number + 1;
         add(next, state, Step::BeginElection(at, number), |s| {
-            s.needless_elections -= u8::from(is_needless);
+            s.spurious_elections -= u8::from(is_spurious);
             let election = Election { number, leader: at };
             (s.nodes[at].elected, s.nodes[at].leads) = (election, true);
             s.send(Message::Elect(election));
@@ -290,8 +290,13 @@ impl E3pc {
                 add(next, state, Step::Take(at, e), |s| s.take(at, outcome));
             }
             Message::Decided(outcome) if is_open => {
-                let hear = |s: &mut State| s.nodes[at].phase = Phase::Decided(outcome);
-                add(next, state, Step::Hear(at, outcome), hear);
+                let receive_decision = |s: &mut State| s.nodes[at].phase = Phase::Decided(outcome);
+                add(
+                    next,
+                    state,
+                    Step::ReceiveDecision(at, outcome),
+                    receive_decision,
+                );
             }
             // Leaders read the messages that they wait for directly from those in flight.
             Message::Yes { .. }
@@ -321,7 +326,7 @@ impl Model for E3pc {
         State {
             nodes: std::array::from_fn(|at| node(at == FIRST_LEADER)),
             messages: Vec::new(),
-            needless_elections: self.faults.needless_elections,
+            spurious_elections: self.faults.spurious_elections,
             crashes: self.faults.crashes,
         }
     }
@@ -341,7 +346,7 @@ impl Model for E3pc {
     fn parties(&self, state: &State) -> Vec<Party> {
         let party = |n: &Node| Party {
             decided: n.phase.outcome(),
-            said_yes: n.phase != Phase::Working,
+            voted_yes: n.phase != Phase::Working,
         };
         state.nodes.iter().map(party).collect()
     }
@@ -352,7 +357,7 @@ impl Model for E3pc {
         up().count() < MAJORITY || up().all(|n| n.phase.outcome().is_some())
     }
 
-    fn helps(&self, state: &State, step: Step) -> bool {
+    fn is_fair_step(&self, state: &State, step: Step) -> bool {
         match step {
             Step::LoseMessages | Step::Crash(_) | Step::Restart(_) => false,
             Step::BeginElection(..) => !state.has_leader(),
@@ -364,8 +369,8 @@ impl Model for E3pc {
             | Step::RepeatAttempt(_)
             | Step::Take(..)
             | Step::Decide(..)
-            | Step::Tell(_)
-            | Step::Hear(..) => true,
+            | Step::Broadcast(_)
+            | Step::ReceiveDecision(..) => true,
         }
     }
 

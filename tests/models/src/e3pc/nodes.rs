@@ -13,7 +13,7 @@ pub(crate) struct State {
     pub(crate) nodes: [Node; NODES],
     /// The messages in flight, sorted and deduplicated.
     pub(crate) messages: Vec<Message>,
-    pub(crate) needless_elections: u8,
+    pub(crate) spurious_elections: u8,
     pub(crate) crashes: u8,
 }
 

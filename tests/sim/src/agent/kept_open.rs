@@ -12,16 +12,16 @@ use super::{
 };
 use crate::{
     database::{BranchKey, NotCommitted},
-    outside::Outside,
+    environment::Env,
 };
 
 /// How often the agent checks again whether an order has ended a branch that is kept open.
-const OPEN_LOOK_MS: u64 = 500;
+const OPEN_POLL_MS: u64 = 500;
 
 /// The local transaction of an XA branch that is kept open.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Open {
-    place: usize,
+    db_index: usize,
     give_up_at: u64,
 }
 
@@ -29,31 +29,37 @@ impl Agent {
     /// Keeps the job's branch open, as the coordinator's response to the registration instructed.
     pub(super) fn keep_open(
         &mut self,
-        out: &mut Outside,
+        env: &mut Env,
         number: u64,
         (_, branch, give_up_at): (RequestId, BranchId, u64),
     ) {
         let Some(job) = self.jobs.get(&number) else {
             return;
         };
-        let (key, place) = ((job.xid, branch), job.work.database);
-        self.kept_open.insert(key, Open { place, give_up_at });
-        let ms = out.random.between(200, 3_000);
-        out.agent_later(ms, self.me(), AgentEvent::OpenTooLong(key));
-        self.end(out, number, Ok(()));
+        let (key, db_index) = ((job.xid, branch), job.work.database);
+        self.kept_open.insert(
+            key,
+            Open {
+                db_index,
+                give_up_at,
+            },
+        );
+        let ms = env.random.between(200, 3_000);
+        env.agent_later(ms, self.me(), AgentEvent::OpenTooLong(key));
+        self.end(env, number, Ok(()));
     }
 
     /// Prepares a branch without an order, because it has been kept open for too long.
-    pub(super) fn open_too_long(&mut self, out: &mut Outside, key: BranchKey) {
+    pub(super) fn open_too_long(&mut self, env: &mut Env, key: BranchKey) {
         if !self.kept_open.contains_key(&key) {
             return;
         }
-        if self.in_hand.contains_key(&key) {
+        if self.running_orders.contains_key(&key) {
             // Check again later: the running order may fail, or another agent may end the branch.
-            return out.agent_later(OPEN_LOOK_MS, self.me(), AgentEvent::OpenTooLong(key));
+            return env.agent_later(OPEN_POLL_MS, self.me(), AgentEvent::OpenTooLong(key));
         }
         let (xid, branch) = key;
-        let command = match self.prepare_open(out, key) {
+        let command = match self.prepare_open(env, key) {
             Some(Ok(())) => Command::BranchDone(BranchDone { xid, branch }),
             _ => Command::DoomBranch(DoomBranch {
                 xid,
@@ -61,34 +67,33 @@ impl Agent {
                 detail: "it could not be prepared".to_owned(),
             }),
         };
-        self.deliver(out, command);
+        self.deliver(env, command);
     }
 
-    fn prepare_open(
-        &mut self,
-        out: &mut Outside,
-        key: BranchKey,
-    ) -> Option<Result<(), NotCommitted>> {
-        let Open { place, give_up_at } = self.kept_open.remove(&key)?;
-        let now = out.now;
-        let promised = out.databases[place].promise(key, Mode::Xa, give_up_at, now);
+    fn prepare_open(&mut self, env: &mut Env, key: BranchKey) -> Option<Result<(), NotCommitted>> {
+        let Open {
+            db_index,
+            give_up_at,
+        } = self.kept_open.remove(&key)?;
+        let now = env.now;
+        let promised = env.databases[db_index].promise(key, Mode::Xa, give_up_at, now);
         if promised.is_ok() {
-            self.turned(out, key, (Phase::Working, Phase::Prepared), false);
+            self.report_phase(env, key, (Phase::Working, Phase::Prepared), false);
         }
         Some(promised)
     }
 
     /// Forgets the open branches of a database whose connections broke.
     pub(super) fn open_lost(&mut self, database: usize) {
-        self.kept_open.retain(|_, open| open.place != database);
+        self.kept_open.retain(|_, open| open.db_index != database);
     }
 
     /// Whether the branch may be about to be kept open, because an XA registration of its
     /// transaction is still waiting for the response.
-    pub(super) fn may_open(&self, place: usize, key: BranchKey) -> bool {
+    pub(super) fn may_open(&self, db_index: usize, key: BranchKey) -> bool {
         let registers = |job: &super::job::Job| {
             job.xid == key.0
-                && job.work.database == place
+                && job.work.database == db_index
                 && job.work.promises == Some(Mode::Xa)
                 && job.asking().is_some()
         };
@@ -96,37 +101,37 @@ impl Agent {
     }
 
     /// Executes an order to prepare, or to commit in one phase, a branch that was kept open.
-    pub(super) fn order_of_open(
+    pub(super) fn execute_open_order(
         &mut self,
-        out: &mut Outside,
-        place: usize,
+        env: &mut Env,
+        db_index: usize,
         key: BranchKey,
         job: Job,
     ) -> Outcome {
-        let phase = out.databases[place].phase(key);
+        let phase = env.databases[db_index].phase(key);
         match (job, phase) {
             (Job::Prepare, _) if self.kept_open.contains_key(&key) => {
-                match self.prepare_open(out, key) {
+                match self.prepare_open(env, key) {
                     Some(Ok(())) => Outcome::Prepared,
                     _ => Outcome::Refused(problem("it came too late")),
                 }
             }
             (Job::CommitOnePhase, Phase::Working) if self.kept_open.remove(&key).is_some() => {
-                self.commit_open(out, place, key);
+                self.commit_open(env, db_index, key);
                 Outcome::Finished
             }
             (Job::Prepare, Phase::Prepared) => Outcome::Prepared,
             (Job::CommitOnePhase, Phase::Prepared) => {
-                let now = out.now;
-                out.databases[place].turn(key, Mode::Xa, Phase::Committed, now);
-                self.turned(out, key, (phase, Phase::Committed), false);
+                let now = env.now;
+                env.databases[db_index].set_phase(key, Mode::Xa, Phase::Committed, now);
+                self.report_phase(env, key, (phase, Phase::Committed), false);
                 Outcome::Finished
             }
             (Job::CommitOnePhase, Phase::Committed) => Outcome::Finished,
             (_, Phase::Working) => {
-                let now = out.now;
-                out.databases[place].turn(key, Mode::Xa, Phase::Aborted, now);
-                self.turned(out, key, (phase, Phase::Aborted), false);
+                let now = env.now;
+                env.databases[db_index].set_phase(key, Mode::Xa, Phase::Aborted, now);
+                self.report_phase(env, key, (phase, Phase::Aborted), false);
                 Outcome::Refused(problem("its session is gone"))
             }
             (_, Phase::Aborted) => {
@@ -139,15 +144,15 @@ impl Agent {
         }
     }
 
-    fn commit_open(&self, out: &mut Outside, place: usize, key: BranchKey) {
-        let now = out.now;
+    fn commit_open(&self, env: &mut Env, db_index: usize, key: BranchKey) {
+        let now = env.now;
         #[cfg(feature = "planted-bugs")]
         let fenced = !accede_core::planted::is(accede_core::planted::Bug::CommittedWithoutFence);
         #[cfg(not(feature = "planted-bugs"))]
         let fenced = true;
         if fenced {
-            out.databases[place].turn(key, Mode::Xa, Phase::Committed, now);
+            env.databases[db_index].set_phase(key, Mode::Xa, Phase::Committed, now);
         }
-        self.turned(out, key, (Phase::Working, Phase::Committed), false);
+        self.report_phase(env, key, (Phase::Working, Phase::Committed), false);
     }
 }

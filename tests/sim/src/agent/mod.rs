@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 
 use accede_core::{Attempt, BranchId, Command, Epoch, ProcessId, Reply, RequestId};
 
-use self::{job::Job, kept_open::Open, phase_two::InHand, promises::Asked};
+use self::{job::Job, kept_open::Open, phase_two::RunningOrder, promises::QueriedBranch};
 use crate::{
     database::{BranchKey, LocalId, NotCommitted},
-    message::{Address, Answer, Ask, Message, Peer},
-    oracle::News,
-    outside::Outside,
+    environment::Env,
+    message::{Address, Message, Peer, Request, Response},
+    oracle::Observation,
 };
 
 /// An agent's timers and internal events.
@@ -35,11 +35,11 @@ pub(crate) enum AgentEvent {
     /// Checks whether a job is still waiting for local locks in this local transaction.
     Blocked(u64, LocalId),
     /// A job whose request was refused retries.
-    Again(u64),
+    Retry(u64),
     /// Sends or resends a job's request to the coordinator.
     Request(u64, RequestId),
     /// A job's request to the coordinator times out.
-    Patience(u64, RequestId),
+    RequestTimeout(u64, RequestId),
     /// A job's COMMIT arrives at the database.
     CommitArrives(u64),
     /// The database's response to COMMIT arrives, or `None` if it was lost.
@@ -53,26 +53,26 @@ pub(crate) enum AgentEvent {
     /// Looks for old undo log markers to delete.
     Sweep,
     /// Looks for 3PC branches that have waited too long for an order.
-    Alone,
+    CheckPromises,
     /// The query about 3PC branches with this tag times out.
-    NoAnswer(u64),
+    QueryTimeout(u64),
     /// A branch has been kept open for too long.
     OpenTooLong(BranchKey),
 }
 
 /// The attempt number and epoch that the response to an order must echo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Numbers {
+struct OrderVersion {
     attempt: Attempt,
     epoch: Epoch,
 }
 
-/// A model agent. The struct persists across restarts, which `life` counts.
+/// A model agent. The struct persists across restarts, which `incarnation` counts.
 pub(crate) struct Agent {
     pub(crate) number: usize,
     /// The indexes of the databases that the agent serves.
     pub(crate) databases: Vec<usize>,
-    life: u32,
+    incarnation: u32,
     alive: bool,
     process: ProcessId,
     session: u64,
@@ -83,14 +83,14 @@ pub(crate) struct Agent {
     jobs: BTreeMap<u64, Job>,
     /// Reports of phase one outcomes that the coordinator has not acknowledged, by tag.
     deliveries: BTreeMap<u64, Command>,
-    in_hand: BTreeMap<BranchKey, InHand>,
+    running_orders: BTreeMap<BranchKey, RunningOrder>,
     /// The XA branches that are kept open.
     kept_open: BTreeMap<BranchKey, Open>,
     /// The tag of the sweeper's latest query, and the database that it concerns.
     sweep: Option<(u64, usize)>,
     sweeps: usize,
     /// The tag of the latest query about 3PC branches, and the branches that it concerns.
-    asked: Option<(u64, Vec<Asked>)>,
+    asked: Option<(u64, Vec<QueriedBranch>)>,
 }
 
 impl Agent {
@@ -98,7 +98,7 @@ impl Agent {
         Self {
             number,
             databases,
-            life: 0,
+            incarnation: 0,
             alive: false,
             process: ProcessId(0),
             session: 0,
@@ -107,7 +107,7 @@ impl Agent {
             last_number: 0,
             jobs: BTreeMap::new(),
             deliveries: BTreeMap::new(),
-            in_hand: BTreeMap::new(),
+            running_orders: BTreeMap::new(),
             kept_open: BTreeMap::new(),
             sweep: None,
             sweeps: 0,
@@ -118,7 +118,7 @@ impl Agent {
     pub(crate) fn me(&self) -> Peer {
         Peer {
             address: Address::Agent(self.number),
-            life: self.life,
+            incarnation: self.incarnation,
             process: self.process,
             session: self.session,
         }
@@ -135,7 +135,9 @@ impl Agent {
             Self { deliveries, .. } if !deliveries.is_empty() => {
                 Some("the end of a branch is not acknowledged")
             }
-            Self { in_hand, .. } if !in_hand.is_empty() => Some("an order is in progress"),
+            Self { running_orders, .. } if !running_orders.is_empty() => {
+                Some("an order is in progress")
+            }
             Self { kept_open, .. } if !kept_open.is_empty() => Some("a branch is kept open"),
             Self { .. } => None,
         }
@@ -146,89 +148,89 @@ impl Agent {
         self.last_number
     }
 
-    pub(crate) fn handle(&mut self, out: &mut Outside, life: u32, event: AgentEvent) {
-        if life != self.life {
+    pub(crate) fn handle(&mut self, env: &mut Env, incarnation: u32, event: AgentEvent) {
+        if incarnation != self.incarnation {
             return;
         }
         match event {
-            AgentEvent::Start => self.start(out),
-            AgentEvent::ConnectionLost(session) => self.connection_lost(out, session),
-            AgentEvent::Connect => self.connect(out),
-            AgentEvent::LocalLock(job) => self.go_on(out, job),
-            AgentEvent::LocalLockTimeout(job) => self.local_lock_timeout(out, job),
-            AgentEvent::Blocked(job, local) => self.blocked(out, job, local),
-            AgentEvent::Again(job) => self.open(out, job),
-            AgentEvent::Request(job, request) => self.request(out, job, request),
-            AgentEvent::Patience(job, request) => self.patience_over(out, job, request),
-            AgentEvent::CommitArrives(job) => self.commit_arrives(out, job),
-            AgentEvent::CommitAnswered(job, answer) => self.commit_answered(out, job, answer),
-            AgentEvent::Deliver(tag) => self.deliver_again(out, tag),
-            AgentEvent::PhaseTwo(key) => self.phase_two(out, key),
-            AgentEvent::PhaseTwoDone(key, outcome) => self.phase_two_done(out, key, outcome),
-            AgentEvent::Sweep => self.sweep(out),
-            AgentEvent::Alone => self.look_for_promises(out),
-            AgentEvent::NoAnswer(tag) => self.silence(out, tag),
-            AgentEvent::OpenTooLong(key) => self.open_too_long(out, key),
+            AgentEvent::Start => self.start(env),
+            AgentEvent::ConnectionLost(session) => self.connection_lost(env, session),
+            AgentEvent::Connect => self.connect(env),
+            AgentEvent::LocalLock(job) => self.acquire_locks(env, job),
+            AgentEvent::LocalLockTimeout(job) => self.local_lock_timeout(env, job),
+            AgentEvent::Blocked(job, local) => self.blocked(env, job, local),
+            AgentEvent::Retry(job) => self.open(env, job),
+            AgentEvent::Request(job, request) => self.request(env, job, request),
+            AgentEvent::RequestTimeout(job, request) => self.request_timed_out(env, job, request),
+            AgentEvent::CommitArrives(job) => self.commit_arrives(env, job),
+            AgentEvent::CommitAnswered(job, answer) => self.commit_answered(env, job, answer),
+            AgentEvent::Deliver(tag) => self.deliver_again(env, tag),
+            AgentEvent::PhaseTwo(key) => self.phase_two(env, key),
+            AgentEvent::PhaseTwoDone(key, outcome) => self.phase_two_done(env, key, outcome),
+            AgentEvent::Sweep => self.sweep(env),
+            AgentEvent::CheckPromises => self.look_for_promises(env),
+            AgentEvent::QueryTimeout(tag) => self.on_query_timeout(env, tag),
+            AgentEvent::OpenTooLong(key) => self.open_too_long(env, key),
         }
     }
 
     /// Whether the agent is running, and in this incarnation if one is given.
-    pub(crate) fn lives(&self, life: Option<u32>) -> bool {
-        self.alive && life.is_none_or(|life| life == self.life)
+    pub(crate) fn is_running(&self, incarnation: Option<u32>) -> bool {
+        self.alive && incarnation.is_none_or(|incarnation| incarnation == self.incarnation)
     }
 
     /// Handles a message from the network.
-    pub(crate) fn receive(&mut self, out: &mut Outside, message: Message) {
+    pub(crate) fn receive(&mut self, env: &mut Env, message: Message) {
         match message {
             Message::Work {
                 from,
                 tag,
                 xid,
                 work,
-            } => self.begin(out, (from, tag), xid, work),
-            Message::Order(order) => self.order(out, &order),
-            Message::Answer { tag, answer } => self.answered(out, tag, answer),
-            Message::Ask { .. } | Message::Worked { .. } => {}
+            } => self.begin(env, (from, tag), xid, work),
+            Message::Order(order) => self.order(env, &order),
+            Message::Response { tag, answer } => self.answered(env, tag, answer),
+            Message::Request { .. } | Message::Worked { .. } => {}
         }
     }
 
-    fn answered(&mut self, out: &mut Outside, tag: u64, answer: Answer) {
+    fn answered(&mut self, env: &mut Env, tag: u64, answer: Response) {
         match answer {
-            Answer::Attached => self.attached(out, tag),
-            Answer::Ended(ended) => self.swept(out, tag, &ended),
-            Answer::Standing(standings) => self.told(out, tag, &standings),
-            Answer::Reply(reply) if self.deliveries.contains_key(&tag) => {
+            Response::Attached => self.attached(env, tag),
+            Response::Ended(ended) => self.swept(env, tag, &ended),
+            Response::Standing(standings) => self.on_standings(env, tag, &standings),
+            Response::Reply(reply) if self.deliveries.contains_key(&tag) => {
                 debug_assert!(!matches!(reply, Reply::Waiting(_)));
                 self.deliveries.remove(&tag);
             }
-            Answer::Reply(reply) => self.request_answered(out, tag, reply),
-            Answer::Overloaded => self.overloaded(out, tag),
+            Response::Reply(reply) => self.request_answered(env, tag, reply),
+            Response::Overloaded => self.overloaded(env, tag),
             // A timer retries the request.
-            Answer::Unknown | Answer::Outcome(_) | Answer::Stuck(_) => {}
+            Response::Unknown | Response::Outcome(_) | Response::Stuck(_) => {}
         }
     }
 
-    fn start(&mut self, out: &mut Outside) {
+    fn start(&mut self, env: &mut Env) {
         if self.alive {
             return;
         }
         self.alive = true;
-        self.process = out.new_process();
-        out.note(Address::Agent(self.number), None, || "starts".to_owned());
-        self.connect(out);
-        let ms = out.random.between(5_000, 10_000);
-        out.agent_later(ms, self.me(), AgentEvent::Sweep);
-        let ms = out.random.between(1_000, 4_000);
-        out.agent_later(ms, self.me(), AgentEvent::Alone);
+        self.process = env.new_process();
+        env.note(Address::Agent(self.number), None, || "starts".to_owned());
+        self.connect(env);
+        let ms = env.random.between(5_000, 10_000);
+        env.agent_later(ms, self.me(), AgentEvent::Sweep);
+        let ms = env.random.between(1_000, 4_000);
+        env.agent_later(ms, self.me(), AgentEvent::CheckPromises);
     }
 
     /// Crashes the agent, which closes its connections and rolls back its local transactions.
-    pub(crate) fn die(&mut self, out: &mut Outside) -> Option<Peer> {
+    pub(crate) fn die(&mut self, env: &mut Env) -> Option<Peer> {
         if !self.alive {
             return None;
         }
         let me = self.me();
-        out.note(me.address, None, || "dies".to_owned());
+        env.note(me.address, None, || "dies".to_owned());
         // A COMMIT that was sent may still arrive.
         let sent: Vec<u64> = self
             .jobs
@@ -237,31 +239,31 @@ impl Agent {
             .map(|(n, _)| *n)
             .collect();
         for job in sent {
-            if out.random.chance(500) {
-                self.commit_arrives(out, job);
+            if env.random.chance(500) {
+                self.commit_arrives(env, job);
             }
         }
         self.alive = false;
-        self.life += 1;
+        self.incarnation += 1;
         self.connected = false;
         self.attach_tag = None;
         self.jobs.clear();
         self.deliveries.clear();
-        self.in_hand.clear();
+        self.running_orders.clear();
         self.kept_open.clear();
         self.sweep = None;
         self.asked = None;
-        for database in 0..out.databases.len() {
-            let granted = out.databases[database].end_all(Some(self.number));
-            out.wake(granted);
+        for database in 0..env.databases.len() {
+            let granted = env.databases[database].end_all(Some(self.number));
+            env.wake(granted);
         }
-        let ms = out.random.between(100, 6_000);
-        out.agent_later(ms, self.me(), AgentEvent::Start);
+        let ms = env.random.between(100, 6_000);
+        env.agent_later(ms, self.me(), AgentEvent::Start);
         Some(me)
     }
 
     /// Fails the jobs on a database that has stopped, since their local transactions are gone.
-    pub(crate) fn database_stopped(&mut self, out: &mut Outside, database: usize) {
+    pub(crate) fn database_stopped(&mut self, env: &mut Env, database: usize) {
         self.open_lost(database);
         let lost: Vec<u64> = self
             .jobs
@@ -270,35 +272,35 @@ impl Agent {
             .map(|(number, _)| *number)
             .collect();
         for job in lost {
-            self.local_lost(out, job);
+            self.database_connection_lost(env, job);
         }
     }
 
     /// Sends a command to the coordinator, and resends it until it is acknowledged.
-    fn deliver(&mut self, out: &mut Outside, command: Command) {
+    fn deliver(&mut self, env: &mut Env, command: Command) {
         let tag = self.next_number();
         self.deliveries.insert(tag, command);
-        self.deliver_again(out, tag);
-        out.tell(&News::Memory {
+        self.deliver_again(env, tag);
+        env.observe(&Observation::Memory {
             what: "deliveries of an agent",
             count: self.deliveries.len(),
-            limit: MOST_DELIVERIES,
+            limit: MAX_DELIVERIES,
         });
     }
 
-    fn deliver_again(&mut self, out: &mut Outside, tag: u64) {
+    fn deliver_again(&mut self, env: &mut Env, tag: u64) {
         let Some(command) = self.deliveries.get(&tag).cloned() else {
             return;
         };
         if self.connected {
-            out.ask(self.me(), tag, Ask::Command(command));
+            env.ask(self.me(), tag, Request::Command(command));
         }
-        out.agent_later(1_500, self.me(), AgentEvent::Deliver(tag));
+        env.agent_later(1_500, self.me(), AgentEvent::Deliver(tag));
     }
 }
 
 /// An upper bound on an agent's unacknowledged reports in a simulation of this size.
-const MOST_DELIVERIES: usize = 500;
+const MAX_DELIVERIES: usize = 500;
 
 /// The branch number to print in the trace.
 fn number(branch: BranchId) -> u32 {

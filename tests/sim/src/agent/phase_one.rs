@@ -13,9 +13,9 @@ use super::{
 };
 use crate::{
     database::{LocalId, NotCommitted},
-    message::{Ask, Message, Peer},
-    oracle::News,
-    outside::Outside,
+    environment::Env,
+    message::{Message, Peer, Request},
+    oracle::Observation,
     work::{Work, WorkError},
 };
 
@@ -30,7 +30,7 @@ const LOCAL_ATTEMPTS: u32 = 3;
 
 impl Agent {
     /// Starts a job for a client's work request.
-    pub(super) fn begin(&mut self, out: &mut Outside, client: (Peer, u64), xid: Xid, work: Work) {
+    pub(super) fn begin(&mut self, env: &mut Env, client: (Peer, u64), xid: Xid, work: Work) {
         let number = self.next_number();
         let phase = Phase::Pausing;
         let job = Job {
@@ -44,11 +44,11 @@ impl Agent {
             phase,
         };
         self.jobs.insert(number, job);
-        self.open(out, number);
+        self.open(env, number);
     }
 
     /// Starts an attempt. It normally takes the local locks first, but some jobs register first.
-    pub(super) fn open(&mut self, out: &mut Outside, number: u64) {
+    pub(super) fn open(&mut self, env: &mut Env, number: u64) {
         let Some(job) = self
             .jobs
             .get_mut(&number)
@@ -58,29 +58,29 @@ impl Agent {
         };
         job.attempts += 1;
         if job.work.registers_first || job.work.promises.is_some() {
-            return self.ask(out, number);
+            return self.ask(env, number);
         }
-        self.open_local(out, number);
+        self.open_local(env, number);
     }
 
     /// Opens a local transaction for a job.
-    fn open_local(&mut self, out: &mut Outside, number: u64) {
-        let owner = (self.number, self.life, number);
+    fn open_local(&mut self, env: &mut Env, number: u64) {
+        let owner = (self.number, self.incarnation, number);
         let me = self.me();
         let Some(job) = self.jobs.get_mut(&number) else {
             return;
         };
-        let now = out.now;
-        let database = &mut out.databases[job.work.database];
+        let now = env.now;
+        let database = &mut env.databases[job.work.database];
         if !database.up {
-            return self.end(out, number, Err(WorkError::DatabaseDown));
+            return self.end(env, number, Err(WorkError::DatabaseDown));
         }
         job.local = database.begin(owner, now);
         job.done = 0;
         job.phase = Phase::Locking;
         let resource = database.resource.clone();
         let (xid, rows) = (job.xid, &job.work.rows);
-        out.note(me.address, Some(xid), || {
+        env.note(me.address, Some(xid), || {
             let what = if job.work.only_reads {
                 "reads under lock"
             } else {
@@ -88,15 +88,15 @@ impl Agent {
             };
             format!("{what} rows {rows:?} of {resource}")
         });
-        let ms = out.random.between(800, 3_000);
-        out.agent_later(ms, me, AgentEvent::LocalLockTimeout(number));
+        let ms = env.random.between(800, 3_000);
+        env.agent_later(ms, me, AgentEvent::LocalLockTimeout(number));
         let local = job.local;
-        out.agent_later(BLOCKED_MS, me, AgentEvent::Blocked(number, local));
-        self.go_on(out, number);
+        env.agent_later(BLOCKED_MS, me, AgentEvent::Blocked(number, local));
+        self.acquire_locks(env, number);
     }
 
     /// Acquires the remaining local locks, and then requests the row locks from the coordinator.
-    pub(super) fn go_on(&mut self, out: &mut Outside, number: u64) {
+    pub(super) fn acquire_locks(&mut self, env: &mut Env, number: u64) {
         let Some(job) = self
             .jobs
             .get_mut(&number)
@@ -104,30 +104,30 @@ impl Agent {
         else {
             return;
         };
-        let database = &mut out.databases[job.work.database];
+        let database = &mut env.databases[job.work.database];
         while let Some((row, change)) = job.work.rows.get(job.done).copied() {
             if !database.lock(job.local, row) {
                 return;
             }
             if !job.work.only_reads && !database.change(job.local, row, change) {
-                return self.end(out, number, Err(WorkError::WrongRow));
+                return self.end(env, number, Err(WorkError::WrongRow));
             }
             job.done += 1;
         }
         if !job.work.only_reads && database.row_locks(job.local).is_empty() {
             // The job neither changed nor read a row, so it needs no registration or commit.
-            return self.end(out, number, Ok(()));
+            return self.end(env, number, Ok(()));
         }
         match job.granted.take() {
             Some((request, branch, give_up_at)) => {
-                self.send_commit(out, number, (request, branch, give_up_at));
+                self.send_commit(env, number, (request, branch, give_up_at));
             }
-            None => self.ask(out, number),
+            None => self.ask(env, number),
         }
     }
 
     /// Asks the coordinator for the row locks.
-    fn ask(&mut self, out: &mut Outside, number: u64) {
+    fn ask(&mut self, env: &mut Env, number: u64) {
         let sequence = self.next_number();
         let request = RequestId {
             process: self.process,
@@ -138,15 +138,19 @@ impl Agent {
         };
         job.phase = Phase::Asking {
             request,
-            since: out.now,
+            since: env.now,
         };
-        let patience = u64::from(job.work.wait_limit_ms) + ANSWER_MARGIN_MS;
-        out.agent_later(patience, self.me(), AgentEvent::Patience(number, request));
-        self.request(out, number, request);
+        let timeout = u64::from(job.work.wait_limit_ms) + ANSWER_MARGIN_MS;
+        env.agent_later(
+            timeout,
+            self.me(),
+            AgentEvent::RequestTimeout(number, request),
+        );
+        self.request(env, number, request);
     }
 
     /// Sends a job's request, and resends it until it is answered or times out.
-    pub(super) fn request(&mut self, out: &mut Outside, number: u64, request: RequestId) {
+    pub(super) fn request(&mut self, env: &mut Env, number: u64, request: RequestId) {
         let me = self.me();
         let job = self
             .jobs
@@ -159,7 +163,7 @@ impl Agent {
             return;
         };
         if self.connected {
-            let database = &out.databases[work.database];
+            let database = &env.databases[work.database];
             let resource = database.resource.clone();
             let wait_limit_ms = work.wait_limit_ms;
             let command = if let Some(mode) = work.promises {
@@ -209,9 +213,9 @@ impl Agent {
                     can_keep_open: false,
                 })
             };
-            out.ask(me, request.sequence, Ask::Command(command));
+            env.ask(me, request.sequence, Request::Command(command));
         }
-        out.agent_later(ASK_AGAIN_MS, me, AgentEvent::Request(number, request));
+        env.agent_later(ASK_AGAIN_MS, me, AgentEvent::Request(number, request));
     }
 
     fn job_that_asked(&self, tag: u64) -> Option<u64> {
@@ -222,13 +226,13 @@ impl Agent {
             .map(|(number, _)| *number)
     }
 
-    pub(super) fn overloaded(&mut self, out: &mut Outside, tag: u64) {
+    pub(super) fn overloaded(&mut self, env: &mut Env, tag: u64) {
         if let Some(number) = self.job_that_asked(tag) {
-            self.refused(out, number, true);
+            self.refused(env, number, true);
         }
     }
 
-    pub(super) fn request_answered(&mut self, out: &mut Outside, tag: u64, reply: Reply) {
+    pub(super) fn request_answered(&mut self, env: &mut Env, tag: u64, reply: Reply) {
         let Some(number) = self.job_that_asked(tag) else {
             return;
         };
@@ -237,17 +241,17 @@ impl Agent {
                 branch,
                 give_up_ms,
                 keep_open,
-            } => self.registered(out, number, (branch, give_up_ms, keep_open)),
-            Reply::LocksFree => self.locks_free(out, number),
+            } => self.registered(env, number, (branch, give_up_ms, keep_open)),
+            Reply::LocksFree => self.locks_free(env, number),
             Reply::Refused(rejection) => {
-                let passing = matches!(
+                let transient = matches!(
                     rejection,
                     Rejection::HolderRollingBack { .. }
                         | Rejection::HolderBlocked { .. }
                         | Rejection::Deadlock { .. }
                         | Rejection::TooManyWaiting { .. }
                 );
-                self.refused(out, number, passing);
+                self.refused(env, number, transient);
             }
             _ => {}
         }
@@ -255,7 +259,7 @@ impl Agent {
 
     fn registered(
         &mut self,
-        out: &mut Outside,
+        env: &mut Env,
         number: u64,
         (branch, give_up_ms, keep_open): (BranchId, u32, bool),
     ) {
@@ -268,30 +272,30 @@ impl Agent {
         let give_up_at = since + u64::from(give_up_ms);
         if job.work.registers_first {
             job.granted = Some((request, branch, give_up_at));
-            return self.open_local(out, number);
+            return self.open_local(env, number);
         }
         if keep_open {
-            return self.keep_open(out, number, (request, branch, give_up_at));
+            return self.keep_open(env, number, (request, branch, give_up_at));
         }
         if job.work.promises.is_some() {
-            return self.send_commit(out, number, (request, branch, give_up_at));
+            return self.send_commit(env, number, (request, branch, give_up_at));
         }
         // The job now holds both local and row locks, so its reads take effect here.
         let (xid, local) = (job.xid, job.local);
-        let database = &out.databases[job.work.database];
+        let database = &env.databases[job.work.database];
         let (rows, database) = (database.read(local), database.resource.clone());
-        out.tell(&News::Read {
+        env.observe(&Observation::Read {
             database: &database,
             xid,
             rows: &rows,
         });
-        self.send_commit(out, number, (request, branch, give_up_at));
+        self.send_commit(env, number, (request, branch, give_up_at));
     }
 
     /// Sends a job's COMMIT to the database.
     fn send_commit(
         &mut self,
-        out: &mut Outside,
+        env: &mut Env,
         number: u64,
         (request, branch, give_up_at): (RequestId, BranchId, u64),
     ) {
@@ -304,48 +308,48 @@ impl Agent {
             branch,
             give_up_at,
         };
-        let mut ms = job.work.pause_ms + out.random.between(1, 3);
-        if out.goes_wrong(out.rates.slow_agent) {
-            ms += out.random.between(100, 25_000);
+        let mut ms = job.work.pause_ms + env.random.between(1, 3);
+        if env.injects_fault(env.rates.slow_agent) {
+            ms += env.random.between(100, 25_000);
         }
-        out.agent_later(ms, me, AgentEvent::CommitArrives(number));
+        env.agent_later(ms, me, AgentEvent::CommitArrives(number));
     }
 
     /// Completes a locking read. It takes effect here, since the local locks keep the rows
     /// unchanged.
-    fn locks_free(&mut self, out: &mut Outside, number: u64) {
+    fn locks_free(&mut self, env: &mut Env, number: u64) {
         let Some(job) = self.jobs.get(&number) else {
             return;
         };
         let xid = job.xid;
         let rows: Vec<usize> = job.work.rows.iter().map(|(row, _)| *row).collect();
-        let database = out.databases[job.work.database].resource.clone();
-        out.tell(&News::Read {
+        let database = env.databases[job.work.database].resource.clone();
+        env.observe(&Observation::Read {
             database: &database,
             xid,
             rows: &rows,
         });
-        self.end(out, number, Ok(()));
+        self.end(env, number, Ok(()));
     }
 
     /// Handles a refused request, which had no effect. Retries the job if the reason is transient.
-    fn refused(&mut self, out: &mut Outside, number: u64, passing: bool) {
+    fn refused(&mut self, env: &mut Env, number: u64, transient: bool) {
         let me = self.me();
         let Some(job) = self.jobs.get_mut(&number) else {
             return;
         };
-        if !passing || job.attempts >= LOCAL_ATTEMPTS {
-            return self.end(out, number, Err(WorkError::Refused));
+        if !transient || job.attempts >= LOCAL_ATTEMPTS {
+            return self.end(env, number, Err(WorkError::Refused));
         }
-        let granted = out.databases[job.work.database].end(job.local);
+        let granted = env.databases[job.work.database].end(job.local);
         job.phase = Phase::Pausing;
-        out.wake(granted);
-        let ms = out.random.between(10, 300);
-        out.agent_later(ms, me, AgentEvent::Again(number));
+        env.wake(granted);
+        let ms = env.random.between(10, 300);
+        env.agent_later(ms, me, AgentEvent::Retry(number));
     }
 
     /// Rolls back the local transaction and withdraws the request, which was not answered in time.
-    pub(super) fn patience_over(&mut self, out: &mut Outside, number: u64, request: RequestId) {
+    pub(super) fn request_timed_out(&mut self, env: &mut Env, number: u64, request: RequestId) {
         let job = self
             .jobs
             .get(&number)
@@ -353,26 +357,26 @@ impl Agent {
         let Some(xid) = job.map(|job| job.xid) else {
             return;
         };
-        self.end(out, number, Err(WorkError::NoAnswer));
+        self.end(env, number, Err(WorkError::NoAnswer));
         self.deliver(
-            out,
+            env,
             Command::WithdrawBranch(WithdrawBranch { xid, request }),
         );
     }
 
-    pub(super) fn local_lock_timeout(&mut self, out: &mut Outside, number: u64) {
+    pub(super) fn local_lock_timeout(&mut self, env: &mut Env, number: u64) {
         let waits = self
             .jobs
             .get(&number)
             .is_some_and(|job| job.phase == Phase::Locking);
         if waits {
-            self.end(out, number, Err(WorkError::LocalLockTimeout));
+            self.end(env, number, Err(WorkError::LocalLockTimeout));
         }
     }
 
     /// Reports periodically that a job is blocked on a local lock, because the lock's holder may be
     /// waiting in the coordinator for this job's transaction.
-    pub(super) fn blocked(&mut self, out: &mut Outside, number: u64, local: LocalId) {
+    pub(super) fn blocked(&mut self, env: &mut Env, number: u64, local: LocalId) {
         let waits = |job: &&Job| job.phase == Phase::Locking && job.local == local;
         let Some(xid) = self.jobs.get(&number).filter(waits).map(|job| job.xid) else {
             return;
@@ -381,13 +385,13 @@ impl Agent {
         if self.connected {
             let tag = self.next_number();
             let blocked = Command::Blocked(Blocked { xid });
-            out.ask(me, tag, Ask::Command(blocked));
+            env.ask(me, tag, Request::Command(blocked));
         }
-        out.agent_later(BLOCKED_MS, me, AgentEvent::Blocked(number, local));
+        env.agent_later(BLOCKED_MS, me, AgentEvent::Blocked(number, local));
     }
 
     /// Applies a job's COMMIT in the database. The undo record and the rows commit together.
-    pub(super) fn commit_arrives(&mut self, out: &mut Outside, job_number: u64) {
+    pub(super) fn commit_arrives(&mut self, env: &mut Env, job_number: u64) {
         let me = self.me();
         let Some(job) = self.jobs.get(&job_number) else {
             return;
@@ -399,13 +403,13 @@ impl Agent {
             return;
         };
         let (xid, local) = (job.xid, job.local);
-        let now = out.now;
-        let database = &mut out.databases[job.work.database];
+        let now = env.now;
+        let database = &mut env.databases[job.work.database];
         if !database.up {
             if job.work.promises.is_some() {
                 // The job had no open connection to lose, so its failure is certain.
                 let answer = Some(Err(NotCommitted::GaveUp));
-                out.agent_later(1, me, AgentEvent::CommitAnswered(job_number, answer));
+                env.agent_later(1, me, AgentEvent::CommitAnswered(job_number, answer));
             }
             return;
         }
@@ -419,19 +423,19 @@ impl Agent {
             }
             None => database.commit(local, (xid, branch), give_up_at, now),
         };
-        out.wake(granted);
+        env.wake(granted);
         if promises.is_some() && result.is_ok() {
-            self.turned(
-                out,
+            self.report_phase(
+                env,
                 (xid, branch),
                 (alone::Phase::Working, alone::Phase::Prepared),
                 false,
             );
         } else if let Ok(images) = &result {
-            out.note(me.address, Some(xid), || {
+            env.note(me.address, Some(xid), || {
                 format!("commits branch {} in {resource} locally", number(branch))
             });
-            out.tell(&News::LocalCommit {
+            env.observe(&Observation::LocalCommit {
                 database: &resource,
                 xid,
                 branch,
@@ -440,15 +444,15 @@ impl Agent {
             });
         }
         let answer = result.map(drop);
-        let lost = out.goes_wrong(out.rates.lost_commit_answer);
+        let lost = env.injects_fault(env.rates.lost_commit_answer);
         let answer = (!lost).then_some(answer);
-        let ms = out.random.between(1, 2);
-        out.agent_later(ms, me, AgentEvent::CommitAnswered(job_number, answer));
+        let ms = env.random.between(1, 2);
+        env.agent_later(ms, me, AgentEvent::CommitAnswered(job_number, answer));
     }
 
     pub(super) fn commit_answered(
         &mut self,
-        out: &mut Outside,
+        env: &mut Env,
         job_number: u64,
         answer: Option<Result<(), NotCommitted>>,
     ) {
@@ -464,22 +468,22 @@ impl Agent {
         let xid = job.xid;
         match answer {
             Some(Ok(())) => {
-                self.deliver(out, Command::BranchDone(BranchDone { xid, branch }));
-                self.end(out, job_number, Ok(()));
+                self.deliver(env, Command::BranchDone(BranchDone { xid, branch }));
+                self.end(env, job_number, Ok(()));
             }
             Some(Err(_)) => {
                 self.deliver(
-                    out,
+                    env,
                     Command::WithdrawBranch(WithdrawBranch { xid, request }),
                 );
-                self.end(out, job_number, Err(WorkError::TooLate));
+                self.end(env, job_number, Err(WorkError::TooLate));
             }
-            None => self.doom(out, job_number, xid, branch),
+            None => self.doom(env, job_number, xid, branch),
         }
     }
 
-    fn doom(&mut self, out: &mut Outside, job: u64, xid: Xid, branch: BranchId) {
-        out.note(self.me().address, Some(xid), || {
+    fn doom(&mut self, env: &mut Env, job: u64, xid: Xid, branch: BranchId) {
+        env.note(self.me().address, Some(xid), || {
             format!(
                 "does not know whether branch {} committed locally",
                 number(branch)
@@ -487,56 +491,61 @@ impl Agent {
         });
         let detail = "the response to COMMIT was lost".to_owned();
         self.deliver(
-            out,
+            env,
             Command::DoomBranch(DoomBranch {
                 xid,
                 branch,
                 detail,
             }),
         );
-        self.end(out, job, Err(WorkError::Unknown));
+        self.end(env, job, Err(WorkError::Unknown));
     }
 
     /// Handles the loss of a job's database connection.
-    pub(super) fn local_lost(&mut self, out: &mut Outside, number: u64) {
+    pub(super) fn database_connection_lost(&mut self, env: &mut Env, number: u64) {
         let Some(job) = self.jobs.get(&number) else {
             return;
         };
         match job.phase {
             Phase::Pausing => {}
-            Phase::Locking => self.end(out, number, Err(WorkError::DatabaseDown)),
+            Phase::Locking => self.end(env, number, Err(WorkError::DatabaseDown)),
             // The coordinator may still grant the request, so withdraw it.
-            Phase::Asking { request, .. } => self.patience_over(out, number, request),
+            Phase::Asking { request, .. } => self.request_timed_out(env, number, request),
             Phase::Committing { branch, .. } => {
                 let xid = job.xid;
-                self.doom(out, number, xid, branch);
+                self.doom(env, number, xid, branch);
             }
         }
     }
 
     /// Ends a job's local transaction and sends the result to its client.
-    pub(super) fn end(&mut self, out: &mut Outside, number: u64, result: Result<(), WorkError>) {
+    pub(super) fn end(&mut self, env: &mut Env, number: u64, result: Result<(), WorkError>) {
         let me = self.me();
         let Some(job) = self.jobs.remove(&number) else {
             return;
         };
-        let granted = out.databases[job.work.database].end(job.local);
-        out.wake(granted);
+        let granted = env.databases[job.work.database].end(job.local);
+        env.wake(granted);
         if let Some((request, ..)) = job.granted {
             // The branch registered but committed nothing, so withdraw it.
             let xid = job.xid;
             self.deliver(
-                out,
+                env,
                 Command::WithdrawBranch(WithdrawBranch { xid, request }),
             );
         }
         if let Err(error) = result {
-            out.note(me.address, Some(job.xid), || {
+            env.note(me.address, Some(job.xid), || {
                 format!("abandons a branch: {error:?}")
             });
         }
         let (client, tag) = job.client;
         let message = Message::Worked { tag, result };
-        out.send(me.address, client.address, Some(client.life), message);
+        env.send(
+            me.address,
+            client.address,
+            Some(client.incarnation),
+            message,
+        );
     }
 }

@@ -3,14 +3,14 @@
 
 use accede_core::{Action, Command, FinishBranch, Mode, Order, Outcome, Payload, Problem};
 
-use super::{Agent, AgentEvent, Numbers};
+use super::{Agent, AgentEvent, OrderVersion};
 use crate::{
-    client::CANNOT,
+    client::REFUSED_INPUT,
     database::{BranchKey, Fence, NotFinished, Record},
-    message::{Ask, Peer},
-    oracle::News,
-    outside::Outside,
-    sender::Numbered,
+    environment::Env,
+    message::{Peer, Request},
+    oracle::Observation,
+    sender::MessageId,
 };
 
 /// The operation that an order requests for a branch.
@@ -31,43 +31,43 @@ pub(super) enum Job {
     Prepare,
     CommitOnePhase,
     /// Handles a message, which is `None` if its payload is corrupt.
-    Receive(Option<Numbered>),
+    Receive(Option<MessageId>),
 }
 
 /// An order that the agent is executing.
 #[derive(Debug)]
-pub(super) struct InHand {
+pub(super) struct RunningOrder {
     database: usize,
     /// The branch's mode, if the branch made a promise (3PC, TCC or XA).
     promised: Option<Mode>,
     job: Job,
-    numbers: Numbers,
+    version: OrderVersion,
     /// A newer order for a different operation, which runs if the current one does not succeed.
-    next: Option<(Job, Numbers)>,
+    next: Option<(Job, OrderVersion)>,
 }
 
 impl Agent {
     /// Accepts an order from the coordinator.
-    pub(super) fn order(&mut self, out: &mut Outside, order: &Order) {
+    pub(super) fn order(&mut self, env: &mut Env, order: &Order) {
         let key: BranchKey = (order.xid, order.branch);
-        let of_action = !matches!(order.mode, Mode::At | Mode::Xa);
-        let place = out.databases.iter().position(|database| match of_action {
+        let is_action = !matches!(order.mode, Mode::At | Mode::Xa);
+        let db_index = env.databases.iter().position(|database| match is_action {
             true => database.action == order.resource,
             false => database.resource == order.resource,
         });
-        let Some(database) = place.filter(|place| self.databases.contains(place)) else {
+        let Some(database) = db_index.filter(|db_index| self.databases.contains(db_index)) else {
             return;
         };
-        let numbers = Numbers {
+        let version = OrderVersion {
             attempt: order.attempt,
             epoch: order.epoch,
         };
         let job = match order.action {
             Action::Run => Job::Run {
-                cannot: &*order.payload == CANNOT,
+                cannot: &*order.payload == REFUSED_INPUT,
             },
             _ if order.mode == Mode::Saga => Job::Compensate,
-            _ if order.mode == Mode::Message => Job::Receive(Numbered::read(&order.payload)),
+            _ if order.mode == Mode::Message => Job::Receive(MessageId::read(&order.payload)),
             Action::Commit => Job::Commit,
             Action::PreCommit => Job::PreCommit,
             Action::Prepare => Job::Prepare,
@@ -81,106 +81,106 @@ impl Agent {
                 forced: true,
             },
         };
-        if let Some(running) = self.in_hand.get_mut(&key) {
+        if let Some(running) = self.running_orders.get_mut(&key) {
             if running.job == job {
-                running.numbers = numbers;
+                running.version = version;
                 running.next = None;
             } else {
-                running.next = Some((job, numbers));
+                running.next = Some((job, version));
             }
             let tag = self.next_number();
-            out.ask(self.me(), tag, Ask::InProgress(order.xid, order.branch));
+            env.ask(self.me(), tag, Request::InProgress(order.xid, order.branch));
             return;
         }
-        self.in_hand.insert(
+        self.running_orders.insert(
             key,
-            InHand {
+            RunningOrder {
                 database,
                 promised: Some(order.mode)
                     .filter(|mode| !matches!(mode, Mode::At | Mode::Saga | Mode::Message)),
                 job,
-                numbers,
+                version,
                 next: None,
             },
         );
-        self.plan(out, key);
+        self.schedule(env, key);
     }
 
-    fn plan(&self, out: &mut Outside, key: BranchKey) {
-        let mut ms = out.random.between(1, 6);
-        if out.goes_wrong(out.rates.slow_agent) {
-            ms += out.random.between(100, 12_000);
+    fn schedule(&self, env: &mut Env, key: BranchKey) {
+        let mut ms = env.random.between(1, 6);
+        if env.injects_fault(env.rates.slow_agent) {
+            ms += env.random.between(100, 12_000);
         }
-        out.agent_later(ms, self.me(), AgentEvent::PhaseTwo(key));
+        env.agent_later(ms, self.me(), AgentEvent::PhaseTwo(key));
     }
 
     /// Executes an order in the database, and schedules the response.
-    pub(super) fn phase_two(&mut self, out: &mut Outside, key: BranchKey) {
-        let Some(running) = self.in_hand.get(&key) else {
+    pub(super) fn phase_two(&mut self, env: &mut Env, key: BranchKey) {
+        let Some(running) = self.running_orders.get(&key) else {
             return;
         };
-        let (place, job, promised) = (running.database, running.job, running.promised);
-        let of_open = matches!(job, Job::Prepare | Job::CommitOnePhase);
-        if of_open && self.may_open(place, key) {
-            return self.plan(out, key);
+        let (db_index, job, promised) = (running.database, running.job, running.promised);
+        let is_kept_open_order = matches!(job, Job::Prepare | Job::CommitOnePhase);
+        if is_kept_open_order && self.may_open(db_index, key) {
+            return self.schedule(env, key);
         }
         if matches!(job, Job::RollBack { .. }) {
             // Closing the session rolls the branch back. It is still fenced off below.
             self.kept_open.remove(&key);
         }
-        let outcome = if !out.databases[place].up {
+        let outcome = if !env.databases[db_index].up {
             Outcome::Unavailable(problem("the database is down"))
-        } else if out.goes_wrong(out.rates.failed_order) {
+        } else if env.injects_fault(env.rates.failed_order) {
             Outcome::Failed(problem("the database returned an error"))
-        } else if out.goes_wrong(out.rates.stuck_order) {
+        } else if env.injects_fault(env.rates.stuck_order) {
             Outcome::Stuck(problem("this needs manual repair"))
-        } else if of_open {
-            self.order_of_open(out, place, key, job)
+        } else if is_kept_open_order {
+            self.execute_open_order(env, db_index, key, job)
         } else if let Some(mode) = promised {
-            self.order_of_promise(out, place, (key, mode), job)
+            self.execute_promise_order(env, db_index, (key, mode), job)
         } else {
             match job {
                 Job::PreCommit | Job::Prepare | Job::CommitOnePhase => {
                     Outcome::Stuck(problem("nothing was promised"))
                 }
-                Job::Commit => commit(out, self.me(), place, key),
+                Job::Commit => commit(env, self.me(), db_index, key),
                 Job::RollBack { was_done, forced } => {
-                    roll_back(out, self.me(), place, key, (was_done, forced))
+                    roll_back(env, self.me(), db_index, key, (was_done, forced))
                 }
                 Job::Run { cannot: true } => Outcome::Refused(problem("sold out")),
-                Job::Run { cannot: false } => run(out, self.me(), place, key),
-                Job::Compensate => compensate(out, self.me(), place, key),
-                Job::Receive(message) => receive(out, self.me(), place, key, message),
+                Job::Run { cannot: false } => run(env, self.me(), db_index, key),
+                Job::Compensate => compensate(env, self.me(), db_index, key),
+                Job::Receive(message) => receive(env, self.me(), db_index, key, message),
             }
         };
-        let ms = out.random.between(1, 3);
-        out.agent_later(ms, self.me(), AgentEvent::PhaseTwoDone(key, outcome));
+        let ms = env.random.between(1, 3);
+        env.agent_later(ms, self.me(), AgentEvent::PhaseTwoDone(key, outcome));
     }
 
     /// Responds with the latest attempt number and epoch, or starts an order that arrived
     /// meanwhile.
-    pub(super) fn phase_two_done(&mut self, out: &mut Outside, key: BranchKey, outcome: Outcome) {
-        let Some(mut running) = self.in_hand.remove(&key) else {
+    pub(super) fn phase_two_done(&mut self, env: &mut Env, key: BranchKey, outcome: Outcome) {
+        let Some(mut running) = self.running_orders.remove(&key) else {
             return;
         };
-        let numbers = match running.next.take() {
+        let version = match running.next.take() {
             // Success is final, so it also answers the newer order.
-            Some((_, numbers)) if outcome == Outcome::Finished => numbers,
-            Some((job, numbers)) => {
-                self.in_hand.insert(
+            Some((_, version)) if outcome == Outcome::Finished => version,
+            Some((job, version)) => {
+                self.running_orders.insert(
                     key,
-                    InHand {
+                    RunningOrder {
                         job,
-                        numbers,
+                        version,
                         ..running
                     },
                 );
-                return self.plan(out, key);
+                return self.schedule(env, key);
             }
-            None => running.numbers,
+            None => running.version,
         };
         let (xid, branch) = key;
-        out.note(self.me().address, Some(xid), || {
+        env.note(self.me().address, Some(xid), || {
             let how = match &outcome {
                 Outcome::Finished => "finished".to_owned(),
                 Outcome::PreCommitted => "pre-committed".to_owned(),
@@ -188,31 +188,35 @@ impl Agent {
             };
             format!(
                 "responds to attempt {} for branch {}: {how}",
-                numbers.attempt.0, branch.0
+                version.attempt.0, branch.0
             )
         });
         let finish = FinishBranch {
             xid,
             branch,
-            attempt: numbers.attempt,
-            epoch: numbers.epoch,
+            attempt: version.attempt,
+            epoch: version.epoch,
             outcome,
         };
         let tag = self.next_number();
-        out.ask(self.me(), tag, Ask::Command(Command::FinishBranch(finish)));
+        env.ask(
+            self.me(),
+            tag,
+            Request::Command(Command::FinishBranch(finish)),
+        );
     }
 }
 
-fn run(out: &mut Outside, me: Peer, place: usize, key: BranchKey) -> Outcome {
+fn run(env: &mut Env, me: Peer, db_index: usize, key: BranchKey) -> Outcome {
     let (xid, branch) = key;
-    match out.databases[place].run_step(key) {
-        (Fence::Barred, _) => Outcome::Refused(problem("it was already compensated")),
+    match env.databases[db_index].run_step(key) {
+        (Fence::FencedOff, _) => Outcome::Refused(problem("it was already compensated")),
         (Fence::Done, fresh) => {
             if fresh {
-                out.note(me.address, Some(xid), || {
+                env.note(me.address, Some(xid), || {
                     format!("runs the step of branch {}", branch.0)
                 });
-                out.tell(&News::StepDone { xid, branch });
+                env.observe(&Observation::StepDone { xid, branch });
             }
             Outcome::Ran(Payload::from(&b"done"[..]))
         }
@@ -220,22 +224,22 @@ fn run(out: &mut Outside, me: Peer, place: usize, key: BranchKey) -> Outcome {
 }
 
 fn receive(
-    out: &mut Outside,
+    env: &mut Env,
     me: Peer,
-    place: usize,
+    db_index: usize,
     (xid, branch): BranchKey,
-    message: Option<Numbered>,
+    message: Option<MessageId>,
 ) -> Outcome {
     let Some(message) = message else {
         return Outcome::Stuck(problem("the message is corrupt"));
     };
-    let subscription = &out.databases[place].action.clone();
-    out.note(me.address, Some(xid), || {
+    let subscription = &env.databases[db_index].action.clone();
+    env.note(me.address, Some(xid), || {
         format!("{subscription} has handled {message}")
     });
     // Deliveries after the subscription was removed do not count for the oracle.
-    if out.oracle.facts.is_open(xid, branch) {
-        out.tell(&News::Delivered {
+    if env.oracle.facts.is_open(xid, branch) {
+        env.observe(&Observation::Delivered {
             subscription,
             message,
         });
@@ -243,38 +247,38 @@ fn receive(
     Outcome::Finished
 }
 
-fn compensate(out: &mut Outside, me: Peer, place: usize, key: BranchKey) -> Outcome {
+fn compensate(env: &mut Env, me: Peer, db_index: usize, key: BranchKey) -> Outcome {
     let (xid, branch) = key;
-    if out.databases[place].compensate(key) != Some(Fence::Barred) {
-        out.note(me.address, Some(xid), || {
+    if env.databases[db_index].compensate(key) != Some(Fence::FencedOff) {
+        env.note(me.address, Some(xid), || {
             format!("compensates the step of branch {}", branch.0)
         });
-        out.tell(&News::Compensated { xid, branch });
+        env.observe(&Observation::Compensated { xid, branch });
     }
     Outcome::Finished
 }
 
-fn commit(out: &mut Outside, me: Peer, place: usize, key: BranchKey) -> Outcome {
+fn commit(env: &mut Env, me: Peer, db_index: usize, key: BranchKey) -> Outcome {
     let (xid, branch) = key;
-    if out.databases[place].drop_record(key) {
-        out.note(me.address, Some(xid), || {
+    if env.databases[db_index].drop_record(key) {
+        env.note(me.address, Some(xid), || {
             format!("drops the undo record of branch {}", branch.0)
         });
-        out.tell(&News::Kept { xid, branch });
+        env.observe(&Observation::Kept { xid, branch });
     }
     Outcome::Finished
 }
 
 fn roll_back(
-    out: &mut Outside,
+    env: &mut Env,
     me: Peer,
-    place: usize,
+    db_index: usize,
     key: BranchKey,
     (was_done, forced): (bool, bool),
 ) -> Outcome {
     let (xid, branch) = key;
-    let now = out.now;
-    let database = &mut out.databases[place];
+    let now = env.now;
+    let database = &mut env.databases[db_index];
     let resource = database.resource.clone();
     let found: Vec<Option<i64>> = match database.undo.get(&key) {
         Some(Record::Undo(images)) => images
@@ -285,7 +289,7 @@ fn roll_back(
     };
     match database.roll_back(key, was_done, forced, now) {
         Ok(images) => {
-            out.note(me.address, Some(xid), || {
+            env.note(me.address, Some(xid), || {
                 format!(
                     "undoes branch {} in {resource}: {} rows",
                     branch.0,
@@ -294,7 +298,7 @@ fn roll_back(
             });
             if !images.is_empty() {
                 let (images, found) = (&images[..], &found[..]);
-                out.tell(&News::Undone {
+                env.observe(&Observation::Undone {
                     database: &resource,
                     xid,
                     branch,
@@ -307,7 +311,7 @@ fn roll_back(
         Err(NotFinished::Locked) => Outcome::Failed(problem("a local transaction holds the rows")),
         Err(why) => {
             let text = format!("{why:?}");
-            out.tell(&News::CannotUndo {
+            env.observe(&Observation::CannotUndo {
                 xid,
                 branch,
                 why: text.clone(),

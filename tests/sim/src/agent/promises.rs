@@ -11,7 +11,7 @@ use super::{
     Agent, AgentEvent,
     phase_two::{Job, problem},
 };
-use crate::{database::BranchKey, message::Ask, oracle::News, outside::Outside};
+use crate::{database::BranchKey, environment::Env, message::Request, oracle::Observation};
 
 /// How long a 3PC participant waits for an order before it queries the coordinator.
 const TIME_OUT_MS: u64 = 4_000;
@@ -19,14 +19,14 @@ const TIME_OUT_MS: u64 = 4_000;
 const ANSWER_MS: u64 = 1_500;
 
 /// The database index and key of a 3PC branch that the agent has queried.
-pub(super) type Asked = (usize, BranchKey);
+pub(super) type QueriedBranch = (usize, BranchKey);
 
 impl Agent {
     /// Executes an order for a branch that made a promise.
-    pub(super) fn order_of_promise(
+    pub(super) fn execute_promise_order(
         &self,
-        out: &mut Outside,
-        place: usize,
+        env: &mut Env,
+        db_index: usize,
         promise: (BranchKey, Mode),
         job: Job,
     ) -> Outcome {
@@ -42,7 +42,7 @@ impl Agent {
                 return Outcome::Stuck(problem("it is not a saga step"));
             }
         };
-        match self.act(out, place, promise, knows, false) {
+        match self.act(env, db_index, promise, knows, false) {
             May::PreCommit => Outcome::PreCommitted,
             May::Never => Outcome::Stuck(problem("impossible state")),
             _ => Outcome::Finished,
@@ -52,13 +52,13 @@ impl Agent {
     /// Performs the action that the decision table prescribes, and returns that action.
     fn act(
         &self,
-        out: &mut Outside,
-        place: usize,
+        env: &mut Env,
+        db_index: usize,
         (key, mode): (BranchKey, Mode),
         knows: Knows,
         alone: bool,
     ) -> May {
-        let phase = out.databases[place].phase(key);
+        let phase = env.databases[db_index].phase(key);
         let allowed = may(phase, knows);
         let next = match allowed {
             May::PreCommit => Phase::PreCommitted,
@@ -67,7 +67,7 @@ impl Agent {
             May::Abort => Phase::Aborted,
             May::Never => {
                 let (xid, branch) = key;
-                out.tell(&News::CannotBe {
+                env.observe(&Observation::Contradiction {
                     xid,
                     branch,
                     phase,
@@ -77,24 +77,24 @@ impl Agent {
             }
             May::Choose | May::Ask | May::Rest => return allowed,
         };
-        let now = out.now;
-        out.databases[place].turn(key, mode, next, now);
-        self.turned(out, key, (phase, next), alone);
+        let now = env.now;
+        env.databases[db_index].set_phase(key, mode, next, now);
+        self.report_phase(env, key, (phase, next), alone);
         allowed
     }
 
-    pub(super) fn turned(
+    pub(super) fn report_phase(
         &self,
-        out: &mut Outside,
+        env: &mut Env,
         (xid, branch): BranchKey,
         (from, to): (Phase, Phase),
         alone: bool,
     ) {
-        out.note(self.me().address, Some(xid), || {
+        env.note(self.me().address, Some(xid), || {
             let how = if alone { ", on its own" } else { "" };
             format!("branch {} goes from {from:?} to {to:?}{how}", branch.0)
         });
-        out.tell(&News::Promise {
+        env.observe(&Observation::Promise {
             xid,
             branch,
             from,
@@ -103,16 +103,16 @@ impl Agent {
     }
 
     /// Queries the coordinator about 3PC branches that have waited too long for an order.
-    pub(super) fn look_for_promises(&mut self, out: &mut Outside) {
-        let ms = out.random.between(1_500, 4_000);
-        out.agent_later(ms, self.me(), AgentEvent::Alone);
-        let before = out.now.saturating_sub(TIME_OUT_MS);
-        let mut asked: Vec<Asked> = Vec::new();
-        for place in &self.databases {
-            let database = &out.databases[*place];
+    pub(super) fn look_for_promises(&mut self, env: &mut Env) {
+        let ms = env.random.between(1_500, 4_000);
+        env.agent_later(ms, self.me(), AgentEvent::CheckPromises);
+        let before = env.now.saturating_sub(TIME_OUT_MS);
+        let mut asked: Vec<QueriedBranch> = Vec::new();
+        for db_index in &self.databases {
+            let database = &env.databases[*db_index];
             if database.up {
-                let old = database.unheard_promises(before).into_iter();
-                asked.extend(old.map(|key| (*place, key)));
+                let old = database.timed_out_promises(before).into_iter();
+                asked.extend(old.map(|key| (*db_index, key)));
             }
         }
         if asked.is_empty() || self.asked.is_some() {
@@ -121,39 +121,39 @@ impl Agent {
         let tag = self.next_number();
         if self.connected {
             let xids = asked.iter().map(|(_, (xid, _))| *xid).collect();
-            out.ask(self.me(), tag, Ask::Standing(xids));
+            env.ask(self.me(), tag, Request::Standing(xids));
         }
         self.asked = Some((tag, asked));
-        out.agent_later(ANSWER_MS, self.me(), AgentEvent::NoAnswer(tag));
+        env.agent_later(ANSWER_MS, self.me(), AgentEvent::QueryTimeout(tag));
     }
 
     /// Lets the queried branches act on the coordinator's response.
-    pub(super) fn told(&mut self, out: &mut Outside, tag: u64, standings: &[Standing]) {
+    pub(super) fn on_standings(&mut self, env: &mut Env, tag: u64, standings: &[Standing]) {
         let Some((_, asked)) = self.asked.take_if(|(asked, _)| *asked == tag) else {
             return;
         };
-        for ((place, key), standing) in asked.into_iter().zip(standings) {
+        for ((db_index, key), standing) in asked.into_iter().zip(standings) {
             let knows = match standing {
                 Standing::Known(knows) => *knows,
                 Standing::NeverBegun | Standing::Forgotten => Knows::Silence,
             };
-            self.act_alone(out, place, key, knows);
+            self.act_alone(env, db_index, key, knows);
         }
     }
 
     /// Lets the queried branches act on their own, because the query timed out.
-    pub(super) fn silence(&mut self, out: &mut Outside, tag: u64) {
+    pub(super) fn on_query_timeout(&mut self, env: &mut Env, tag: u64) {
         let Some((_, asked)) = self.asked.take_if(|(asked, _)| *asked == tag) else {
             return;
         };
-        for (place, key) in asked {
-            self.act_alone(out, place, key, Knows::Silence);
+        for (db_index, key) in asked {
+            self.act_alone(env, db_index, key, Knows::Silence);
         }
     }
 
-    fn act_alone(&self, out: &mut Outside, place: usize, key: BranchKey, knows: Knows) {
-        if out.databases[place].up {
-            self.act(out, place, (key, Mode::ThreePhase), knows, true);
+    fn act_alone(&self, env: &mut Env, db_index: usize, key: BranchKey, knows: Knows) {
+        if env.databases[db_index].up {
+            self.act(env, db_index, (key, Mode::ThreePhase), knows, true);
         }
     }
 }

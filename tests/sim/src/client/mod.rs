@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use accede_core::{Begin, BeginUnderLock, Command, LeaseWorker, ProcessId, Reply, Xid};
 
-pub(crate) use self::saga::CANNOT;
+pub(crate) use self::saga::REFUSED_INPUT;
 use self::{transaction::Transaction, worker::Lease};
 use crate::{
-    message::{Address, Answer, Ask, Message, Outcome, Peer},
-    oracle::News,
-    outside::Outside,
+    environment::Env,
+    message::{Address, Message, Outcome, Peer, Request, Response},
+    oracle::Observation,
 };
 
 /// A client's timers and internal events.
@@ -29,15 +29,15 @@ pub(crate) enum ClientEvent {
     /// Begins the client's next transaction, if any are left.
     Next,
     /// Runs the next step of a transaction.
-    Go(Xid),
+    Advance(Xid),
     /// A call to an agent or to the coordinator times out.
     WorkTimeout(Xid, u64),
     /// Sends or resends the request for the decision.
     AskDecision(Xid, u64),
     /// The client rolls back a transaction whose saga may still be running.
-    ThinkBetter(Xid, u64),
+    AbortSaga(Xid, u64),
     /// The request for the decision times out.
-    Patience(Xid, u64),
+    RequestTimeout(Xid, u64),
 }
 
 /// A request that is waiting for the coordinator's response.
@@ -52,16 +52,16 @@ enum Call {
 
 /// A begin that is resent on each new connection until the coordinator has logged it.
 #[derive(Clone, Debug)]
-struct Announced {
+struct PendingBegin {
     xid: Xid,
     begin: Begin,
     lock: Option<Xid>,
 }
 
-/// A model client. The struct persists across restarts, which `life` counts.
+/// A model client. The struct persists across restarts, which `incarnation` counts.
 pub(crate) struct Client {
     number: usize,
-    life: u32,
+    incarnation: u32,
     alive: bool,
     process: ProcessId,
     session: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Client {
     /// The timestamp and sequence number of the latest XID generated under the current worker id.
     last: Option<(u64, u64)>,
     /// Begins that the coordinator has not acknowledged yet.
-    begins: VecDeque<Announced>,
+    begins: VecDeque<PendingBegin>,
     calls: BTreeMap<u64, Call>,
     last_tag: u64,
     transactions: BTreeMap<Xid, Transaction>,
@@ -82,7 +82,7 @@ impl Client {
     pub(crate) fn new(number: usize, transactions: u64) -> Self {
         Self {
             number,
-            life: 0,
+            incarnation: 0,
             alive: false,
             process: ProcessId(0),
             session: 0,
@@ -100,7 +100,7 @@ impl Client {
     pub(crate) fn me(&self) -> Peer {
         Peer {
             address: Address::Client(self.number),
-            life: self.life,
+            incarnation: self.incarnation,
             process: self.process,
             session: self.session,
         }
@@ -123,56 +123,56 @@ impl Client {
         self.last_tag
     }
 
-    pub(crate) fn handle(&mut self, out: &mut Outside, life: u32, event: ClientEvent) {
-        if life != self.life {
+    pub(crate) fn handle(&mut self, env: &mut Env, incarnation: u32, event: ClientEvent) {
+        if incarnation != self.incarnation {
             return;
         }
         match event {
-            ClientEvent::Start => self.start(out),
-            ClientEvent::ConnectionLost(session) => self.connection_lost(out, session),
-            ClientEvent::Connect => self.connect(out),
-            ClientEvent::Renew => self.renew(out),
-            ClientEvent::Next => self.next(out),
-            ClientEvent::Go(xid) => self.go_on(out, xid),
-            ClientEvent::WorkTimeout(xid, tag) => self.work_timeout(out, xid, tag),
-            ClientEvent::AskDecision(xid, tag) => self.ask_decision(out, xid, tag),
-            ClientEvent::ThinkBetter(xid, tag) => self.think_better(out, xid, tag),
-            ClientEvent::Patience(xid, tag) => self.patience_over(out, xid, tag),
+            ClientEvent::Start => self.start(env),
+            ClientEvent::ConnectionLost(session) => self.connection_lost(env, session),
+            ClientEvent::Connect => self.connect(env),
+            ClientEvent::Renew => self.renew(env),
+            ClientEvent::Next => self.next(env),
+            ClientEvent::Advance(xid) => self.advance(env, xid),
+            ClientEvent::WorkTimeout(xid, tag) => self.work_timeout(env, xid, tag),
+            ClientEvent::AskDecision(xid, tag) => self.ask_decision(env, xid, tag),
+            ClientEvent::AbortSaga(xid, tag) => self.abort_saga(env, xid, tag),
+            ClientEvent::RequestTimeout(xid, tag) => self.request_timed_out(env, xid, tag),
         }
     }
 
-    fn start(&mut self, out: &mut Outside) {
+    fn start(&mut self, env: &mut Env) {
         if self.alive {
             return;
         }
         self.alive = true;
-        self.process = out.new_process();
-        out.note(self.me().address, None, || "starts".to_owned());
-        self.connect(out);
-        out.client_later(5_000, self.me(), ClientEvent::Renew);
-        let ms = out.random.between(10, 1_000);
-        out.client_later(ms, self.me(), ClientEvent::Next);
+        self.process = env.new_process();
+        env.note(self.me().address, None, || "starts".to_owned());
+        self.connect(env);
+        env.client_later(5_000, self.me(), ClientEvent::Renew);
+        let ms = env.random.between(10, 1_000);
+        env.client_later(ms, self.me(), ClientEvent::Next);
     }
 
     /// Crashes the client, which abandons its transactions, and schedules its restart.
-    pub(crate) fn die(&mut self, out: &mut Outside) {
+    pub(crate) fn die(&mut self, env: &mut Env) {
         if !self.alive {
             return;
         }
-        out.note(self.me().address, None, || "dies".to_owned());
+        env.note(self.me().address, None, || "dies".to_owned());
         self.alive = false;
-        self.life += 1;
+        self.incarnation += 1;
         self.connected = false;
         self.lease = None;
         self.last = None;
         self.begins.clear();
         self.calls.clear();
         self.transactions.clear();
-        let ms = out.random.between(100, 10_000);
-        out.client_later(ms, self.me(), ClientEvent::Start);
+        let ms = env.random.between(100, 10_000);
+        env.client_later(ms, self.me(), ClientEvent::Start);
     }
 
-    fn connection_lost(&mut self, out: &mut Outside, session: u64) {
+    fn connection_lost(&mut self, env: &mut Env, session: u64) {
         if !self.alive || session < self.session {
             return;
         }
@@ -182,20 +182,20 @@ impl Client {
         if !self.connected {
             return;
         }
-        out.note(self.me().address, None, || {
+        env.note(self.me().address, None, || {
             "loses its connection".to_owned()
         });
-        self.reopen(out);
+        self.reopen(env);
     }
 
     /// Drops the connection to the coordinator and reconnects.
-    fn reopen(&mut self, out: &mut Outside) {
+    fn reopen(&mut self, env: &mut Env) {
         self.connected = false;
-        self.connect(out);
+        self.connect(env);
     }
 
     /// Tries to connect to the coordinator, and schedules a retry.
-    fn connect(&mut self, out: &mut Outside) {
+    fn connect(&mut self, env: &mut Env) {
         if !self.alive || self.connected {
             return;
         }
@@ -208,15 +208,15 @@ impl Client {
         });
         self.calls
             .retain(|_, call| !matches!(call, Call::Open { .. }));
-        self.calls.insert(tag, Call::Open { sent: out.now });
-        out.ask(self.me(), tag, Ask::Open(command));
-        let ms = out.random.between(300, 1_200);
-        out.client_later(ms, self.me(), ClientEvent::Connect);
+        self.calls.insert(tag, Call::Open { sent: env.now });
+        env.ask(self.me(), tag, Request::Open(command));
+        let ms = env.random.between(300, 1_200);
+        env.client_later(ms, self.me(), ClientEvent::Connect);
     }
 
     /// Renews the worker lease, and schedules the next renewal.
-    fn renew(&mut self, out: &mut Outside) {
-        out.client_later(5_000, self.me(), ClientEvent::Renew);
+    fn renew(&mut self, env: &mut Env) {
+        env.client_later(5_000, self.me(), ClientEvent::Renew);
         let Some(worker) = self.lease.as_ref().map(|lease| lease.worker) else {
             return;
         };
@@ -224,86 +224,90 @@ impl Client {
             let tag = self.next_tag();
             self.calls
                 .retain(|_, call| !matches!(call, Call::Renew { .. }));
-            self.calls.insert(tag, Call::Renew { sent: out.now });
+            self.calls.insert(tag, Call::Renew { sent: env.now });
             let (process, name) = (self.process, String::new());
             let command = LeaseWorker {
                 process,
                 name,
                 worker: Some(worker),
             };
-            out.ask(self.me(), tag, Ask::Command(Command::LeaseWorker(command)));
+            env.ask(
+                self.me(),
+                tag,
+                Request::Command(Command::LeaseWorker(command)),
+            );
         }
     }
 
     /// Handles a message from the network.
-    pub(crate) fn receive(&mut self, out: &mut Outside, life: Option<u32>, message: Message) {
-        if !self.alive || life.is_some_and(|life| life != self.life) {
+    pub(crate) fn receive(&mut self, env: &mut Env, incarnation: Option<u32>, message: Message) {
+        if !self.alive || incarnation.is_some_and(|incarnation| incarnation != self.incarnation) {
             return;
         }
         match message {
-            Message::Answer { tag, answer } => self.answered(out, tag, answer),
-            Message::Worked { tag, result } => self.worked(out, tag, result),
-            Message::Ask { .. } | Message::Order(_) | Message::Work { .. } => {}
+            Message::Response { tag, answer } => self.answered(env, tag, answer),
+            Message::Worked { tag, result } => self.call_finished(env, tag, result),
+            Message::Request { .. } | Message::Order(_) | Message::Work { .. } => {}
         }
     }
 
-    fn answered(&mut self, out: &mut Outside, tag: u64, answer: Answer) {
+    fn answered(&mut self, env: &mut Env, tag: u64, answer: Response) {
         let Some(call) = self.calls.remove(&tag) else {
-            return self.decision_answered(out, tag, answer);
+            return self.decision_answered(env, tag, answer);
         };
         match (call, answer) {
-            (Call::Open { sent } | Call::Renew { sent }, Answer::Reply(Reply::Leased(lease))) => {
-                self.granted(out, &lease, sent);
+            (Call::Open { sent } | Call::Renew { sent }, Response::Reply(Reply::Leased(lease))) => {
+                self.granted(env, &lease, sent);
                 if matches!(call, Call::Open { .. }) {
-                    self.opened(out);
+                    self.opened(env);
                 }
             }
-            (Call::Open { .. } | Call::Renew { .. }, Answer::Reply(Reply::Refused(_))) => {
-                self.lease_over(out);
-                self.reopen(out);
+            (Call::Open { .. } | Call::Renew { .. }, Response::Reply(Reply::Refused(_))) => {
+                self.lease_over(env);
+                self.reopen(env);
             }
-            (Call::Begin(xid), Answer::Reply(Reply::Ok)) => {
+            (Call::Begin(xid), Response::Reply(Reply::Ok)) => {
                 while self.begins.front().is_some_and(|begin| begin.xid <= xid) {
                     self.begins.pop_front();
                 }
             }
-            (Call::Begin(xid), Answer::Reply(_) | Answer::Overloaded) => {
-                self.begin_refused(out, xid);
+            (Call::Begin(xid), Response::Reply(_) | Response::Overloaded) => {
+                self.begin_refused(env, xid);
             }
-            (Call::Outcome(xid), Answer::Outcome(Outcome::Decided(decision))) => {
-                self.told(out, xid, decision);
+            (Call::Outcome(xid), Response::Outcome(Outcome::Decided(decision))) => {
+                self.on_decision(env, xid, decision);
             }
-            (Call::Service, answer) => self.service_answered(out, tag, &answer),
+            (Call::Service, answer) => self.service_answered(env, tag, &answer),
             // Reconnecting resends the begin.
-            (Call::Begin(_), _) => self.reopen(out),
+            (Call::Begin(_), _) => self.reopen(env),
             _ => {}
         }
     }
 
-    fn opened(&mut self, out: &mut Outside) {
+    fn opened(&mut self, env: &mut Env) {
         self.connected = true;
-        out.note(self.me().address, None, || "is connected".to_owned());
+        env.note(self.me().address, None, || "is connected".to_owned());
         for begin in self.begins.clone() {
-            self.announce(out, begin);
+            self.send_begin(env, begin);
         }
     }
 
     /// Sends a begin. The transaction continues without waiting for the response.
-    fn announce(&mut self, out: &mut Outside, Announced { xid, begin, lock }: Announced) {
+    fn send_begin(&mut self, env: &mut Env, PendingBegin { xid, begin, lock }: PendingBegin) {
         let tag = self.next_tag();
         self.calls.insert(tag, Call::Begin(xid));
         let command = match lock {
             Some(lock) => Command::BeginUnderLock(BeginUnderLock { begin, lock }),
             None => Command::Begin(begin),
         };
-        out.ask(self.me(), tag, Ask::Command(command));
-        out.tell(&News::Memory {
+        env.ask(self.me(), tag, Request::Command(command));
+        env.observe(&Observation::Memory {
             what: "begins of a client",
             count: self.begins.len(),
-            limit: MOST_BEGINS,
+            limit: MAX_BEGINS,
         });
     }
 }
 
 /// An upper bound on a client's unacknowledged begins in a simulation of this size.
-const MOST_BEGINS: usize = 1_000;
+const MAX_BEGINS: usize = 1_000;

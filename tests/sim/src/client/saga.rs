@@ -3,10 +3,10 @@
 use accede_core::{Command, Decision, OnTrouble, Payload, RequestId, StartSaga, StepPlan, Xid};
 
 use super::{Client, ClientEvent, script::Ending};
-use crate::{database::action_of, outside::Outside};
+use crate::{database::action_of, environment::Env};
 
 /// The input that makes a participant refuse a saga step.
-pub(crate) const CANNOT: &[u8] = b"cannot";
+pub(crate) const REFUSED_INPUT: &[u8] = b"cannot";
 
 /// The plan of a saga, chosen at random with the rest of its transaction's script.
 #[derive(Clone, Debug)]
@@ -15,17 +15,21 @@ pub(super) struct SagaScript {
     commit_when_done: bool,
     /// If set, the client rolls back after this many milliseconds, even if the saga is still
     /// running.
-    pub(super) thinks_better_after: Option<u64>,
+    pub(super) abort_after_ms: Option<u64>,
 }
 
 impl SagaScript {
-    pub(super) fn draw(out: &mut Outside) -> Self {
-        let databases = out.plan.databases as u64;
-        let random = &mut out.random;
+    pub(super) fn draw(env: &mut Env) -> Self {
+        let databases = env.plan.databases as u64;
+        let random = &mut env.random;
         let count = random.between(1, 5) as u16;
         let steps = (0..count).map(|at| {
             let after = (0..at).filter(|_| random.chance(500)).collect();
-            let input = if random.chance(60) { CANNOT } else { b"go" };
+            let input = if random.chance(60) {
+                REFUSED_INPUT
+            } else {
+                b"go"
+            };
             let on_trouble = if random.chance(300) {
                 OnTrouble::Forward
             } else {
@@ -44,11 +48,11 @@ impl SagaScript {
         });
         let steps = steps.collect();
         let commit_when_done = random.chance(600);
-        let thinks_better = random.chance(150).then(|| random.between(5, 800));
+        let abort_after = random.chance(150).then(|| random.between(5, 800));
         Self {
             steps,
             commit_when_done,
-            thinks_better_after: thinks_better,
+            abort_after_ms: abort_after,
         }
     }
 }
@@ -69,30 +73,30 @@ impl Client {
     }
 
     /// Handles a completed saga, and requests the commit unless the saga committed automatically.
-    pub(super) fn saga_done(&mut self, out: &mut Outside, xid: Xid) {
+    pub(super) fn saga_done(&mut self, env: &mut Env, xid: Xid) {
         let saga = self.transactions.get(&xid);
         let saga = saga.and_then(|t| t.script.saga.as_ref());
         if saga.is_some_and(|saga| saga.commit_when_done) {
-            return self.told(out, xid, Decision::Commit);
+            return self.on_decision(env, xid, Decision::Commit);
         }
-        self.ask_instead(out, xid, Ending::Commit);
+        self.ask_instead(env, xid, Ending::Commit);
     }
 
     /// Rolls back a transaction if it is still waiting for its saga.
-    pub(super) fn think_better(&mut self, out: &mut Outside, xid: Xid, tag: u64) {
+    pub(super) fn abort_saga(&mut self, env: &mut Env, xid: Xid, tag: u64) {
         let asked = self.transactions.get(&xid).and_then(|t| t.asked);
         if asked == Some((Ending::Saga, tag)) {
-            self.ask_instead(out, xid, Ending::RollBack);
+            self.ask_instead(env, xid, Ending::RollBack);
         }
     }
 
-    fn ask_instead(&mut self, out: &mut Outside, xid: Xid, ending: Ending) {
+    fn ask_instead(&mut self, env: &mut Env, xid: Xid, ending: Ending) {
         let tag = self.next_tag();
         if let Some(transaction) = self.transactions.get_mut(&xid) {
             transaction.asked = Some((ending, tag));
         }
-        let patience = ClientEvent::Patience(xid, tag);
-        out.client_later(super::transaction::PATIENCE_MS, self.me(), patience);
-        self.ask_decision(out, xid, tag);
+        let timeout = ClientEvent::RequestTimeout(xid, tag);
+        env.client_later(super::transaction::RESPONSE_TIMEOUT_MS, self.me(), timeout);
+        self.ask_decision(env, xid, tag);
     }
 }

@@ -6,7 +6,7 @@ use accede_core::Mode;
 
 use super::{saga::SagaScript, services::Service};
 use crate::{
-    outside::Outside,
+    environment::Env,
     random::Random,
     work::{Change, Work},
 };
@@ -32,7 +32,7 @@ pub(super) enum Step {
     Work(Vec<Work>),
     /// A nested transaction, which runs before the next step.
     Nested(Box<Script>),
-    Ask(Service),
+    Request(Service),
     Pause(u64),
 }
 
@@ -50,22 +50,22 @@ pub(super) enum Ending {
 impl Script {
     /// Generates the script of a top-level transaction. Crowded runs test row locks, so they use
     /// neither named locks nor other services.
-    pub(super) fn draw_outermost(out: &mut Outside) -> Self {
-        if out.plan.crowded {
-            return Self::draw(out, 0);
+    pub(super) fn draw_outermost(env: &mut Env) -> Self {
+        if env.plan.crowded {
+            return Self::draw(env, 0);
         }
-        if out.random.chance(150) {
-            return Self::draw_lock(out, 0);
+        if env.random.chance(150) {
+            return Self::draw_lock(env, 0);
         }
-        let mut script = Self::draw(out, 0);
-        script.add_service(out);
+        let mut script = Self::draw(env, 0);
+        script.add_service(env);
         script
     }
 
-    pub(super) fn draw(out: &mut Outside, depth: u32) -> Self {
-        let (databases, rows) = (out.plan.databases as u64, out.plan.rows as u64);
-        let crowded = out.plan.crowded;
-        let random = &mut out.random;
+    pub(super) fn draw(env: &mut Env, depth: u32) -> Self {
+        let (databases, rows) = (env.plan.databases as u64, env.plan.rows as u64);
+        let crowded = env.plan.crowded;
+        let random = &mut env.random;
         let mut steps = Vec::new();
         // Most transactions have no 3PC, TCC or XA branches, and some consist mostly of them.
         let promises = match crowded {
@@ -94,15 +94,15 @@ impl Script {
                 steps.push(Step::Pause(random.between(1, 600)));
             }
             if depth == 0 && random.chance(80) {
-                steps.push(Step::Nested(Box::new(Self::draw(out, depth + 1))));
-                return Self::ended(out, steps);
+                steps.push(Step::Nested(Box::new(Self::draw(env, depth + 1))));
+                return Self::ended(env, steps);
             }
         }
-        Self::ended(out, steps)
+        Self::ended(env, steps)
     }
 
-    pub(super) fn ended(out: &mut Outside, steps: Vec<Step>) -> Self {
-        let random = &mut out.random;
+    pub(super) fn ended(env: &mut Env, steps: Vec<Step>) -> Self {
+        let random = &mut env.random;
         let ending = match random.below(20) {
             0..=14 => Ending::Commit,
             15..=18 => Ending::RollBack,
@@ -118,15 +118,15 @@ impl Script {
         );
         let ignores_failures = random.chance(150) && !in_order;
         // Crowded runs test row locks, so they have no sagas.
-        let may_be = ending == Ending::Commit && !out.plan.crowded;
-        let saga = may_be && out.random.chance(300);
+        let may_have_saga = ending == Ending::Commit && !env.plan.crowded;
+        let saga = may_have_saga && env.random.chance(300);
         Self {
             steps,
             ending,
             ignores_failures,
             timeout_ms: timeout_ms as u32,
             lock: None,
-            saga: saga.then(|| SagaScript::draw(out)),
+            saga: saga.then(|| SagaScript::draw(env)),
         }
     }
 }

@@ -11,8 +11,8 @@ use super::{
     transaction::WORK_TIMEOUT_MS,
 };
 use crate::{
-    message::{Answer, Ask},
-    outside::Outside,
+    environment::Env,
+    message::{Request, Response},
     work::WorkError,
 };
 
@@ -43,8 +43,8 @@ const AFTER_BEGIN: Step = Step::Pause(30);
 
 impl Script {
     /// Generates the script of a named lock, with transactions or other locks nested under it.
-    pub(super) fn draw_lock(out: &mut Outside, depth: u32) -> Self {
-        let random = &mut out.random;
+    pub(super) fn draw_lock(env: &mut Env, depth: u32) -> Self {
+        let random = &mut env.random;
         let sharings = [
             Sharing::Exclusive,
             Sharing::Exclusive,
@@ -57,22 +57,22 @@ impl Script {
             term_ms: *random.pick(&[0, 150, 600, 3_000]).unwrap_or(&0),
         };
         let lock = random.pick(&LOCK_NAMES).copied();
-        let mut steps = vec![AFTER_BEGIN, Step::Ask(take)];
+        let mut steps = vec![AFTER_BEGIN, Step::Request(take)];
         for _ in 0..random.between(1, 2) {
             // Simulate a suspended holder, whose lock may expire without its noticing.
-            if out.random.chance(300) {
-                steps.push(Step::Pause(out.random.between(1, 1_500)));
+            if env.random.chance(300) {
+                steps.push(Step::Pause(env.random.between(1, 1_500)));
             }
-            let inside = match depth == 0 && out.random.chance(200) {
-                true => Self::draw_lock(out, depth + 1),
-                false => Self::draw(out, depth),
+            let inside = match depth == 0 && env.random.chance(200) {
+                true => Self::draw_lock(env, depth + 1),
+                false => Self::draw(env, depth),
             };
             steps.push(Step::Nested(Box::new(inside)));
-            if out.random.chance(500) {
-                steps.push(Step::Ask(Service::RenewLock));
+            if env.random.chance(500) {
+                steps.push(Step::Request(Service::RenewLock));
             }
         }
-        let mut script = Self::ended(out, steps);
+        let mut script = Self::ended(env, steps);
         script.lock = lock;
         script.saga = None;
         // A lock without a term is held as long as its client lives, so it must be released.
@@ -84,12 +84,12 @@ impl Script {
     }
 
     /// Makes some transactions first claim an idempotency key, take sequence numbers, or lease ids.
-    pub(super) fn add_service(&mut self, out: &mut Outside) {
-        let random = &mut out.random;
+    pub(super) fn add_service(&mut self, env: &mut Env) {
+        let random = &mut env.random;
         let service = match random.below(20) {
             0..=3 => Service::ClaimKey {
                 // The key changes every 3 s, so duplicates closely follow the first request.
-                key: out.now / 3_000,
+                key: env.now / 3_000,
                 content: u64::from(random.chance(100)),
             },
             4 => Service::TakeNumbers {
@@ -102,13 +102,14 @@ impl Script {
         self.ignores_failures = false;
         // Drop the saga, which could commit automatically without storing a result.
         self.saga = None;
-        self.steps.splice(0..0, [AFTER_BEGIN, Step::Ask(service)]);
+        self.steps
+            .splice(0..0, [AFTER_BEGIN, Step::Request(service)]);
     }
 
     /// Builds the commit for a transaction that claims an idempotency key, with its XID as the
     /// result.
     pub(super) fn commit_with_result(&self, xid: Xid) -> Option<Command> {
-        let claims = |step: &Step| matches!(step, Step::Ask(Service::ClaimKey { .. }));
+        let claims = |step: &Step| matches!(step, Step::Request(Service::ClaimKey { .. }));
         self.steps.iter().any(claims).then(|| {
             let result = xid.to_string().as_bytes().into();
             Command::CommitWithResult(CommitWithResult { xid, result })
@@ -118,7 +119,7 @@ impl Script {
 
 impl Client {
     /// Sends a service request once. The network may duplicate or lose it.
-    pub(super) fn ask_service(&mut self, out: &mut Outside, xid: Xid, tag: u64, service: Service) {
+    pub(super) fn ask_service(&mut self, env: &mut Env, xid: Xid, tag: u64, service: Service) {
         let command = match service {
             Service::TakeLock {
                 sharing,
@@ -141,17 +142,17 @@ impl Client {
                 count,
                 above,
             }),
-            Service::LeaseForIds => Command::LeaseForIds(out.new_process()),
+            Service::LeaseForIds => Command::LeaseForIds(env.new_process()),
         };
         self.calls.insert(tag, Call::Service);
-        out.ask(self.me(), tag, Ask::Command(command));
+        env.ask(self.me(), tag, Request::Command(command));
         let too_late = ClientEvent::WorkTimeout(xid, tag);
-        out.client_later(WORK_TIMEOUT_MS, self.me(), too_late);
+        env.client_later(WORK_TIMEOUT_MS, self.me(), too_late);
     }
 
-    pub(super) fn service_answered(&mut self, out: &mut Outside, tag: u64, answer: &Answer) {
+    pub(super) fn service_answered(&mut self, env: &mut Env, tag: u64, answer: &Response) {
         let result = match answer {
-            Answer::Reply(
+            Response::Reply(
                 Reply::LockHeld { .. }
                 | Reply::Claimed(Claim::Fresh)
                 | Reply::Numbers { .. }
@@ -159,6 +160,6 @@ impl Client {
             ) => Ok(()),
             _ => Err(WorkError::NoAnswer),
         };
-        self.worked(out, tag, result);
+        self.call_finished(env, tag, result);
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use accede_core::{Begin, Command, Commit, Decision, Rejection, Reply, RollBack, Xid};
 
 use super::{
-    Announced, Call, Client, ClientEvent,
+    Call, Client, ClientEvent, PendingBegin,
     script::{Ending, Script, Step},
 };
 use crate::{
-    message::{Answer, Ask, Message},
-    oracle::News,
-    outside::Outside,
+    environment::Env,
+    message::{Message, Request, Response},
+    oracle::Observation,
     work::WorkError,
 };
 
@@ -20,7 +20,7 @@ pub(super) const WORK_TIMEOUT_MS: u64 = 9_000;
 /// How long the client waits before it resends the request for a decision.
 const ASK_AGAIN_MS: u64 = 1_000;
 /// How long the client waits for a decision before it gives up.
-pub(super) const PATIENCE_MS: u64 = 30_000;
+pub(super) const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 
 /// An open transaction.
 #[derive(Debug)]
@@ -40,22 +40,22 @@ pub(super) struct Transaction {
 
 impl Client {
     /// Begins the next transaction.
-    pub(super) fn next(&mut self, out: &mut Outside) {
+    pub(super) fn next(&mut self, env: &mut Env) {
         if self.left == 0 {
             return;
         }
-        let ms = out
+        let ms = env
             .random
-            .between(1, 2 * out.plan.calm_at / out.plan.transactions_per_client);
-        out.client_later(ms, self.me(), ClientEvent::Next);
-        let script = Script::draw_outermost(out);
-        if self.begin(out, script, None).is_some() {
+            .between(1, 2 * env.plan.calm_at / env.plan.transactions_per_client);
+        env.client_later(ms, self.me(), ClientEvent::Next);
+        let script = Script::draw_outermost(env);
+        if self.begin(env, script, None).is_some() {
             self.left -= 1;
         }
     }
 
-    fn begin(&mut self, out: &mut Outside, script: Script, parent: Option<Xid>) -> Option<Xid> {
-        let xid = self.make_xid(out)?;
+    fn begin(&mut self, env: &mut Env, script: Script, parent: Option<Xid>) -> Option<Xid> {
+        let xid = self.make_xid(env)?;
         let plain = if parent.is_some() { "nested" } else { "order" };
         let name = script.lock.unwrap_or(plain).into();
         let around = |xid: &Xid| self.transactions.get(xid);
@@ -68,17 +68,17 @@ impl Client {
             timeout_ms,
             parent,
         };
-        out.note(self.me().address, Some(xid), || {
+        env.note(self.me().address, Some(xid), || {
             let inside = parent.map_or_else(String::new, |parent| format!(" inside {parent}"));
             format!(
                 "begins{inside}; timeout {timeout_ms} ms, then {:?}",
                 script.ending
             )
         });
-        let begin = Announced { xid, begin, lock };
+        let begin = PendingBegin { xid, begin, lock };
         self.begins.push_back(begin.clone());
         if self.connected {
-            self.announce(out, begin);
+            self.send_begin(env, begin);
         }
         let transaction = Transaction {
             script,
@@ -90,12 +90,12 @@ impl Client {
             failed: false,
         };
         self.transactions.insert(xid, transaction);
-        out.client_later(0, self.me(), ClientEvent::Go(xid));
+        env.client_later(0, self.me(), ClientEvent::Advance(xid));
         Some(xid)
     }
 
     /// Runs the transaction's next step, unless the previous step is still in progress.
-    pub(super) fn go_on(&mut self, out: &mut Outside, xid: Xid) {
+    pub(super) fn advance(&mut self, env: &mut Env, xid: Xid) {
         let me = self.me();
         let Some(transaction) = self.transactions.get_mut(&xid) else {
             return;
@@ -115,32 +115,32 @@ impl Client {
             .cloned();
         transaction.at += 1;
         match step {
-            None => self.end(out, xid),
-            Some(Step::Pause(ms)) => out.client_later(ms, me, ClientEvent::Go(xid)),
-            Some(Step::Ask(service)) => {
+            None => self.end(env, xid),
+            Some(Step::Pause(ms)) => env.client_later(ms, me, ClientEvent::Advance(xid)),
+            Some(Step::Request(service)) => {
                 let tag = self.begin_part(xid);
-                self.ask_service(out, xid, tag, service);
+                self.ask_service(env, xid, tag, service);
             }
             Some(Step::Nested(script)) => {
-                let nested = self.begin(out, *script, Some(xid));
+                let nested = self.begin(env, *script, Some(xid));
                 match self.transactions.get_mut(&xid) {
                     Some(transaction) if nested.is_some() => transaction.nested = nested,
                     // Without a lease there is no XID, so the nested transaction is skipped.
-                    _ => out.client_later(50, me, ClientEvent::Go(xid)),
+                    _ => env.client_later(50, me, ClientEvent::Advance(xid)),
                 }
             }
             Some(Step::Work(works)) => {
                 for work in works {
                     let tag = self.begin_part(xid);
-                    let agent = out.agent_of(work.database);
+                    let agent = env.agent_of(work.database);
                     let message = Message::Work {
                         from: me,
                         tag,
                         xid,
                         work,
                     };
-                    out.send(me.address, agent, None, message);
-                    out.client_later(WORK_TIMEOUT_MS, me, ClientEvent::WorkTimeout(xid, tag));
+                    env.send(me.address, agent, None, message);
+                    env.client_later(WORK_TIMEOUT_MS, me, ClientEvent::WorkTimeout(xid, tag));
                 }
             }
         }
@@ -156,7 +156,7 @@ impl Client {
     }
 
     /// Handles the result of a call, and continues its transaction.
-    pub(super) fn worked(&mut self, out: &mut Outside, tag: u64, result: Result<(), WorkError>) {
+    pub(super) fn call_finished(&mut self, env: &mut Env, tag: u64, result: Result<(), WorkError>) {
         let mut open = self.transactions.iter_mut();
         let Some((xid, transaction)) = open.find(|(_, t)| t.parts.contains(&tag)) else {
             return;
@@ -164,21 +164,21 @@ impl Client {
         let xid = *xid;
         transaction.parts.remove(&tag);
         transaction.failed |= result.is_err();
-        self.go_on(out, xid);
+        self.advance(env, xid);
     }
 
-    pub(super) fn work_timeout(&mut self, out: &mut Outside, xid: Xid, tag: u64) {
+    pub(super) fn work_timeout(&mut self, env: &mut Env, xid: Xid, tag: u64) {
         let waits = self
             .transactions
             .get(&xid)
             .is_some_and(|t| t.parts.contains(&tag));
         if waits {
-            self.worked(out, tag, Err(WorkError::NoAnswer));
+            self.call_finished(env, tag, Err(WorkError::NoAnswer));
         }
     }
 
     /// Ends a transaction that has no steps left, usually by requesting the decision.
-    fn end(&mut self, out: &mut Outside, xid: Xid) {
+    fn end(&mut self, env: &mut Env, xid: Xid) {
         let tag = self.next_tag();
         let Some(transaction) = self.transactions.get_mut(&xid) else {
             return;
@@ -190,22 +190,26 @@ impl Client {
             transaction.script.ending
         };
         if ending == Ending::Silence {
-            self.finish(out, xid);
-            return self.ask_outcome(out, xid);
+            self.finish(env, xid);
+            return self.ask_outcome(env, xid);
         }
         let saga = transaction.script.saga.as_ref();
         let saga = saga.filter(|_| ending == Ending::Commit);
         let ending = saga.map_or(ending, |_| Ending::Saga);
-        let thinks_better = saga.and_then(|saga| saga.thinks_better_after);
+        let abort_after = saga.and_then(|saga| saga.abort_after_ms);
         transaction.asked = Some((ending, tag));
-        if let Some(ms) = thinks_better {
-            out.client_later(ms, self.me(), ClientEvent::ThinkBetter(xid, tag));
+        if let Some(ms) = abort_after {
+            env.client_later(ms, self.me(), ClientEvent::AbortSaga(xid, tag));
         }
-        out.client_later(PATIENCE_MS, self.me(), ClientEvent::Patience(xid, tag));
-        self.ask_decision(out, xid, tag);
+        env.client_later(
+            RESPONSE_TIMEOUT_MS,
+            self.me(),
+            ClientEvent::RequestTimeout(xid, tag),
+        );
+        self.ask_decision(env, xid, tag);
     }
 
-    pub(super) fn ask_decision(&mut self, out: &mut Outside, xid: Xid, tag: u64) {
+    pub(super) fn ask_decision(&mut self, env: &mut Env, xid: Xid, tag: u64) {
         let me = self.me();
         let asked = self
             .transactions
@@ -229,14 +233,14 @@ impl Client {
                     detail: "as planned".to_owned(),
                 }),
             };
-            out.note(me.address, Some(xid), || format!("requests {ending:?}"));
-            out.ask(me, tag, Ask::Command(command));
+            env.note(me.address, Some(xid), || format!("requests {ending:?}"));
+            env.ask(me, tag, Request::Command(command));
         }
-        out.client_later(ASK_AGAIN_MS, me, ClientEvent::AskDecision(xid, tag));
+        env.client_later(ASK_AGAIN_MS, me, ClientEvent::AskDecision(xid, tag));
     }
 
     /// Handles the response to a request for a decision.
-    pub(super) fn decision_answered(&mut self, out: &mut Outside, tag: u64, answer: Answer) {
+    pub(super) fn decision_answered(&mut self, env: &mut Env, tag: u64, answer: Response) {
         let asked = |t: &Transaction| t.asked.is_some_and(|(_, asked)| asked == tag);
         let Some(xid) = self
             .transactions
@@ -247,64 +251,64 @@ impl Client {
             return;
         };
         match answer {
-            Answer::Reply(Reply::Decided(decision, _)) => self.told(out, xid, decision),
-            Answer::Reply(Reply::SagaDone(..)) => self.saga_done(out, xid),
-            Answer::Reply(Reply::Refused(rejection)) => {
-                out.note(self.me().address, Some(xid), || {
+            Response::Reply(Reply::Decided(decision, _)) => self.on_decision(env, xid, decision),
+            Response::Reply(Reply::SagaDone(..)) => self.saga_done(env, xid),
+            Response::Reply(Reply::Refused(rejection)) => {
+                env.note(self.me().address, Some(xid), || {
                     format!("receives {rejection:?}")
                 });
                 // `NotBegun` is not final while the begin is still unacknowledged.
                 let announced = !self.begins.iter().any(|begin| begin.xid == xid);
                 if announced || rejection != Rejection::NotBegun {
-                    self.finish(out, xid);
+                    self.finish(env, xid);
                 }
             }
             _ => {}
         }
     }
 
-    pub(super) fn told(&mut self, out: &mut Outside, xid: Xid, decision: Decision) {
-        out.note(self.me().address, Some(xid), || {
+    pub(super) fn on_decision(&mut self, env: &mut Env, xid: Xid, decision: Decision) {
+        env.note(self.me().address, Some(xid), || {
             format!("receives the decision: {decision:?}")
         });
-        out.tell(&News::Told(xid, decision));
-        self.finish(out, xid);
+        env.observe(&Observation::ClientDecision(xid, decision));
+        self.finish(env, xid);
     }
 
     /// Gives up waiting for a decision. The client does not learn the outcome.
-    pub(super) fn patience_over(&mut self, out: &mut Outside, xid: Xid, tag: u64) {
+    pub(super) fn request_timed_out(&mut self, env: &mut Env, xid: Xid, tag: u64) {
         let asked = self
             .transactions
             .get(&xid)
             .and_then(|transaction| transaction.asked);
         if asked.is_some_and(|(_, asked)| asked == tag) {
-            out.note(self.me().address, Some(xid), || "stops retrying".to_owned());
-            self.finish(out, xid);
-            self.ask_outcome(out, xid);
+            env.note(self.me().address, Some(xid), || "stops retrying".to_owned());
+            self.finish(env, xid);
+            self.ask_outcome(env, xid);
         }
     }
 
     /// Queries the outcome of a transaction whose decision the client did not receive. No later
     /// step depends on the response.
-    fn ask_outcome(&mut self, out: &mut Outside, xid: Xid) {
+    fn ask_outcome(&mut self, env: &mut Env, xid: Xid) {
         let tag = self.next_tag();
         self.calls.insert(tag, Call::Outcome(xid));
-        out.ask(self.me(), tag, Ask::Outcome(xid));
+        env.ask(self.me(), tag, Request::Outcome(xid));
     }
 
     /// Abandons a transaction whose begin the coordinator will never log.
-    pub(super) fn begin_refused(&mut self, out: &mut Outside, xid: Xid) {
+    pub(super) fn begin_refused(&mut self, env: &mut Env, xid: Xid) {
         self.begins.retain(|begin| begin.xid != xid);
         if self.transactions.contains_key(&xid) {
-            out.note(self.me().address, Some(xid), || {
+            env.note(self.me().address, Some(xid), || {
                 "learns that it did not begin".to_owned()
             });
-            self.finish(out, xid);
+            self.finish(env, xid);
         }
     }
 
     /// Forgets a transaction, and resumes its parent if it has one.
-    fn finish(&mut self, out: &mut Outside, xid: Xid) {
+    fn finish(&mut self, env: &mut Env, xid: Xid) {
         let Some(transaction) = self.transactions.remove(&xid) else {
             return;
         };
@@ -313,7 +317,7 @@ impl Client {
             .and_then(|parent| self.transactions.get_mut(&parent));
         if let (Some(parent), Some(number)) = (parent, transaction.parent) {
             parent.nested = None;
-            out.client_later(0, self.me(), ClientEvent::Go(number));
+            env.client_later(0, self.me(), ClientEvent::Advance(number));
         }
     }
 }

@@ -3,7 +3,7 @@
 use accede_core::{WorkerId, Xid};
 
 use super::Client;
-use crate::{oracle::News, outside::Outside};
+use crate::{environment::Env, oracle::Observation};
 
 /// The highest XID sequence number within one millisecond.
 const MAX_SEQUENCE: u64 = (1 << 9) - 1;
@@ -22,7 +22,7 @@ pub(super) struct Lease {
 
 impl Client {
     /// Records a new or renewed lease, which was requested at the time `sent`.
-    pub(super) fn granted(&mut self, out: &mut Outside, lease: &accede_core::Lease, sent: u64) {
+    pub(super) fn granted(&mut self, env: &mut Env, lease: &accede_core::Lease, sent: u64) {
         let same = self
             .lease
             .as_ref()
@@ -31,7 +31,7 @@ impl Client {
             Some(held) => (held.base_ms, held.base_at),
             None => {
                 self.last = None;
-                self.give_up_begins(out);
+                self.give_up_begins(env);
                 (lease.floor_ms, sent)
             }
         };
@@ -49,30 +49,30 @@ impl Client {
     }
 
     /// Drops a lease that the coordinator reports as ended.
-    pub(super) fn lease_over(&mut self, out: &mut Outside) {
-        out.note(self.me().address, None, || {
+    pub(super) fn lease_over(&mut self, env: &mut Env) {
+        env.note(self.me().address, None, || {
             "learns that its lease has ended".to_owned()
         });
         self.lease = None;
         self.last = None;
-        self.give_up_begins(out);
+        self.give_up_begins(env);
     }
 
     /// Abandons the unacknowledged begins of an ended lease, which can no longer be logged.
-    fn give_up_begins(&mut self, out: &mut Outside) {
+    fn give_up_begins(&mut self, env: &mut Env) {
         for begin in std::mem::take(&mut self.begins) {
-            self.begin_refused(out, begin.xid);
+            self.begin_refused(env, begin.xid);
         }
     }
 
     /// Makes the next XID, strictly increasing inside the leased range; `None` without a live
     /// lease.
-    pub(super) fn make_xid(&mut self, out: &mut Outside) -> Option<Xid> {
+    pub(super) fn make_xid(&mut self, env: &mut Env) -> Option<Xid> {
         let lease = self
             .lease
             .as_ref()
-            .filter(|lease| out.now < lease.ends_at)?;
-        let clock = (lease.base_ms + out.now - lease.base_at).min(lease.ceiling_ms - 1);
+            .filter(|lease| env.now < lease.ends_at)?;
+        let clock = (lease.base_ms + env.now - lease.base_at).min(lease.ceiling_ms - 1);
         let least = clock.max(lease.floor_ms).max(1);
         let (time_ms, sequence) = match self.last {
             Some((time, sequence)) if time >= least && sequence < MAX_SEQUENCE => {
@@ -87,7 +87,7 @@ impl Client {
         self.last = Some((time_ms, sequence));
         let bits = (time_ms << 22) | (sequence << 13) | u64::from(lease.worker.0);
         let xid = Xid::new(bits)?;
-        out.tell(&News::XidMade(xid));
+        env.observe(&Observation::XidMade(xid));
         Some(xid)
     }
 }

@@ -7,14 +7,14 @@
 use accede_core::{Effects, Entry, State, WallTime};
 
 use super::{
-    Coordinator, Death, ME, WALL_AT_START,
-    orders::{Orders, SILENCE_MS},
+    Coordinator, CrashKind, ME, WALL_AT_START,
+    orders::{Orders, RESEND_AFTER_MS},
     send_orders,
 };
 use crate::{
-    agenda::Event,
-    message::{Answer, Ask, Peer},
-    outside::Outside,
+    environment::Env,
+    event_queue::Event,
+    message::{Peer, Request, Response},
     planted::{self, Bug},
 };
 
@@ -28,21 +28,21 @@ pub(super) struct Deposed {
 impl Coordinator {
     /// Deposes the leader. `sessions` stay connected to it until it notices, `ms` milliseconds
     /// later.
-    pub(crate) fn depose(&mut self, out: &mut Outside, sessions: Vec<Peer>, ms: u64) {
-        let Some(process) = self.process.as_mut().filter(|process| process.in_office) else {
+    pub(crate) fn depose(&mut self, env: &mut Env, sessions: Vec<Peer>, ms: u64) {
+        let Some(process) = self.process.as_mut().filter(|process| process.is_leader) else {
             return;
         };
         let deposed = Deposed {
             state: process.log.machine().state.clone(),
             orders: std::mem::take(&mut process.orders),
             sessions,
-            notices_at: out.now + ms,
+            notices_at: env.now + ms,
         };
         self.deposed.push(deposed);
-        for ms in [out.random.below(ms), out.random.below(ms), ms] {
-            out.later(ms, Event::DeposedLeaders);
+        for ms in [env.random.below(ms), env.random.below(ms), ms] {
+            env.later(ms, Event::DeposedLeaders);
         }
-        self.die(out, Death::Deposed);
+        self.die(env, CrashKind::Deposed);
     }
 
     pub(crate) fn is_with_deposed(&self, peer: Peer) -> bool {
@@ -52,43 +52,43 @@ impl Coordinator {
     }
 
     /// Lets deposed leaders resend their orders. Returns the sessions that they close.
-    pub(crate) fn wake_deposed(&mut self, out: &mut Outside) -> Vec<Peer> {
+    pub(crate) fn wake_deposed(&mut self, env: &mut Env) -> Vec<Peer> {
         for leader in &mut self.deposed {
             let epoch = leader.state.epoch().0;
-            out.note(ME, None, || {
+            env.note(ME, None, || {
                 format!("of epoch {epoch} still believes that it is the leader")
             });
-            leader.orders.repeat_silent(out.now + SILENCE_MS);
-            send_orders(&mut leader.orders, out);
+            leader.orders.resend_unanswered(env.now + RESEND_AFTER_MS);
+            send_orders(&mut leader.orders, env);
         }
         if planted::is(Bug::SessionsOutliveTheOffice) {
             return Vec::new();
         }
         let gone = self
             .deposed
-            .extract_if(.., |leader| leader.notices_at <= out.now);
+            .extract_if(.., |leader| leader.notices_at <= env.now);
         gone.flat_map(|leader| leader.sessions).collect()
     }
 
     /// Handles a request to a deposed leader. It never responds, because no majority accepts its
     /// entries or confirms its reads.
-    pub(super) fn receive_deposed(&mut self, out: &mut Outside, from: Peer, tag: u64, ask: Ask) {
+    pub(super) fn receive_deposed(&mut self, env: &mut Env, from: Peer, tag: u64, ask: Request) {
         let leader = self
             .deposed
             .iter_mut()
             .find(|leader| leader.sessions.contains(&from));
         if planted::is(Bug::AnswersWithoutMajority)
-            && let (Some(leader), Ask::Command(command)) = (leader, ask)
+            && let (Some(leader), Request::Command(command)) = (leader, ask)
         {
             let entry = Entry {
                 index: 0,
                 at: leader.state.now(),
-                wall: WallTime(WALL_AT_START + out.now),
+                wall: WallTime(WALL_AT_START + env.now),
                 command,
             };
             let reply = leader.state.apply(entry, &mut Effects::new());
             if super::is_final(&reply) {
-                out.answer(from, tag, Answer::Reply(reply));
+                env.answer(from, tag, Response::Reply(reply));
             }
         }
     }

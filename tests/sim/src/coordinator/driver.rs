@@ -9,14 +9,14 @@ use accede_core::{
 use accede_log::fs::Fs;
 
 use super::{
-    Applied, BATCH, Caller, Coordinator, CoordinatorEvent, Death, ME, Out, Process, TICK_MS,
-    WALL_AT_START, is_final, read, send_orders,
+    Applied, BATCH, Caller, Coordinator, CoordinatorEvent, CrashKind, EntryOutput, ME, Process,
+    TICK_MS, WALL_AT_START, is_final, read, send_orders,
 };
 use crate::{
-    agenda::Event,
-    message::{Answer, Ask, Peer},
-    oracle::News,
-    outside::Outside,
+    environment::Env,
+    event_queue::Event,
+    message::{Peer, Request, Response},
+    oracle::Observation,
 };
 
 /// The maximum number of callers that wait for the same response. A new caller evicts the oldest.
@@ -33,14 +33,14 @@ impl Process {
 
 impl Coordinator {
     /// Appends a new leader's first entry. The leader serves nothing until that entry is applied.
-    pub(super) fn take_office(&mut self, out: &mut Outside) {
+    pub(super) fn become_leader(&mut self, env: &mut Env) {
         if let Some(process) = &mut self.process {
-            process.in_office = false;
+            process.is_leader = false;
             let last = process.last_at;
-            process.clock = (last, out.now);
+            process.clock = (last, env.now);
         }
         self.write(
-            out,
+            env,
             &TakeOffice::default().with_level(),
             true,
             Vec::new(),
@@ -50,31 +50,31 @@ impl Coordinator {
 
     /// Simulates losing and regaining leadership. Waiting callers are told that the result is
     /// unknown.
-    pub(crate) fn reelect(&mut self, out: &mut Outside) {
-        let Some(process) = self.process.as_mut().filter(|p| p.in_office && !p.writing) else {
+    pub(crate) fn reelect(&mut self, env: &mut Env) {
+        let Some(process) = self.process.as_mut().filter(|p| p.is_leader && !p.writing) else {
             return;
         };
-        out.faults += 1;
-        out.note(ME, None, || "loses and regains leadership".to_owned());
+        env.faults += 1;
+        env.note(ME, None, || "loses and regains leadership".to_owned());
         let waiting = std::mem::take(&mut process.waiters).into_values().flatten();
         let queued = std::mem::take(&mut process.queue)
             .into_iter()
             .map(|c| (c.peer, c.tag));
         for (peer, tag) in waiting.chain(queued).collect::<Vec<_>>() {
-            out.answer(peer, tag, Answer::Unknown);
+            env.answer(peer, tag, Response::Unknown);
         }
         process.orders.clear();
         process.expire_due = false;
         process.armed = None;
-        self.take_office(out);
+        self.become_leader(env);
     }
 
-    pub(super) fn batch(&mut self, out: &mut Outside) {
+    pub(super) fn batch(&mut self, env: &mut Env) {
         let Some(process) = &mut self.process else {
             return;
         };
         process.batch_planned = false;
-        if process.writing || !process.in_office {
+        if process.writing || !process.is_leader {
             return;
         }
         let count = process.queue.len().min(BATCH);
@@ -86,41 +86,41 @@ impl Coordinator {
             .chain(callers.iter().map(|c| c.command.clone()))
             .collect();
         let reads = std::mem::take(&mut process.reads);
-        self.write(out, &commands, own, callers, reads);
+        self.write(env, &commands, own, callers, reads);
     }
 
     /// Appends the commands as one entry, and schedules its responses and effects for when it is
     /// durable.
     fn write(
         &mut self,
-        out: &mut Outside,
+        env: &mut Env,
         commands: &[Command],
         own: bool,
         callers: Vec<Caller>,
-        reads: Vec<(Peer, u64, Ask)>,
+        reads: Vec<(Peer, u64, Request)>,
     ) {
         let Some(process) = &mut self.process else {
             return;
         };
-        let mut index = out.oracle.facts.last_index;
+        let mut index = env.oracle.facts.last_index;
         let mut applied = Applied::default();
         if !commands.is_empty() {
-            let wall = WallTime((WALL_AT_START + out.now).saturating_add_signed(self.wall_offset));
-            let bytes = codec::encode_batch(process.at(out.now), wall, commands);
+            let wall = WallTime((WALL_AT_START + env.now).saturating_add_signed(self.wall_offset));
+            let bytes = codec::encode_batch(process.at(env.now), wall, commands);
             match process.log.propose(bytes.clone().into()) {
                 Ok((at, result)) => (index, applied) = (at, result),
                 Err(failure) => {
-                    out.note(ME, None, || format!("cannot write: {failure}"));
-                    return self.die(out, Death::PowerLost);
+                    env.note(ME, None, || format!("cannot write: {failure}"));
+                    return self.die(env, CrashKind::PowerLost);
                 }
             }
             for command in commands {
-                out.note(ME, command.xid(), || {
+                env.note(ME, command.xid(), || {
                     format!("entry {index}: {}", describe(command))
                 });
             }
-            if let Some(witness) = out.oracle.entry(out.now, index, &bytes) {
-                out.tell(&News::BothApplied {
+            if let Some(witness) = env.oracle.entry(env.now, index, &bytes) {
+                env.observe(&Observation::BothApplied {
                     leader: &applied,
                     witness: &witness,
                     index,
@@ -132,14 +132,14 @@ impl Coordinator {
         };
         let state = &process.log.machine().state;
         let reads = reads.into_iter().map(|(peer, tag, ask)| {
-            let about = if let Ask::Outcome(xid) = ask {
+            let about = if let Request::Outcome(xid) = ask {
                 Some(xid)
             } else {
                 None
             };
             (peer, tag, about, read(state, &ask))
         });
-        let entry = Out {
+        let entry = EntryOutput {
             index,
             applied,
             own,
@@ -147,21 +147,24 @@ impl Coordinator {
             reads: reads.collect(),
         };
         process.writing = true;
-        if process.log.snapshot_wanted() && !self.snapshot(out) {
+        if process.log.snapshot_wanted() && !self.snapshot(env) {
             return;
         }
-        let event = CoordinatorEvent::Out(Box::new(entry));
-        out.later(out.plan.flush_ms, Event::Coordinator(self.life, event));
+        let event = CoordinatorEvent::EntryOutput(Box::new(entry));
+        env.later(
+            env.plan.flush_ms,
+            Event::Coordinator(self.incarnation, event),
+        );
     }
 
     /// Writes a snapshot. Returns false if the write failed, which crashes the process.
-    fn snapshot(&mut self, out: &mut Outside) -> bool {
+    fn snapshot(&mut self, env: &mut Env) -> bool {
         let Some(process) = &mut self.process else {
             return false;
         };
         if let Err(failure) = process.log.snapshot() {
-            out.note(ME, None, || format!("cannot write a snapshot: {failure}"));
-            self.die(out, Death::PowerLost);
+            env.note(ME, None, || format!("cannot write a snapshot: {failure}"));
+            self.die(env, CrashKind::PowerLost);
             return false;
         }
         let files = self
@@ -172,18 +175,18 @@ impl Coordinator {
             // The copies of torn writes have a bound of their own.
             .filter(|name| !name.starts_with("damaged-"))
             .count();
-        out.note(ME, None, || format!("writes a snapshot; {files} files"));
-        out.tell(&News::Snapshot { files });
+        env.note(ME, None, || format!("writes a snapshot; {files} files"));
+        env.observe(&Observation::Snapshot { files });
         true
     }
 
     /// Sends the responses and effects of an entry that is durable and applied.
-    pub(super) fn out(&mut self, out: &mut Outside, entry: Out) {
+    pub(super) fn send_results(&mut self, env: &mut Env, entry: EntryOutput) {
         let Some(process) = &mut self.process else {
             return;
         };
         process.writing = false;
-        let Out {
+        let EntryOutput {
             index,
             applied,
             own,
@@ -191,76 +194,76 @@ impl Coordinator {
             reads,
         } = entry;
         let mut callers = callers.into_iter();
-        for (place, (reply, effects)) in applied.results.into_iter().enumerate() {
-            if out.goes_wrong(out.rates.crash_between_answers) {
-                let death = if out.random.chance(500) {
-                    Death::Killed
+        for (position, (reply, effects)) in applied.results.into_iter().enumerate() {
+            if env.injects_fault(env.rates.crash_between_answers) {
+                let crash_kind = if env.random.chance(500) {
+                    CrashKind::Killed
                 } else {
-                    Death::PowerLost
+                    CrashKind::PowerLost
                 };
-                return self.die(out, death);
+                return self.die(env, crash_kind);
             }
-            if own && place == 0 {
-                self.own_reply(out, &reply);
+            if own && position == 0 {
+                self.own_reply(env, &reply);
             } else if let Some(caller) = callers.next() {
-                self.settle(out, index, caller, reply);
+                self.settle(env, index, caller, reply);
             }
             for effect in effects {
-                self.carry_out(out, index, effect);
+                self.execute_effect(env, index, effect);
             }
         }
         for (peer, tag, xid, answer) in reads {
-            out.tell(&News::Answered {
+            env.observe(&Observation::Answered {
                 index,
                 xid,
                 answer: &answer,
             });
-            out.answer(peer, tag, answer);
+            env.answer(peer, tag, answer);
         }
         let Some(process) = &mut self.process else {
             return;
         };
-        send_orders(&mut process.orders, out);
-        self.watch_memory(out);
-        self.arm(out);
+        send_orders(&mut process.orders, env);
+        self.report_memory(env);
+        self.arm(env);
         if self
             .process
             .as_ref()
             .is_some_and(|p| !p.queue.is_empty() || !p.reads.is_empty())
         {
-            self.plan_batch(out);
+            self.schedule_batch(env);
         }
     }
 
-    fn own_reply(&mut self, out: &mut Outside, reply: &Reply) {
+    fn own_reply(&mut self, env: &mut Env, reply: &Reply) {
         let Some(process) = &mut self.process else {
             return;
         };
         match reply {
             Reply::InOffice(Epoch(epoch)) => {
-                process.in_office = true;
+                process.is_leader = true;
                 process.orders.clear();
-                let owed = process.log.machine().state.resume();
-                out.note(ME, None, || {
+                let outstanding = process.log.machine().state.resume();
+                env.note(ME, None, || {
                     format!(
                         "is the leader, epoch {epoch}; {} orders are outstanding",
-                        owed.len()
+                        outstanding.len()
                     )
                 });
-                for effect in owed {
-                    self.carry_out(out, *epoch, effect);
+                for effect in outstanding {
+                    self.execute_effect(env, *epoch, effect);
                 }
             }
             Reply::MoreIsDue => {
                 process.expire_due = true;
-                self.plan_batch(out);
+                self.schedule_batch(env);
             }
             _ => {}
         }
     }
 
     /// Sends a reply to its caller, or registers the caller as a waiter.
-    fn settle(&mut self, out: &mut Outside, index: u64, caller: Caller, reply: Reply) {
+    fn settle(&mut self, env: &mut Env, index: u64, caller: Caller, reply: Reply) {
         let Caller {
             peer,
             tag,
@@ -279,7 +282,7 @@ impl Coordinator {
                 .answered(key, finish.attempt, finish.epoch, finished);
         }
         if let Some(resources) = attach {
-            return self.attach(out, peer, tag, resources);
+            return self.attach(env, peer, tag, resources);
         }
         match reply {
             Reply::Waiting(waiter) => {
@@ -290,18 +293,18 @@ impl Coordinator {
                 }
                 callers.push_back((peer, tag));
             }
-            reply => promise(out, index, command.xid(), (peer, tag), reply),
+            reply => send_reply(env, index, command.xid(), (peer, tag), reply),
         }
     }
 
     /// Executes an effect. Executing the same effect twice is harmless.
-    fn carry_out(&mut self, out: &mut Outside, index: u64, effect: Effect) {
-        let Some(process) = self.process.as_mut().filter(|process| process.in_office) else {
+    fn execute_effect(&mut self, env: &mut Env, index: u64, effect: Effect) {
+        let Some(process) = self.process.as_mut().filter(|process| process.is_leader) else {
             return;
         };
         match effect {
             Effect::Order(order) => {
-                out.tell(&News::Ordered(&order));
+                env.observe(&Observation::Ordered(&order));
                 process.orders.put(order);
             }
             Effect::DropOrder { xid, branch } => process.orders.drop_order(xid, branch),
@@ -311,35 +314,35 @@ impl Coordinator {
                 };
                 debug_assert!(is_final(&reply));
                 for caller in process.waiters.remove(&waiter).into_iter().flatten() {
-                    promise(out, index, Some(xid), caller, reply.clone());
+                    send_reply(env, index, Some(xid), caller, reply.clone());
                 }
             }
             Effect::Decided { xid, decision } => {
-                out.note(ME, Some(xid), || format!("is decided: {decision:?}"));
+                env.note(ME, Some(xid), || format!("is decided: {decision:?}"));
             }
             Effect::Ended { xid, decision } => {
-                out.note(ME, Some(xid), || format!("has ended: {decision:?}"));
+                env.note(ME, Some(xid), || format!("has ended: {decision:?}"));
             }
             Effect::StepOver { xid, branch, how } => {
                 let how = how.as_str();
-                out.note(ME, Some(xid), || format!("step {}: {how}", branch.0));
+                env.note(ME, Some(xid), || format!("step {}: {how}", branch.0));
             }
             Effect::Stuck { xid, branch } => {
-                out.note(ME, Some(xid), || format!("branch {} is stuck", branch.0));
+                env.note(ME, Some(xid), || format!("branch {} is stuck", branch.0));
             }
         }
     }
 
-    fn watch_memory(&self, out: &mut Outside) {
+    fn report_memory(&self, env: &mut Env) {
         let Some(process) = &self.process else {
             return;
         };
         let waiters = process.waiters.len();
-        let counts = out.oracle.facts.witness.counts();
+        let counts = env.oracle.facts.witness.counts();
         // Each waiter is a waiting or parked lock request, or the commit or saga of an undecided
         // transaction.
-        let limit = counts.waiting as usize + 2 * counts.active as usize + PARKED;
-        out.tell(&News::Memory {
+        let limit = counts.waiting as usize + 2 * counts.active as usize + MAX_PARKED;
+        env.observe(&Observation::Memory {
             what: "waiters",
             count: waiters,
             limit,
@@ -350,39 +353,39 @@ impl Coordinator {
             + counts.committing
             + counts.rolling_back
             + counts.stuck;
-        let branches = accede_core::limits::MAX_BRANCHES.min(MOST_BRANCHES);
+        let branches = accede_core::limits::MAX_BRANCHES.min(MAX_SIM_BRANCHES);
         let (count, limit) = (process.orders.open(), open as usize * branches);
-        out.tell(&News::Memory {
+        env.observe(&Observation::Memory {
             what: "open orders",
             count,
             limit,
         });
     }
 
-    pub(super) fn timer(&mut self, out: &mut Outside) {
+    pub(super) fn timer(&mut self, env: &mut Env) {
         let Some(process) = &mut self.process else {
             return;
         };
-        if process.armed.is_none_or(|armed| armed > out.now) {
+        if process.armed.is_none_or(|armed| armed > env.now) {
             return;
         }
         process.armed = None;
-        let now = process.at(out.now);
+        let now = process.at(env.now);
         let deadline = process.log.machine().state.next_deadline();
-        if process.in_office && deadline.is_some_and(|deadline| deadline <= now) {
+        if process.is_leader && deadline.is_some_and(|deadline| deadline <= now) {
             process.expire_due = true;
-            self.plan_batch(out);
+            self.schedule_batch(env);
         } else {
-            self.arm(out);
+            self.arm(env);
         }
     }
 
     /// Sets the timer for the next deadline, unless it is already set to fire by then.
-    fn arm(&mut self, out: &mut Outside) {
+    fn arm(&mut self, env: &mut Env) {
         let Some(process) = self
             .process
             .as_mut()
-            .filter(|p| p.in_office && !p.expire_due)
+            .filter(|p| p.is_leader && !p.expire_due)
         else {
             return;
         };
@@ -390,22 +393,24 @@ impl Coordinator {
             return;
         };
         let (base, since) = process.clock;
-        let at = (since + deadline.since(base)).max(out.now);
+        let at = (since + deadline.since(base)).max(env.now);
         if process.armed.is_none_or(|armed| armed > at) {
             process.armed = Some(at);
-            out.agenda
-                .plan(at, Event::Coordinator(self.life, CoordinatorEvent::Timer));
+            env.event_queue.schedule(
+                at,
+                Event::Coordinator(self.incarnation, CoordinatorEvent::Timer),
+            );
         }
     }
 
-    pub(super) fn tick(&mut self, out: &mut Outside) {
-        out.later(
+    pub(super) fn tick(&mut self, env: &mut Env) {
+        env.later(
             TICK_MS,
-            Event::Coordinator(self.life, CoordinatorEvent::Tick),
+            Event::Coordinator(self.incarnation, CoordinatorEvent::Tick),
         );
-        if let Some(process) = self.process.as_mut().filter(|process| process.in_office) {
-            process.orders.repeat_silent(out.now);
-            send_orders(&mut process.orders, out);
+        if let Some(process) = self.process.as_mut().filter(|process| process.is_leader) {
+            process.orders.resend_unanswered(env.now);
+            send_orders(&mut process.orders, env);
         }
     }
 }
@@ -465,26 +470,26 @@ fn rows(keys: &[LockKey]) -> String {
 }
 
 /// An upper bound on the parked requests in a simulation of this size.
-const PARKED: usize = 200;
+const MAX_PARKED: usize = 200;
 /// An upper bound on a transaction's branches in a simulation of this size.
-const MOST_BRANCHES: usize = 32;
+const MAX_SIM_BRANCHES: usize = 32;
 
 /// Sends a reply, and reports it to the oracle, which treats it as binding from now on.
-fn promise(
-    out: &mut Outside,
+fn send_reply(
+    env: &mut Env,
     index: u64,
     xid: Option<accede_core::Xid>,
     (peer, tag): (Peer, u64),
     reply: Reply,
 ) {
-    out.note(ME, xid, || {
+    env.note(ME, xid, || {
         format!("responds to {}: {reply:?}", peer.address)
     });
-    let answer = Answer::Reply(reply);
-    out.tell(&News::Answered {
+    let answer = Response::Reply(reply);
+    env.observe(&Observation::Answered {
         index,
         xid,
         answer: &answer,
     });
-    out.answer(peer, tag, answer);
+    env.answer(peer, tag, answer);
 }

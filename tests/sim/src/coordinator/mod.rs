@@ -26,10 +26,10 @@ use accede_log::{
 pub(crate) use self::machine::Applied;
 use self::{machine::Machine, orders::Orders};
 use crate::{
-    agenda::Event,
-    message::{Address, Answer, Ask, Outcome, Peer, Shown},
-    oracle::News,
-    outside::Outside,
+    environment::Env,
+    event_queue::Event,
+    message::{Address, Outcome, Peer, Request, Response, ServedResource},
+    oracle::Observation,
 };
 
 const ME: Address = Address::Coordinator;
@@ -50,7 +50,7 @@ pub(crate) enum CoordinatorEvent {
     /// The queued commands are appended as one entry.
     Batch,
     /// An entry is durable, so its responses and effects are sent.
-    Out(Box<Out>),
+    EntryOutput(Box<EntryOutput>),
     /// A deadline of the state machine may have passed.
     Timer,
     Tick,
@@ -58,14 +58,14 @@ pub(crate) enum CoordinatorEvent {
 
 /// The responses and effects to send once an entry is durable.
 #[derive(Debug)]
-pub(crate) struct Out {
+pub(crate) struct EntryOutput {
     index: u64,
     applied: Applied,
     /// Whether the first reply is for a command that the driver itself issued.
     own: bool,
     callers: Vec<Caller>,
     /// Each read's caller, tag, transaction and response.
-    reads: Vec<(Peer, u64, Option<Xid>, Answer)>,
+    reads: Vec<(Peer, u64, Option<Xid>, Response)>,
 }
 
 /// A queued command and its sender.
@@ -75,12 +75,12 @@ struct Caller {
     tag: u64,
     command: Command,
     /// The resources with which the agent attaches once this command has bound one of them.
-    attach: Option<Vec<Shown>>,
+    attach: Option<Vec<ServedResource>>,
 }
 
 /// The ways in which the coordinator's process can end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Death {
+pub(crate) enum CrashKind {
     /// The process is killed, but its host stays up.
     Killed,
     /// The host loses power, so writes that were not fsynced are lost or torn.
@@ -92,7 +92,7 @@ pub(crate) enum Death {
 /// The coordinator's host, and its process while that is running.
 pub(crate) struct Coordinator {
     disk: SimFs,
-    life: u32,
+    incarnation: u32,
     /// Whether a disk fault has been injected.
     disk_fails: Cell<bool>,
     /// The error of the wall clock, in milliseconds.
@@ -108,12 +108,12 @@ struct Process {
     clock: (Timestamp, u64),
     last_at: Timestamp,
     queue: VecDeque<Caller>,
-    reads: Vec<(Peer, u64, Ask)>,
+    reads: Vec<(Peer, u64, Request)>,
     waiters: BTreeMap<Waiter, VecDeque<(Peer, u64)>>,
     orders: Orders,
     /// The latest session number of each client.
     sessions: BTreeMap<ProcessId, u64>,
-    in_office: bool,
+    is_leader: bool,
     batch_planned: bool,
     /// Whether an entry is being written to disk.
     writing: bool,
@@ -125,7 +125,7 @@ impl Coordinator {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             disk: SimFs::new(seed),
-            life: 0,
+            incarnation: 0,
             disk_fails: Cell::new(false),
             wall_offset: 0,
             process: None,
@@ -133,127 +133,127 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn life(&self) -> u32 {
-        self.life
+    pub(crate) fn incarnation(&self) -> u32 {
+        self.incarnation
     }
 
     pub(crate) fn is_up(&self) -> bool {
         self.process
             .as_ref()
-            .is_some_and(|process| process.in_office)
+            .is_some_and(|process| process.is_leader)
     }
 
     /// Describes the coordinator's unfinished work, if any.
     pub(crate) fn unfinished(&self) -> Option<&'static str> {
         match &self.process {
             None => Some("the coordinator is down"),
-            Some(p) if !p.in_office => Some("the coordinator is not the leader"),
+            Some(p) if !p.is_leader => Some("the coordinator is not the leader"),
             Some(p) if !p.waiters.is_empty() => Some("callers are waiting for a response"),
             Some(p) if p.orders.open() > 0 => Some("orders are outstanding"),
             Some(_) => None,
         }
     }
 
-    pub(crate) fn handle(&mut self, out: &mut Outside, life: u32, event: CoordinatorEvent) {
-        if life != self.life {
+    pub(crate) fn handle(&mut self, env: &mut Env, incarnation: u32, event: CoordinatorEvent) {
+        if incarnation != self.incarnation {
             return;
         }
         match event {
-            CoordinatorEvent::Start => self.start(out),
-            CoordinatorEvent::Batch => self.batch(out),
-            CoordinatorEvent::Out(entry) => self.out(out, *entry),
-            CoordinatorEvent::Timer => self.timer(out),
-            CoordinatorEvent::Tick => self.tick(out),
+            CoordinatorEvent::Start => self.start(env),
+            CoordinatorEvent::Batch => self.batch(env),
+            CoordinatorEvent::EntryOutput(entry) => self.send_results(env, *entry),
+            CoordinatorEvent::Timer => self.timer(env),
+            CoordinatorEvent::Tick => self.tick(env),
         }
     }
 
-    fn config(&self, out: &Outside) -> LogConfig {
+    fn config(&self, env: &Env) -> LogConfig {
         let mut config = LogConfig::new("/data");
         config.cluster_id = Some(ClusterId(0x00ac_cede));
         config.segment_bytes = SEGMENT_BYTES;
-        config.snapshot_every.entries = out.plan.entries_per_snapshot;
+        config.snapshot_every.entries = env.plan.entries_per_snapshot;
         config.cache_bytes = 4096;
         config.fs = Arc::new(self.disk.clone());
         config
     }
 
-    fn start(&mut self, out: &mut Outside) {
+    fn start(&mut self, env: &mut Env) {
         if self.process.is_some() {
             return;
         }
-        match InlineLog::open(&self.config(out), Machine::default()) {
-            Ok(log) => self.recovered(out, log),
+        match InlineLog::open(&self.config(env), Machine::default()) {
+            Ok(log) => self.recovered(env, log),
             // An injected disk fault struck during startup.
             Err(error) if self.disk_fails.get() => {
-                out.note(ME, None, || format!("fails to start: {error}"));
-                self.die(out, Death::PowerLost);
+                env.note(ME, None, || format!("fails to start: {error}"));
+                self.die(env, CrashKind::PowerLost);
             }
             Err(error) => {
                 let what = format!("it failed to start: {error}");
-                out.oracle.broken(out.now, "recovers", what);
+                env.oracle.broken(env.now, "recovers", what);
             }
         }
     }
 
-    fn recovered(&mut self, out: &mut Outside, mut log: InlineLog<Machine>) {
-        let known = out.oracle.facts.last_index;
+    fn recovered(&mut self, env: &mut Env, mut log: InlineLog<Machine>) {
+        let known = env.oracle.facts.last_index;
         let found = log.entries(known + 1).unwrap_or_default();
         // These entries were not known to be durable, but they survived the crash.
         for (index, bytes) in &found {
-            out.oracle.entry(out.now, *index, bytes);
+            env.oracle.entry(env.now, *index, bytes);
         }
         let last_index = log.found_through().unwrap_or(0);
         let state = &log.machine().state;
-        out.note(ME, None, || {
+        env.note(ME, None, || {
             format!(
                 "starts; the log ends at entry {last_index}, with {} entries not known to be \
                  durable before",
                 found.len()
             )
         });
-        out.tell(&News::Recovered { state, last_index });
+        env.observe(&Observation::Recovered { state, last_index });
         let now = state.now();
         self.process = Some(Process {
             log,
-            clock: (now, out.now),
+            clock: (now, env.now),
             last_at: now,
             queue: VecDeque::new(),
             reads: Vec::new(),
             waiters: BTreeMap::new(),
             orders: Orders::default(),
             sessions: BTreeMap::new(),
-            in_office: false,
+            is_leader: false,
             batch_planned: false,
             writing: false,
             expire_due: false,
             armed: None,
         });
-        self.take_office(out);
-        out.later(
+        self.become_leader(env);
+        env.later(
             TICK_MS,
-            Event::Coordinator(self.life, CoordinatorEvent::Tick),
+            Event::Coordinator(self.incarnation, CoordinatorEvent::Tick),
         );
     }
 
     /// Crashes the coordinator's process and schedules its restart.
-    pub(crate) fn die(&mut self, out: &mut Outside, death: Death) {
-        out.faults += 1;
-        out.note(ME, None, || format!("crashes: {death:?}"));
+    pub(crate) fn die(&mut self, env: &mut Env, crash_kind: CrashKind) {
+        env.faults += 1;
+        env.note(ME, None, || format!("crashes: {crash_kind:?}"));
         self.process = None;
-        self.disk = match death {
-            Death::Killed | Death::Deposed => self.disk.kill(),
-            Death::PowerLost => self.disk.crash(),
+        self.disk = match crash_kind {
+            CrashKind::Killed | CrashKind::Deposed => self.disk.kill(),
+            CrashKind::PowerLost => self.disk.crash(),
         };
         self.disk_fails.set(false);
-        self.life += 1;
-        let down_ms = if out.random.chance(150) {
-            out.random.between(3_000, 20_000)
+        self.incarnation += 1;
+        let down_ms = if env.random.chance(150) {
+            env.random.between(3_000, 20_000)
         } else {
-            out.random.between(20, 2_000)
+            env.random.between(20, 2_000)
         };
-        out.later(
+        env.later(
             down_ms,
-            Event::Coordinator(self.life, CoordinatorEvent::Start),
+            Event::Coordinator(self.incarnation, CoordinatorEvent::Start),
         );
     }
 
@@ -287,19 +287,19 @@ impl Coordinator {
     }
 
     /// Handles a request from the network.
-    pub(crate) fn receive(&mut self, out: &mut Outside, from: Peer, tag: u64, ask: Ask) {
+    pub(crate) fn receive(&mut self, env: &mut Env, from: Peer, tag: u64, ask: Request) {
         if self.is_with_deposed(from) {
-            return self.receive_deposed(out, from, tag, ask);
+            return self.receive_deposed(env, from, tag, ask);
         }
-        let Some(process) = self.process.as_mut().filter(|process| process.in_office) else {
+        let Some(process) = self.process.as_mut().filter(|process| process.is_leader) else {
             return;
         };
         match ask {
-            Ask::Open(command) => {
+            Request::Open(command) => {
                 let session = process.sessions.entry(from.process).or_default();
                 *session = from.session.max(*session);
                 self.queue(
-                    out,
+                    env,
                     Caller {
                         peer: from,
                         tag,
@@ -308,7 +308,7 @@ impl Coordinator {
                     },
                 );
             }
-            Ask::Command(command) => {
+            Request::Command(command) => {
                 let state = &process.log.machine().state;
                 if matches!(command, Command::Blocked(c) if !state.holds_up(c.xid)) {
                     // No request waits for this transaction, so an entry would change nothing.
@@ -328,12 +328,12 @@ impl Coordinator {
                             | Command::Publish(_)
                             | Command::PrepareMessage(_)
                     );
-                if new_work && process.queue.len() >= out.plan.queue_limit {
-                    out.answer(from, tag, Answer::Overloaded);
+                if new_work && process.queue.len() >= env.plan.queue_limit {
+                    env.answer(from, tag, Response::Overloaded);
                     return;
                 }
                 self.queue(
-                    out,
+                    env,
                     Caller {
                         peer: from,
                         tag,
@@ -342,62 +342,68 @@ impl Coordinator {
                     },
                 );
             }
-            Ask::Attach(resources) => self.attach(out, from, tag, resources),
-            Ask::InProgress(xid, branch) => {
+            Request::Attach(resources) => self.attach(env, from, tag, resources),
+            Request::InProgress(xid, branch) => {
                 process
                     .orders
-                    .in_progress(from.process, (xid, branch), out.now);
+                    .in_progress(from.process, (xid, branch), env.now);
             }
-            read @ (Ask::Ended(_) | Ask::Standing(_) | Ask::Outcome(_) | Ask::Stuck) => {
+            read @ (Request::Ended(_)
+            | Request::Standing(_)
+            | Request::Outcome(_)
+            | Request::Stuck) => {
                 process.reads.push((from, tag, read));
-                self.plan_batch(out);
+                self.schedule_batch(env);
             }
         }
     }
 
-    fn queue(&mut self, out: &mut Outside, caller: Caller) {
+    fn queue(&mut self, env: &mut Env, caller: Caller) {
         if let Some(process) = &mut self.process {
             process.queue.push_back(caller);
-            self.plan_batch(out);
+            self.schedule_batch(env);
         }
     }
 
-    fn plan_batch(&mut self, out: &mut Outside) {
+    fn schedule_batch(&mut self, env: &mut Env) {
         let Some(process) = &mut self.process else {
             return;
         };
-        if process.in_office && !process.batch_planned && !process.writing {
+        if process.is_leader && !process.batch_planned && !process.writing {
             process.batch_planned = true;
             // Wait briefly, so that other commands can join the batch.
-            let ms = out.random.below(3);
-            out.later(ms, Event::Coordinator(self.life, CoordinatorEvent::Batch));
+            let ms = env.random.below(3);
+            env.later(
+                ms,
+                Event::Coordinator(self.incarnation, CoordinatorEvent::Batch),
+            );
         }
     }
 
     /// Detaches a peer whose connection broke, and reassigns its orders.
-    pub(crate) fn detach(&mut self, out: &mut Outside, peer: Peer) {
+    pub(crate) fn detach(&mut self, env: &mut Env, peer: Peer) {
         if let Some(process) = &mut self.process {
             process.orders.detach(peer);
-            send_orders(&mut process.orders, out);
+            send_orders(&mut process.orders, env);
         }
     }
 
     /// Detaches an agent after a message could not be delivered to this incarnation of it.
-    pub(crate) fn not_delivered(&mut self, out: &mut Outside, address: Address, life: u32) {
+    pub(crate) fn not_delivered(&mut self, env: &mut Env, address: Address, incarnation: u32) {
         if let Some(process) = &mut self.process {
-            process.orders.detach_life(address, life);
-            send_orders(&mut process.orders, out);
+            process.orders.detach_incarnation(address, incarnation);
+            send_orders(&mut process.orders, env);
         }
     }
 
     /// Binds any of the agent's resources that are new, then attaches it and sends its pending
     /// orders.
-    fn attach(&mut self, out: &mut Outside, peer: Peer, tag: u64, resources: Vec<Shown>) {
+    fn attach(&mut self, env: &mut Env, peer: Peer, tag: u64, resources: Vec<ServedResource>) {
         let Some(process) = &mut self.process else {
             return;
         };
         let state = &process.log.machine().state;
-        let bound = |(resource, database): &&Shown| match database {
+        let bound = |(resource, database): &&ServedResource| match database {
             Some(database) => {
                 let mut known = state.resources();
                 known.any(|(name, id)| (name, id) == (resource, database))
@@ -412,7 +418,7 @@ impl Coordinator {
                 None => Command::NameAction(accede_core::NameAction { action: resource }),
             };
             self.queue(
-                out,
+                env,
                 Caller {
                     peer,
                     tag,
@@ -422,42 +428,42 @@ impl Coordinator {
             );
             return;
         }
-        out.answer(peer, tag, Answer::Attached);
+        env.answer(peer, tag, Response::Attached);
         let names = resources.into_iter().map(|(name, _)| name).collect();
         if process.orders.attach(peer, names) {
-            out.note(ME, None, || format!("{} is attached", peer.address));
+            env.note(ME, None, || format!("{} is attached", peer.address));
         }
-        send_orders(&mut process.orders, out);
+        send_orders(&mut process.orders, env);
     }
 }
 
-fn send_orders(orders: &mut Orders, out: &mut Outside) {
-    for (peer, order) in orders.send(out.now) {
-        out.note(ME, Some(order.xid), || {
+fn send_orders(orders: &mut Orders, env: &mut Env) {
+    for (peer, order) in orders.send(env.now) {
+        env.note(ME, Some(order.xid), || {
             format!(
                 "orders {} to {:?} branch {}, attempt {}, epoch {}",
                 peer.address, order.action, order.branch.0, order.attempt.0, order.epoch.0
             )
         });
         let message = crate::message::Message::Order(order);
-        out.send(ME, peer.address, Some(peer.life), message);
+        env.send(ME, peer.address, Some(peer.incarnation), message);
     }
 }
 
 /// Answers a read-only request from the state.
-fn read(state: &State, ask: &Ask) -> Answer {
+fn read(state: &State, ask: &Request) -> Response {
     match ask {
-        Ask::Ended(xids) => {
+        Request::Ended(xids) => {
             let ended = |xid: &&Xid| match state.transaction(**xid) {
                 Some(transaction) => transaction.status().has_ended(),
                 None => state.whereabouts(**xid) == Whereabouts::Forgotten,
             };
-            Answer::Ended(xids.iter().filter(ended).copied().collect())
+            Response::Ended(xids.iter().filter(ended).copied().collect())
         }
-        Ask::Standing(xids) => {
-            Answer::Standing(xids.iter().map(|xid| state.standing(*xid)).collect())
+        Request::Standing(xids) => {
+            Response::Standing(xids.iter().map(|xid| state.standing(*xid)).collect())
         }
-        Ask::Outcome(xid) => Answer::Outcome(match state.transaction(*xid) {
+        Request::Outcome(xid) => Response::Outcome(match state.transaction(*xid) {
             Some(transaction) => transaction
                 .decision()
                 .map_or(Outcome::Active, Outcome::Decided),
@@ -468,7 +474,7 @@ fn read(state: &State, ask: &Ask) -> Answer {
             let stuck = state
                 .transactions_after(None)
                 .filter(|t| matches!(t.status(), accede_core::Status::Stuck(_)));
-            Answer::Stuck(stuck.map(accede_core::Transaction::xid).collect())
+            Response::Stuck(stuck.map(accede_core::Transaction::xid).collect())
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::message::{Address, Peer};
 type Key = (Xid, BranchId);
 
 /// How long an order may go unanswered before it is resent.
-pub(super) const SILENCE_MS: u64 = 8_000;
+pub(super) const RESEND_AFTER_MS: u64 = 8_000;
 
 struct Agent {
     peer: Peer,
@@ -43,7 +43,7 @@ impl Orders {
         if newest.is_some_and(|session| session > peer.session) {
             return false;
         }
-        self.take_back(peer.process);
+        self.unassign(peer.process);
         self.agents.insert(peer.process, Agent { peer, resources });
         true
     }
@@ -52,19 +52,25 @@ impl Orders {
         let attached = self.agents.get(&peer.process);
         if attached.is_some_and(|agent| agent.peer.session <= peer.session) {
             self.agents.remove(&peer.process);
-            self.take_back(peer.process);
+            self.unassign(peer.process);
         }
     }
 
     /// Detaches the agent at this address if this incarnation of it is attached.
-    pub(super) fn detach_life(&mut self, address: Address, life: u32) {
-        let is_it = |agent: &&Agent| (agent.peer.address, agent.peer.life) == (address, life);
-        if let Some(peer) = self.agents.values().find(is_it).map(|agent| agent.peer) {
+    pub(super) fn detach_incarnation(&mut self, address: Address, incarnation: u32) {
+        let matches_peer =
+            |agent: &&Agent| (agent.peer.address, agent.peer.incarnation) == (address, incarnation);
+        if let Some(peer) = self
+            .agents
+            .values()
+            .find(matches_peer)
+            .map(|agent| agent.peer)
+        {
             self.detach(peer);
         }
     }
 
-    fn take_back(&mut self, process: ProcessId) {
+    fn unassign(&mut self, process: ProcessId) {
         for open in self.open.values_mut() {
             open.sent = open.sent.filter(|(to, _)| *to != process);
         }
@@ -105,9 +111,9 @@ impl Orders {
         self.open.clear();
     }
 
-    pub(super) fn repeat_silent(&mut self, now: u64) {
+    pub(super) fn resend_unanswered(&mut self, now: u64) {
         for open in self.open.values_mut() {
-            open.sent = open.sent.filter(|(_, at)| now - at < SILENCE_MS);
+            open.sent = open.sent.filter(|(_, at)| now - at < RESEND_AFTER_MS);
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use accede_core::{Attempt, BranchId, Effect, Epoch, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct AttemptsGrow {
@@ -19,9 +19,9 @@ impl Invariant for AttemptsGrow {
         "attempts_grow"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Applied(step) => {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Applied(step) => {
                 for effect in step.effects {
                     let Effect::Order(order) = effect else {
                         continue;
@@ -36,7 +36,7 @@ impl Invariant for AttemptsGrow {
                     *newest = order.attempt;
                 }
             }
-            News::Ordered(order) => {
+            Observation::Ordered(order) => {
                 if order.epoch < self.epoch || order.epoch > facts.witness.epoch() {
                     return Err(format!(
                         "{}: an order of epoch {} was sent after one of epoch {}",

@@ -4,7 +4,7 @@
 use accede_core::Command;
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct BlockedLetGo;
 
@@ -13,8 +13,8 @@ impl Invariant for BlockedLetGo {
         "blocked_let_go"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(step) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(step) = observation else {
             return Ok(());
         };
         let Command::Blocked(blocked) = step.command else {
@@ -24,10 +24,10 @@ impl Invariant for BlockedLetGo {
             return Ok(());
         }
         let held_up = facts.locks.held_up_by(&facts.witness, blocked.xid);
-        held_up.map_or(Ok(()), |wish| {
+        held_up.map_or(Ok(()), |wanted| {
             Err(format!(
                 "{} is blocked in a database, and {} waits for it on {} while holding local locks",
-                blocked.xid, wish.xid, wish.resource
+                blocked.xid, wanted.xid, wanted.resource
             ))
         })
     }

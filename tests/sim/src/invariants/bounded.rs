@@ -1,7 +1,7 @@
 //! The files in the data directory and the in-memory tables of open work stay bounded.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 /// An upper bound on the files in a data directory right after a snapshot: IDENTITY, LOCK, two
 /// snapshots, two spare segments, the active segment, the preallocated segment, and the segments
@@ -15,12 +15,12 @@ impl Invariant for Bounded {
         "bounded"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Snapshot { files } if *files > FILES => Err(format!(
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Snapshot { files } if *files > FILES => Err(format!(
                 "the data directory holds {files} files after a snapshot"
             )),
-            News::Memory { what, count, limit } if count > limit => {
+            Observation::Memory { what, count, limit } if count > limit => {
                 Err(format!("{what}: there are {count}, the bound is {limit}"))
             }
             _ => Ok(()),

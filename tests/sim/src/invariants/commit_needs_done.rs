@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use accede_core::{BranchId, BranchStatus, Decision, Effect, Mode, Xid, alone::Phase};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct CommitNeedsDone {
@@ -18,12 +18,12 @@ impl Invariant for CommitNeedsDone {
         "commit_needs_done"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::LocalCommit { xid, branch, .. } => {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::LocalCommit { xid, branch, .. } => {
                 self.committed_locally.insert((*xid, *branch));
             }
-            News::Promise {
+            Observation::Promise {
                 xid,
                 branch,
                 to: Phase::Prepared | Phase::Committed,
@@ -31,7 +31,7 @@ impl Invariant for CommitNeedsDone {
             } => {
                 self.committed_locally.insert((*xid, *branch));
             }
-            News::Applied(step) => {
+            Observation::Applied(step) => {
                 for effect in step.effects {
                     if let Effect::Decided {
                         xid,

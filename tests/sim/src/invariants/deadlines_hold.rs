@@ -4,7 +4,7 @@
 use accede_core::{Command, Reply, Status, limits::GRACE_MS};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct DeadlinesHold;
 
@@ -13,11 +13,13 @@ impl Invariant for DeadlinesHold {
         "deadlines_hold"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
         let state = &facts.witness;
         let now = state.now();
-        match news {
-            News::Applied(step) if *step.command == Command::Expire && *step.reply == Reply::Ok => {
+        match observation {
+            Observation::Applied(step)
+                if *step.command == Command::Expire && *step.reply == Reply::Ok =>
+            {
                 for transaction in state.transactions_after(None) {
                     // A new leader's grace period delays expiry by at most `GRACE_MS`.
                     let late = now.since(transaction.deadline()) > GRACE_MS;

@@ -7,8 +7,8 @@ use accede_core::{BranchId, Decision, Rejection, Reply, State, Whereabouts, Xid}
 
 use super::Invariant;
 use crate::{
-    message::{Answer, Outcome},
-    oracle::{Facts, News},
+    message::{Outcome, Response},
+    oracle::{Facts, Observation},
 };
 
 #[derive(Default)]
@@ -24,39 +24,41 @@ impl Invariant for DecisionsSurvive {
         "decisions_survive"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Answered { index, xid, answer } => {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Answered { index, xid, answer } => {
                 self.promised_through = self.promised_through.max(*index);
                 xid.map_or(Ok(()), |xid| self.promised(facts, xid, answer))
             }
-            News::Recovered { state, last_index } => self.recovered(facts, state, *last_index),
+            Observation::Recovered { state, last_index } => {
+                self.recovered(facts, state, *last_index)
+            }
             _ => Ok(()),
         }
     }
 }
 
 impl DecisionsSurvive {
-    fn promised(&mut self, facts: &Facts, xid: Xid, answer: &Answer) -> Result<(), String> {
+    fn promised(&mut self, facts: &Facts, xid: Xid, answer: &Response) -> Result<(), String> {
         match answer {
-            Answer::Reply(Reply::Decided(decision, _))
-            | Answer::Outcome(Outcome::Decided(decision)) => {
+            Response::Reply(Reply::Decided(decision, _))
+            | Response::Outcome(Outcome::Decided(decision)) => {
                 self.decisions.insert(xid, *decision);
             }
-            Answer::Reply(Reply::Registered { branch, .. }) => {
+            Response::Reply(Reply::Registered { branch, .. }) => {
                 self.branches.insert((xid, *branch));
             }
             // "Not begun" and "forgotten" must be accurate too.
-            Answer::Reply(Reply::Refused(Rejection::NotBegun))
-            | Answer::Outcome(Outcome::NotBegun)
+            Response::Reply(Reply::Refused(Rejection::NotBegun))
+            | Response::Outcome(Outcome::NotBegun)
                 if self.decisions.contains_key(&xid) =>
             {
                 return Err(format!(
                     "{xid}: was decided, but is now reported as never begun"
                 ));
             }
-            Answer::Reply(Reply::Refused(Rejection::Forgotten))
-            | Answer::Outcome(Outcome::Forgotten)
+            Response::Reply(Reply::Refused(Rejection::Forgotten))
+            | Response::Outcome(Outcome::Forgotten)
                 if facts.witness.transaction(xid).is_some() && !facts.ended.contains(&xid) =>
             {
                 return Err(format!("{xid}: is reported as forgotten before it ended"));

@@ -2,7 +2,7 @@
 //! within a bounded time.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct EndsInTime;
 
@@ -11,9 +11,9 @@ impl Invariant for EndsInTime {
         "ends_in_time"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Unfinished(what) => {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Unfinished(what) => {
                 let counts = facts.witness.counts();
                 Err(format!(
                     "still unfinished long after the last fault: {what}; {counts:?}"

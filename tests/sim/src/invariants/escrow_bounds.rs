@@ -8,7 +8,7 @@ use accede_core::{BranchId, Decision, Effect, Resource, Xid};
 use super::Invariant;
 use crate::{
     database::{BOUNDS, Database},
-    oracle::{Facts, News},
+    oracle::{Facts, Observation},
 };
 
 pub(super) struct EscrowBounds {
@@ -30,7 +30,7 @@ impl EscrowBounds {
     }
 
     /// Checks that no combination of rollbacks moves the row from `value` to outside its bounds.
-    fn look(&self, database: &Resource, value: i64) -> Result<(), String> {
+    fn check_bounds(&self, database: &Resource, value: i64) -> Result<(), String> {
         let mut each: BTreeMap<Xid, i64> = BTreeMap::new();
         for ((xid, _), delta) in self.open.get(database).into_iter().flatten() {
             *each.entry(*xid).or_default() += delta;
@@ -53,9 +53,9 @@ impl Invariant for EscrowBounds {
         "escrow_bounds"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::LocalCommit {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::LocalCommit {
                 database,
                 xid,
                 branch,
@@ -69,10 +69,10 @@ impl Invariant for EscrowBounds {
                 if let Some((before, after)) = values {
                     let open = self.open.entry((*database).clone()).or_default();
                     open.insert((*xid, *branch), after - before);
-                    self.look(database, after)?;
+                    self.check_bounds(database, after)?;
                 }
             }
-            News::Undone {
+            Observation::Undone {
                 database,
                 xid,
                 branch,
@@ -82,7 +82,7 @@ impl Invariant for EscrowBounds {
                     open.remove(&(*xid, *branch));
                 }
             }
-            News::Applied(step) => {
+            Observation::Applied(step) => {
                 for effect in step.effects {
                     if let Effect::Decided {
                         xid,

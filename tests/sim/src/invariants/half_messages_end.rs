@@ -1,7 +1,7 @@
 //! A half message's outcome matches its store, whichever confirmations and responses are lost.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct HalfMessagesEnd;
 
@@ -10,7 +10,7 @@ impl Invariant for HalfMessagesEnd {
         "half_messages_end"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        facts.sent_as_done(news, |message| message.is_half())
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        facts.check_sent_if_committed(observation, |message| message.is_half())
     }
 }

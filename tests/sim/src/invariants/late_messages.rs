@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use accede_core::{Command, Mode, Outcome, Reply, Xid, codec};
 
 use super::Invariant;
-use crate::oracle::{Facts, News, Step};
+use crate::oracle::{Facts, Observation, Step};
 
 #[derive(Default)]
 pub(super) struct LateMessages {
@@ -62,8 +62,8 @@ impl Invariant for LateMessages {
         "late_messages"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(step) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(step) = observation else {
             return Ok(());
         };
         let Some(xid) = step.command.xid() else {

@@ -5,7 +5,7 @@
 use accede_core::State;
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct LogEqualsSnapshot;
 
@@ -46,9 +46,9 @@ impl Invariant for LogEqualsSnapshot {
         "log_equals_snapshot"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Recovered { state, .. } => compare(state, &facts.witness),
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Recovered { state, .. } => compare(state, &facts.witness),
             _ => Ok(()),
         }
     }

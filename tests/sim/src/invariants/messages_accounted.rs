@@ -2,7 +2,7 @@
 //! operator, or still waiting.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct MessagesAccounted;
 
@@ -11,8 +11,8 @@ impl Invariant for MessagesAccounted {
         "messages_accounted"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        if !matches!(news, News::Applied(_)) {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        if !matches!(observation, Observation::Applied(_)) {
             return Ok(());
         }
         for (_, name, subscription) in facts.witness.subscriptions() {

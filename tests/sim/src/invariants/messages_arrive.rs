@@ -2,7 +2,7 @@
 //! the subscription.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct MessagesArrive;
 
@@ -11,8 +11,8 @@ impl Invariant for MessagesArrive {
         "messages_arrive"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        if !matches!(news, News::Over(_)) {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        if !matches!(observation, Observation::Over(_)) {
             return Ok(());
         }
         for (subscription, expected) in facts.messages.all() {

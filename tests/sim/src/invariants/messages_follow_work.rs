@@ -2,7 +2,7 @@
 //! committed.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct MessagesFollowWork;
 
@@ -11,7 +11,7 @@ impl Invariant for MessagesFollowWork {
         "messages_follow_work"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        facts.sent_as_done(news, |message| !message.is_half())
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        facts.check_sent_if_committed(observation, |message| !message.is_half())
     }
 }

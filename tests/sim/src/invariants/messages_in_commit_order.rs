@@ -1,7 +1,7 @@
 //! Messages with the same key are published in the order in which their transactions committed.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct MessagesInCommitOrder;
 
@@ -10,8 +10,8 @@ impl Invariant for MessagesInCommitOrder {
         "messages_in_commit_order"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        if !matches!(news, News::Over(_)) {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        if !matches!(observation, Observation::Over(_)) {
             return Ok(());
         }
         let mut last = std::collections::BTreeMap::new();

@@ -2,7 +2,7 @@
 //! ignoring duplicates.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct MessagesInOrder;
 
@@ -11,11 +11,11 @@ impl Invariant for MessagesInOrder {
         "messages_in_order"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Delivered {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Delivered {
             subscription,
             message,
-        } = news
+        } = observation
         else {
             return Ok(());
         };

@@ -45,7 +45,7 @@ mod writers_never_wait;
 
 use crate::{
     database::Database,
-    oracle::{Facts, News},
+    oracle::{Facts, Observation},
 };
 
 /// A property that must hold throughout every run.
@@ -54,7 +54,7 @@ pub(crate) trait Invariant {
     fn name(&self) -> &'static str;
 
     /// Checks one observed event. An error describes the violation.
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String>;
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String>;
 }
 
 /// Creates every invariant.

@@ -1,7 +1,7 @@
 //! Transactions never wait for each other in a cycle: a request that would close one is refused.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct NoCycle;
 
@@ -10,9 +10,9 @@ impl Invariant for NoCycle {
         "no_cycle"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Applied(_) if facts.locks.changed => {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Applied(_) if facts.locks.changed => {
                 facts.locks.cycle().map_or(Ok(()), |cycle| {
                     Err(format!("these transactions wait for each other: {cycle:?}"))
                 })

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use accede_core::{BranchId, Decision, Resource, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 struct Undoable {
     xid: Xid,
@@ -25,9 +25,9 @@ impl Invariant for NoDirtyWrite {
         "no_dirty_write"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::LocalCommit {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::LocalCommit {
                 database,
                 xid,
                 branch,
@@ -57,7 +57,7 @@ impl Invariant for NoDirtyWrite {
                     });
                 }
             }
-            News::Undone {
+            Observation::Undone {
                 database,
                 xid,
                 branch,
@@ -70,7 +70,7 @@ impl Invariant for NoDirtyWrite {
                     }
                 }
             }
-            News::Kept { xid, branch } => {
+            Observation::Kept { xid, branch } => {
                 for changes in self.undoable.values_mut() {
                     changes.retain(|change| (change.xid, change.branch) != (*xid, *branch));
                 }

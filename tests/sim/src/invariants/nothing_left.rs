@@ -4,12 +4,12 @@
 use super::Invariant;
 use crate::{
     database::{Database, Record},
-    oracle::{Facts, News},
+    oracle::{Facts, Observation},
 };
 
 pub(super) struct NothingLeft;
 
-fn look(facts: &Facts, database: &Database) -> Result<(), String> {
+fn check_database(facts: &Facts, database: &Database) -> Result<(), String> {
     let name = &database.resource;
     if let Some(((xid, branch), record)) = database.undo.first_key_value() {
         let what = match record {
@@ -39,8 +39,8 @@ impl Invariant for NothingLeft {
         "nothing_left"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Over(databases) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Over(databases) = observation else {
             return Ok(());
         };
         let counts = facts.witness.counts();
@@ -51,6 +51,6 @@ impl Invariant for NothingLeft {
         }
         databases
             .iter()
-            .try_for_each(|database| look(facts, database))
+            .try_for_each(|database| check_database(facts, database))
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use accede_core::{Command, Reply};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct NumbersOnce {
@@ -17,8 +17,8 @@ impl Invariant for NumbersOnce {
         "numbers_once"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(step) = news else {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(step) = observation else {
             return Ok(());
         };
         let (Command::TakeNumbers(asked), &Reply::Numbers { last }) = (step.command, step.reply)

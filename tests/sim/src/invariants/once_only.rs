@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use accede_core::{Claim, Command, Decision, Reply, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct OnceOnly {
@@ -18,8 +18,8 @@ impl Invariant for OnceOnly {
         "once_only"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(step) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(step) = observation else {
             return Ok(());
         };
         let (Command::ClaimKey(asked), Reply::Claimed(claim)) = (step.command, step.reply) else {

@@ -7,8 +7,8 @@ use accede_core::{Decision, Effect, Reply, Waiter, Xid};
 
 use super::Invariant;
 use crate::{
-    message::{Answer, Outcome},
-    oracle::{Facts, News},
+    message::{Outcome, Response},
+    oracle::{Facts, Observation},
 };
 
 #[derive(Default)]
@@ -35,9 +35,9 @@ impl Invariant for OneDecision {
         "one_decision"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Applied(step) => {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Applied(step) => {
                 for effect in step.effects {
                     match effect {
                         Effect::Decided { xid, decision } => {
@@ -61,14 +61,14 @@ impl Invariant for OneDecision {
                     _ => Ok(()),
                 }
             }
-            News::Answered {
+            Observation::Answered {
                 xid: Some(xid),
                 answer:
-                    Answer::Reply(Reply::Decided(decision, _))
-                    | Answer::Outcome(Outcome::Decided(decision)),
+                    Response::Reply(Reply::Decided(decision, _))
+                    | Response::Outcome(Outcome::Decided(decision)),
                 ..
             } => self.is(*xid, *decision, "a response"),
-            News::Told(xid, decision) => self.is(*xid, *decision, "a client"),
+            Observation::ClientDecision(xid, decision) => self.is(*xid, *decision, "a client"),
             _ => Ok(()),
         }
     }

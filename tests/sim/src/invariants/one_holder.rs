@@ -2,7 +2,7 @@
 //! until its branch is finished, and is not granted to another transaction before then.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct OneHolder;
 
@@ -11,8 +11,8 @@ impl Invariant for OneHolder {
         "one_holder"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(_) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(_) = observation else {
             return Ok(());
         };
         let two = facts
@@ -23,7 +23,7 @@ impl Invariant for OneHolder {
         two.map_or(Ok(()), |grant| {
             Err(format!(
                 "{}: was granted row locks on {} that {:?} holds",
-                grant.wish.xid, grant.wish.resource, grant.held_by
+                grant.wanted.xid, grant.wanted.resource, grant.held_by
             ))
         })
     }

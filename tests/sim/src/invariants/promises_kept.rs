@@ -13,14 +13,14 @@ use accede_core::{
 };
 
 use super::Invariant;
-use crate::oracle::{Facts, News, Step};
+use crate::oracle::{Facts, Observation, Step};
 
 #[derive(Default)]
 pub(super) struct PromisesKept {
     /// Transactions that pre-committed and notify their 3PC branches, with the time of the
     /// decision.
-    hearing: BTreeMap<Xid, Timestamp>,
-    heard: BTreeSet<(Xid, BranchId)>,
+    pre_committed_at: BTreeMap<Xid, Timestamp>,
+    notified: BTreeSet<(Xid, BranchId)>,
     /// Transactions that left the pre-committed state in an earlier command.
     ordered: BTreeSet<Xid>,
     /// The outcome of each branch that has ended in its database.
@@ -32,18 +32,18 @@ impl Invariant for PromisesKept {
         "promises_kept"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Promise {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Promise {
                 xid,
                 branch,
                 from,
                 to,
             } => {
                 self.ends_one_way(*xid, *branch, *to)?;
-                went_on(facts, *xid, *branch, (*from, *to))
+                check_transition(facts, *xid, *branch, (*from, *to))
             }
-            News::CannotBe {
+            Observation::Contradiction {
                 xid,
                 branch,
                 phase,
@@ -52,10 +52,10 @@ impl Invariant for PromisesKept {
                 "{xid}: branch {} is {phase:?} and receives {knows:?}",
                 branch.0
             )),
-            News::Ordered(order) if order.action == Action::PreCommit => {
+            Observation::Ordered(order) if order.action == Action::PreCommit => {
                 must_be_decided(facts, order.xid, order.branch, Decision::Commit)
             }
-            News::Applied(step) => self.applied(facts, step),
+            Observation::Applied(step) => self.applied(facts, step),
             _ => Ok(()),
         }
     }
@@ -69,14 +69,14 @@ fn decides_itself(facts: &Facts, xid: Xid, branch: BranchId, to: Phase) -> bool 
         return false;
     };
     let of_branch = transaction.branches().iter().find(|b| b.id() == branch);
-    let barred = of_branch.is_some_and(|b| {
+    let fenced_off = of_branch.is_some_and(|b| {
         let kept_or_withdrawn = [BranchStatus::KeptOpen, BranchStatus::Withdrawn];
         b.mode() == Mode::Xa && kept_or_withdrawn.contains(&b.status())
     });
-    transaction.status() == Status::Delegated || (barred && to == Phase::Aborted)
+    transaction.status() == Status::Delegated || (fenced_off && to == Phase::Aborted)
 }
 
-fn went_on(
+fn check_transition(
     facts: &Facts,
     xid: Xid,
     branch: BranchId,
@@ -88,13 +88,13 @@ fn went_on(
         Phase::PreCommitted => must_be_decided(facts, xid, branch, Decision::Commit)?,
         Phase::Committed => {
             must_be_decided(facts, xid, branch, Decision::Commit)?;
-            let hears = |t: &&Transaction| {
+            let is_notifying = |t: &&Transaction| {
                 let of_branch = t.branches().iter().find(|b| b.id() == branch);
                 t.status() == Status::PreCommitted
                     && of_branch.is_some_and(|b| b.mode() == Mode::ThreePhase)
             };
             let transaction = facts.witness.transaction(xid);
-            if from == Phase::Prepared && transaction.filter(hears).is_some() {
+            if from == Phase::Prepared && transaction.filter(is_notifying).is_some() {
                 let branch = branch.0;
                 return Err(format!(
                     "{xid}: branch {branch} commits before all branches are notified"
@@ -144,7 +144,12 @@ impl PromisesKept {
     }
 
     /// Checks that a decision agrees with every branch that ended before it.
-    fn as_it_ended(&self, facts: &Facts, xid: Xid, decision: Decision) -> Result<(), String> {
+    fn check_ended_branches(
+        &self,
+        facts: &Facts,
+        xid: Xid,
+        decision: Decision,
+    ) -> Result<(), String> {
         let transaction = facts.witness.transaction(xid);
         let branches = transaction.into_iter().flat_map(|t| t.branches());
         for branch in branches.filter(|b| b.status() != BranchStatus::Withdrawn) {
@@ -167,25 +172,25 @@ impl PromisesKept {
         if let Command::FinishBranch(finish) = step.command
             && matches!(finish.outcome, Outcome::PreCommitted | Outcome::Finished)
         {
-            self.heard.insert((finish.xid, finish.branch));
+            self.notified.insert((finish.xid, finish.branch));
         }
         for effect in step.effects {
             if let Effect::Decided { xid, decision } = effect {
-                self.as_it_ended(facts, *xid, *decision)?;
+                self.check_ended_branches(facts, *xid, *decision)?;
             }
             match effect {
                 Effect::Decided {
                     xid,
                     decision: Decision::Commit,
                 } => {
-                    let of_promises = state.transaction(*xid).is_some_and(|t| {
+                    let has_three_phase = state.transaction(*xid).is_some_and(|t| {
                         let mut branches = t.branches().iter();
                         branches.any(|b| {
                             b.mode() == Mode::ThreePhase && b.status() != BranchStatus::Withdrawn
                         })
                     });
-                    if of_promises {
-                        self.hearing.insert(*xid, state.now());
+                    if has_three_phase {
+                        self.pre_committed_at.insert(*xid, state.now());
                     }
                 }
                 Effect::Order(order)
@@ -200,15 +205,15 @@ impl PromisesKept {
             let status = state.transaction(*xid).map(|t| t.status());
             status != Some(Status::PreCommitted)
         };
-        let hearing = self.hearing.keys().copied();
-        self.ordered.extend(hearing.filter(gone));
-        self.nobody_waits_for_ever(facts, step)
+        let pre_committed_at = self.pre_committed_at.keys().copied();
+        self.ordered.extend(pre_committed_at.filter(gone));
+        self.check_pre_commit_timeout(facts, step)
     }
 
     /// Checks that commit orders are sent only once every 3PC branch has been notified of the
     /// commit, has timed out, or can never be notified.
     fn may_be_ordered(&self, facts: &Facts, step: &Step<'_>, xid: Xid) -> Result<(), String> {
-        let known = self.hearing.get(&xid);
+        let known = self.pre_committed_at.get(&xid);
         let Some(since) = known.filter(|_| !self.ordered.contains(&xid)) else {
             return Ok(());
         };
@@ -222,12 +227,12 @@ impl PromisesKept {
         let had_time = facts.witness.now().since(*since) >= PRE_COMMIT_WAIT_MS;
         let transaction = facts.witness.transaction(xid);
         let mut branches = transaction.into_iter().flat_map(|t| t.branches());
-        let deaf = branches.find(|b| {
+        let unnotified = branches.find(|b| {
             b.mode() == Mode::ThreePhase
                 && b.status() != BranchStatus::Withdrawn
-                && !self.heard.contains(&(xid, b.id()))
+                && !self.notified.contains(&(xid, b.id()))
         });
-        match deaf {
+        match unnotified {
             Some(branch) if !had_time && !stuck(step.command) => Err(format!(
                 "{xid}: commit orders are sent, but branch {} was not notified of the commit",
                 branch.id().0
@@ -236,13 +241,13 @@ impl PromisesKept {
         }
     }
 
-    fn nobody_waits_for_ever(&self, facts: &Facts, step: &Step<'_>) -> Result<(), String> {
+    fn check_pre_commit_timeout(&self, facts: &Facts, step: &Step<'_>) -> Result<(), String> {
         let expired = *step.command == Command::Expire && *step.reply == Reply::Ok;
         if !expired {
             return Ok(());
         }
         let state = &facts.witness;
-        for (xid, since) in &self.hearing {
+        for (xid, since) in &self.pre_committed_at {
             let waits = state.transaction(*xid).map(|t| t.status()) == Some(Status::PreCommitted);
             // A new leader's grace period delays expiry by at most `GRACE_MS`.
             if waits && state.now().since(*since) > PRE_COMMIT_WAIT_MS + GRACE_MS {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use accede_core::{Reply, WorkerId, limits::LEASE_RANGE_MS};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct RangesFollowTheClock {
@@ -19,8 +19,8 @@ impl Invariant for RangesFollowTheClock {
         "ranges_follow_the_clock"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(step) = news else {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(step) = observation else {
             return Ok(());
         };
         let Reply::Leased(lease) = step.reply else {

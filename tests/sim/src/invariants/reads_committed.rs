@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use accede_core::{BranchId, Decision, Resource, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct ReadsCommitted {
@@ -18,9 +18,9 @@ impl Invariant for ReadsCommitted {
         "reads_committed"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::LocalCommit {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::LocalCommit {
                 database,
                 xid,
                 branch,
@@ -32,7 +32,7 @@ impl Invariant for ReadsCommitted {
                     self.changes.entry(row).or_default().push((*xid, *branch));
                 }
             }
-            News::Undone {
+            Observation::Undone {
                 database,
                 xid,
                 branch,
@@ -45,7 +45,7 @@ impl Invariant for ReadsCommitted {
                     }
                 }
             }
-            News::Read {
+            Observation::Read {
                 database,
                 xid,
                 rows,

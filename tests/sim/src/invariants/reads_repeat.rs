@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use accede_core::{Resource, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct ReadsRepeat {
@@ -18,14 +18,14 @@ impl Invariant for ReadsRepeat {
         "reads_repeat"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::LocalCommit {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::LocalCommit {
             database,
             xid,
             images,
             read,
             ..
-        } = news
+        } = observation
         else {
             return Ok(());
         };

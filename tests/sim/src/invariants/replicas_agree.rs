@@ -2,7 +2,7 @@
 //! they started from a snapshot or from the first entry.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct ReplicasAgree;
 
@@ -11,9 +11,9 @@ impl Invariant for ReplicasAgree {
         "replicas_agree"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::BothApplied {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::BothApplied {
                 leader,
                 witness,
                 index,

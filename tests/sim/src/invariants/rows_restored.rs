@@ -8,7 +8,7 @@ use accede_core::{BranchId, Decision, Effect, Resource, Xid};
 use super::Invariant;
 use crate::{
     database::{Database, Image},
-    oracle::{Facts, News},
+    oracle::{Facts, Observation},
 };
 
 type Row = (Resource, usize);
@@ -119,9 +119,9 @@ impl Invariant for RowsRestored {
         "rows_restored"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::LocalCommit {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::LocalCommit {
                 database,
                 xid,
                 branch,
@@ -142,7 +142,7 @@ impl Invariant for RowsRestored {
                 }
                 Ok(())
             }
-            News::Applied(step) => {
+            Observation::Applied(step) => {
                 for effect in step.effects {
                     if let Effect::Decided {
                         xid,
@@ -154,7 +154,7 @@ impl Invariant for RowsRestored {
                 }
                 Ok(())
             }
-            News::Undone {
+            Observation::Undone {
                 database,
                 xid,
                 branch,
@@ -162,11 +162,11 @@ impl Invariant for RowsRestored {
                 found,
             } => self.undone(database, (*xid, *branch), images, found),
             // Every write in the simulation goes through an agent, so an undo must never fail.
-            News::CannotUndo { xid, branch, why } => Err(format!(
+            Observation::CannotUndo { xid, branch, why } => Err(format!(
                 "{xid}: branch {} cannot be undone: {why}",
                 branch.0
             )),
-            News::Over(databases) => self.compare(databases),
+            Observation::Over(databases) => self.compare(databases),
             _ => Ok(()),
         }
     }

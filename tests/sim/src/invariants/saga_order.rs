@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use accede_core::{BranchId, Decision, Effect, Mode, Saga, Transaction, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct SagaOrder {
@@ -29,11 +29,11 @@ impl Invariant for SagaOrder {
         "saga_order"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::StepDone { xid, branch } => self.step_done(facts, *xid, *branch),
-            News::Compensated { xid, branch } => self.compensate(facts, *xid, *branch),
-            News::Applied(step) => step.effects.iter().try_for_each(|effect| match effect {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::StepDone { xid, branch } => self.step_done(facts, *xid, *branch),
+            Observation::Compensated { xid, branch } => self.compensate(facts, *xid, *branch),
+            Observation::Applied(step) => step.effects.iter().try_for_each(|effect| match effect {
                 Effect::Decided {
                     xid,
                     decision: Decision::Commit,

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use accede_core::{BranchId, Command, Rejection, Reply, RequestId, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News, request_answers};
+use crate::oracle::{Facts, Observation, request_answers};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Told {
+enum StoredResponse {
     Registered(BranchId, u32),
     LocksFree,
     Refused(Rejection),
@@ -17,18 +17,18 @@ enum Told {
 
 #[derive(Default)]
 pub(super) struct SameAnswer {
-    told: BTreeMap<(Xid, RequestId), Told>,
+    responses: BTreeMap<(Xid, RequestId), StoredResponse>,
     branches: BTreeMap<(Xid, BranchId), RequestId>,
     /// Requests that their agents withdrew. The response to these may change.
     withdrawn: BTreeSet<(Xid, RequestId)>,
 }
 
-fn told(reply: &Reply) -> Option<Told> {
+fn stored_response(reply: &Reply) -> Option<StoredResponse> {
     match reply {
         Reply::Registered {
             branch, give_up_ms, ..
-        } => Some(Told::Registered(*branch, *give_up_ms)),
-        Reply::LocksFree => Some(Told::LocksFree),
+        } => Some(StoredResponse::Registered(*branch, *give_up_ms)),
+        Reply::LocksFree => Some(StoredResponse::LocksFree),
         // These rejections are not stored, so a retry may get a different response.
         Reply::Refused(
             Rejection::NotBegun
@@ -37,7 +37,7 @@ fn told(reply: &Reply) -> Option<Told> {
             | Rejection::TooManyWaiting { .. }
             | Rejection::TooManyBranches { .. },
         ) => None,
-        Reply::Refused(rejection) => Some(Told::Refused(rejection.clone())),
+        Reply::Refused(rejection) => Some(StoredResponse::Refused(rejection.clone())),
         _ => None,
     }
 }
@@ -47,18 +47,18 @@ impl Invariant for SameAnswer {
         "same_answer"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(step) = news else {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(step) = observation else {
             return Ok(());
         };
         if let Command::WithdrawBranch(withdraw) = step.command {
             self.withdrawn.insert((withdraw.xid, withdraw.request));
         }
         for (xid, request, reply) in request_answers(step) {
-            let Some(now) = told(reply) else {
+            let Some(now) = stored_response(reply) else {
                 continue;
             };
-            if let Told::Registered(branch, _) = now {
+            if let StoredResponse::Registered(branch, _) = now {
                 let owner = *self.branches.entry((xid, branch)).or_insert(request);
                 if owner != request {
                     return Err(format!(
@@ -68,7 +68,7 @@ impl Invariant for SameAnswer {
                 }
             }
             let before = self
-                .told
+                .responses
                 .entry((xid, request))
                 .or_insert_with(|| now.clone());
             if *before != now && !self.withdrawn.contains(&(xid, request)) {

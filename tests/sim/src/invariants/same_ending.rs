@@ -3,7 +3,7 @@
 use accede_core::{BranchId, Decision, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct SameEnding;
 
@@ -23,14 +23,18 @@ impl Invariant for SameEnding {
         "same_ending"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Undone { xid, branch, .. } => ended(facts, (*xid, *branch), Decision::RollBack),
-            News::Kept { xid, branch } => ended(facts, (*xid, *branch), Decision::Commit),
-            News::LocalCommit { xid, branch, .. } if facts.ended.contains(xid) => Err(format!(
-                "{xid}: branch {} commits locally after the transaction has ended",
-                branch.0
-            )),
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Undone { xid, branch, .. } => {
+                ended(facts, (*xid, *branch), Decision::RollBack)
+            }
+            Observation::Kept { xid, branch } => ended(facts, (*xid, *branch), Decision::Commit),
+            Observation::LocalCommit { xid, branch, .. } if facts.ended.contains(xid) => {
+                Err(format!(
+                    "{xid}: branch {} commits locally after the transaction has ended",
+                    branch.0
+                ))
+            }
             _ => Ok(()),
         }
     }

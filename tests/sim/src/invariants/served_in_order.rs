@@ -2,7 +2,7 @@
 //! holder may lock it again ahead of the queue.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct ServedInOrder;
 
@@ -11,8 +11,8 @@ impl Invariant for ServedInOrder {
         "served_in_order"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(_) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(_) = observation else {
             return Ok(());
         };
         let overtaking = facts
@@ -23,13 +23,13 @@ impl Invariant for ServedInOrder {
         if let Some(grant) = overtaking {
             return Err(format!(
                 "{}: got row locks on {} before {:?}, which waited longer",
-                grant.wish.xid, grant.wish.resource, grant.overtook
+                grant.wanted.xid, grant.wanted.resource, grant.overtook
             ));
         }
-        facts.locks.forgotten().map_or(Ok(()), |wish| {
+        facts.locks.forgotten().map_or(Ok(()), |wanted| {
             Err(format!(
                 "{}: waits for row locks on {} that no other transaction holds or waits for",
-                wish.xid, wish.resource
+                wanted.xid, wanted.resource
             ))
         })
     }

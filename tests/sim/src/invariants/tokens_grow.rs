@@ -1,7 +1,7 @@
 //! Each granted named lock gets a higher fencing token than all earlier ones, regardless of clocks.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct TokensGrow {
@@ -13,11 +13,11 @@ impl Invariant for TokensGrow {
         "tokens_grow"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(_) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(_) = observation else {
             return Ok(());
         };
-        for xid in facts.locks.grants.iter().map(|grant| grant.wish.xid) {
+        for xid in facts.locks.grants.iter().map(|grant| grant.wanted.xid) {
             let Some(token) = facts.witness.transaction(xid).and_then(|t| t.token()) else {
                 continue;
             };

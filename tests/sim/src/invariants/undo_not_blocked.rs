@@ -2,7 +2,7 @@
 //! because the undo may need one of those locks.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct UndoNotBlocked;
 
@@ -11,15 +11,15 @@ impl Invariant for UndoNotBlocked {
         "undo_not_blocked"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        if !matches!(news, News::Applied(_)) {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        if !matches!(observation, Observation::Applied(_)) {
             return Ok(());
         }
         let blocked = facts.locks.blocked_undo(&facts.witness);
-        blocked.map_or(Ok(()), |(holder, wish)| {
+        blocked.map_or(Ok(()), |(holder, wanted)| {
             Err(format!(
                 "{holder} is rolling back, and {} waits for it on {} while holding local locks",
-                wish.xid, wish.resource
+                wanted.xid, wanted.resource
             ))
         })
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use accede_core::{Command, Lease, ProcessId, Reply, WorkerId, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 #[derive(Default)]
 pub(super) struct UniqueXids {
@@ -42,12 +42,12 @@ impl Invariant for UniqueXids {
         "unique_xids"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::XidMade(xid) if !self.made.insert(*xid) => {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::XidMade(xid) if !self.made.insert(*xid) => {
                 Err(format!("{xid}: was generated twice"))
             }
-            News::Applied(step) => match (step.command, step.reply) {
+            Observation::Applied(step) => match (step.command, step.reply) {
                 (Command::LeaseWorker(asked), Reply::Leased(lease)) => {
                     self.leased(asked.process, lease)
                 }

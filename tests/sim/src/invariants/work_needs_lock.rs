@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use accede_core::{Command, Decision, LOCKS, LockKey, LockMode, Reply, Status, Xid};
 
 use super::Invariant;
-use crate::oracle::{Facts, News, Step};
+use crate::oracle::{Facts, Observation, Step};
 
 #[derive(Default)]
 pub(super) struct WorkNeedsLock {
@@ -60,11 +60,11 @@ impl WorkNeedsLock {
     }
 
     fn names_wait_for_work(&mut self, facts: &Facts) -> Result<(), String> {
-        let wishes = facts.locks.grants.iter().map(|grant| &grant.wish);
-        for wish in wishes.filter(|wish| *wish.resource == *LOCKS) {
+        let requests = facts.locks.grants.iter().map(|grant| &grant.wanted);
+        for wanted in requests.filter(|wanted| *wanted.resource == *LOCKS) {
             let (name, alone) = (
-                &wish.locks[0].key,
-                wish.locks[0].mode == LockMode::Exclusive,
+                &wanted.locks[0].key,
+                wanted.locks[0].mode == LockMode::Exclusive,
             );
             let excludes = |lock: &Xid| {
                 let theirs = self.granted.get(lock);
@@ -74,11 +74,11 @@ impl WorkNeedsLock {
                 if let Some(lock) = self.locks_around(*work).find(excludes) {
                     return Err(format!(
                         "{}: takes over from lock {lock}, whose work {work} has not ended",
-                        wish.xid
+                        wanted.xid
                     ));
                 }
             }
-            self.granted.insert(wish.xid, (name.clone(), alone));
+            self.granted.insert(wanted.xid, (name.clone(), alone));
         }
         Ok(())
     }
@@ -89,8 +89,8 @@ impl Invariant for WorkNeedsLock {
         "work_needs_lock"
     }
 
-    fn check(&mut self, facts: &Facts, news: &News<'_>) -> Result<(), String> {
-        let News::Applied(step) = news else {
+    fn check(&mut self, facts: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        let Observation::Applied(step) = observation else {
             return Ok(());
         };
         self.note_begin(facts, step);

@@ -1,7 +1,7 @@
 //! A transaction that writes a message never waits for the relay, even if the relay is blocked.
 
 use super::Invariant;
-use crate::oracle::{Facts, News};
+use crate::oracle::{Facts, Observation};
 
 pub(super) struct WritersNeverWait;
 
@@ -10,9 +10,9 @@ impl Invariant for WritersNeverWait {
         "writers_never_wait"
     }
 
-    fn check(&mut self, _: &Facts, news: &News<'_>) -> Result<(), String> {
-        match news {
-            News::Writes {
+    fn check(&mut self, _: &Facts, observation: &Observation<'_>) -> Result<(), String> {
+        match observation {
+            Observation::Writes {
                 message,
                 waits: true,
             } => Err(format!("the writer of {message} waits for the relay")),

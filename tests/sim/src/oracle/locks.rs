@@ -13,7 +13,7 @@ type Key = (Resource, LockKey);
 
 /// A request for row locks.
 #[derive(Clone, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct LockRequest {
     pub(crate) xid: Xid,
     pub(crate) request: RequestId,
     pub(crate) resource: Resource,
@@ -27,7 +27,7 @@ pub(crate) struct Wish {
 /// A granted request, with the transactions that should have blocked it.
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
-    pub(crate) wish: Wish,
+    pub(crate) wanted: LockRequest,
     /// Transactions that held one of the rows in a conflicting mode.
     pub(crate) held_by: BTreeSet<Xid>,
     /// Transactions that were ahead of the request in a queue.
@@ -40,9 +40,9 @@ pub(crate) struct Locks {
     held: BTreeMap<(Xid, BranchId), (Resource, Vec<RowLock>)>,
     holders: BTreeMap<Key, BTreeMap<(Xid, BranchId), LockMode>>,
     /// The waiting requests, oldest first.
-    waiting: Vec<Wish>,
+    waiting: Vec<LockRequest>,
     /// Requests that are waiting for their transaction to begin.
-    parked: Vec<Wish>,
+    parked: Vec<LockRequest>,
     /// The parent of each undecided nested transaction.
     nested: BTreeMap<Xid, Xid>,
     /// Requests that were granted, so that a duplicate response is not counted again.
@@ -77,9 +77,9 @@ impl Locks {
             .map(|(xid, request, reply)| (xid, request, reply.clone()))
             .collect();
         self.unpark(state);
-        let mut own = wish_of(step);
+        let mut own = lock_request_of(step);
         for (xid, request, reply) in answered {
-            let asks = own.take_if(|wish| wish.request == request && wish.xid == xid);
+            let asks = own.take_if(|wanted| wanted.request == request && wanted.xid == xid);
             self.answered(state, (xid, request), &reply, asks);
         }
     }
@@ -121,13 +121,13 @@ impl Locks {
     /// Queues the parked requests whose transaction has begun. A request that is answered
     /// immediately leaves the queue again, and is checked as if it had been last in it.
     fn unpark(&mut self, state: &State) {
-        let begun = |wish: &Wish| state.transaction(wish.xid).is_some();
+        let begun = |wanted: &LockRequest| state.transaction(wanted.xid).is_some();
         if self.parked.iter().any(begun) {
             let (begun, parked) = std::mem::take(&mut self.parked)
                 .into_iter()
                 .partition(begun);
             self.parked = parked;
-            self.waiting.extend::<Vec<Wish>>(begun);
+            self.waiting.extend::<Vec<LockRequest>>(begun);
         }
     }
 
@@ -136,28 +136,30 @@ impl Locks {
         state: &State,
         (xid, request): (Xid, RequestId),
         reply: &Reply,
-        asks: Option<Wish>,
+        asks: Option<LockRequest>,
     ) {
-        let place = self
+        let position = self
             .waiting
             .iter()
             .position(|w| (w.xid, w.request) == (xid, request));
         if let Reply::Waiting(_) = reply {
-            let known = place.is_some() || self.parked.iter().any(|w| w.request == request);
-            if let (Some(wish), false) = (asks, known) {
+            let known = position.is_some() || self.parked.iter().any(|w| w.request == request);
+            if let (Some(wanted), false) = (asks, known) {
                 if state.transaction(xid).is_some() {
-                    self.waiting.push(wish);
+                    self.waiting.push(wanted);
                     self.changed = true;
                 } else {
-                    self.parked.push(wish);
+                    self.parked.push(wanted);
                 }
             }
             return;
         }
-        self.parked.retain(|wish| wish.request != request);
-        let before = place.unwrap_or(self.waiting.len());
-        let wish = place.map(|place| self.waiting.remove(place)).or(asks);
-        let Some(wish) = wish else {
+        self.parked.retain(|wanted| wanted.request != request);
+        let before = position.unwrap_or(self.waiting.len());
+        let wanted = position
+            .map(|position| self.waiting.remove(position))
+            .or(asks);
+        let Some(wanted) = wanted else {
             return;
         };
         let granted = match reply {
@@ -178,62 +180,65 @@ impl Locks {
                 // it again.
                 self.release(state);
             }
-            self.take(&wish, branch);
-            let grant = self.judge(wish, before);
+            self.take(&wanted, branch);
+            let grant = self.check_grant(wanted, before);
             self.grants.push(grant);
         }
         self.changed = true;
     }
 
     /// Records that a branch holds the requested locks.
-    fn take(&mut self, wish: &Wish, branch: Option<BranchId>) {
+    fn take(&mut self, wanted: &LockRequest, branch: Option<BranchId>) {
         let Some(branch) = branch else {
             return;
         };
-        let holder = (wish.xid, branch);
+        let holder = (wanted.xid, branch);
         self.held
-            .insert(holder, (wish.resource.clone(), wish.locks.clone()));
-        for lock in &wish.locks {
+            .insert(holder, (wanted.resource.clone(), wanted.locks.clone()));
+        for lock in &wanted.locks {
             let holders = self
                 .holders
-                .entry((wish.resource.clone(), lock.key.clone()))
+                .entry((wanted.resource.clone(), lock.key.clone()))
                 .or_default();
             holders.insert(holder, lock.mode.clone());
         }
     }
 
-    fn judge(&self, wish: Wish, before: usize) -> Grant {
+    fn check_grant(&self, wanted: LockRequest, before: usize) -> Grant {
         let mut overtook = BTreeSet::new();
-        for earlier in self.waiting[..before].iter().filter(|w| w.xid != wish.xid) {
-            let mut common = wish
+        for earlier in self.waiting[..before]
+            .iter()
+            .filter(|w| w.xid != wanted.xid)
+        {
+            let mut common = wanted
                 .locks
                 .iter()
-                .filter(|lock| earlier.is_before(&wish.resource, lock));
+                .filter(|lock| earlier.is_before(&wanted.resource, lock));
             // A transaction that holds a row may lock it again ahead of the queue.
-            if common.any(|lock| !self.held_before(&wish, &lock.key)) {
+            if common.any(|lock| !self.held_before(&wanted, &lock.key)) {
                 overtook.insert(earlier.xid);
             }
         }
-        let excluding = wish.locks.iter().flat_map(|lock| {
-            let holds = self.holds_of(&wish.resource, &lock.key);
-            holds.filter(|(_, theirs)| !may_stand_together(&lock.mode, theirs))
+        let excluding = wanted.locks.iter().flat_map(|lock| {
+            let holds = self.holds_of(&wanted.resource, &lock.key);
+            holds.filter(|(_, theirs)| !are_compatible(&lock.mode, theirs))
         });
         let held_by = excluding
             .map(|((xid, _), _)| *xid)
-            .filter(|holder| *holder != wish.xid)
+            .filter(|holder| *holder != wanted.xid)
             .collect();
         Grant {
-            wish,
+            wanted,
             held_by,
             overtook,
         }
     }
 
     /// Whether another branch of the same transaction holds the row.
-    fn held_before(&self, wish: &Wish, key: &LockKey) -> bool {
-        let holds = self.holds_of(&wish.resource, key);
-        let own = holds.filter(|((xid, _), _)| *xid == wish.xid).count();
-        own > usize::from(wish.takes)
+    fn held_before(&self, wanted: &LockRequest, key: &LockKey) -> bool {
+        let holds = self.holds_of(&wanted.resource, key);
+        let own = holds.filter(|((xid, _), _)| *xid == wanted.xid).count();
+        own > usize::from(wanted.takes)
     }
 
     fn holds_of(
@@ -246,64 +251,65 @@ impl Locks {
     }
 
     /// Returns the other transactions that block the waiting request at this index.
-    fn blockers(&self, place: usize) -> BTreeSet<Xid> {
-        let wish = &self.waiting[place];
+    fn blockers(&self, position: usize) -> BTreeSet<Xid> {
+        let wanted = &self.waiting[position];
         let mut blockers = BTreeSet::new();
-        for lock in &wish.locks {
-            let holds = || self.holds_of(&wish.resource, &lock.key);
+        for lock in &wanted.locks {
+            let holds = || self.holds_of(&wanted.resource, &lock.key);
             let crowded = matches!(&lock.mode, LockMode::Escrow(mine)
-                if !stays_in_bounds(wish.xid, &mine[0], holds()));
+                if !stays_in_bounds(wanted.xid, &mine[0], holds()));
             let in_the_way = holds().filter(|(_, theirs)| {
-                !may_stand_together(&lock.mode, theirs)
+                !are_compatible(&lock.mode, theirs)
                     || crowded && matches!(theirs, LockMode::Escrow(_))
             });
             blockers.extend(in_the_way.map(|((xid, _), _)| *xid));
-            if holds().any(|((xid, _), _)| *xid == wish.xid) {
+            if holds().any(|((xid, _), _)| *xid == wanted.xid) {
                 continue;
             }
-            let same_row: Vec<&Wish> = self.waiting[..place]
+            let same_row: Vec<&LockRequest> = self.waiting[..position]
                 .iter()
-                .filter(|w| w.wants(&wish.resource, &lock.key))
+                .filter(|w| w.wants(&wanted.resource, &lock.key))
                 .collect();
             // If the same transaction has an earlier request for the row, this one will overtake
             // the requests in between, except for readers that are granted together with the
             // earlier one.
-            let own = same_row.iter().position(|w| w.xid == wish.xid && w.takes);
+            let own = same_row.iter().position(|w| w.xid == wanted.xid && w.takes);
             let end = own.map_or(same_row.len(), |own| {
                 let later = same_row[own..].iter();
                 own + later
-                    .take_while(|w| w.reads(&wish.resource, &lock.key))
+                    .take_while(|w| w.reads(&wanted.resource, &lock.key))
                     .count()
             });
             let before = same_row[..end].iter();
-            let before = before.filter(|w| w.is_before(&wish.resource, lock));
+            let before = before.filter(|w| w.is_before(&wanted.resource, lock));
             blockers.extend(before.map(|w| w.xid));
         }
-        blockers.remove(&wish.xid);
+        blockers.remove(&wanted.xid);
         blockers
     }
 
     /// Returns a request that is waiting although nothing blocks it, if there is one.
-    pub(crate) fn forgotten(&self) -> Option<&Wish> {
-        let own_is_before = |place: usize| {
-            let wish = &self.waiting[place];
-            let shares = |w: &Wish| {
-                let mut locks = wish.locks.iter();
-                locks.any(|lock| w.wants(&wish.resource, &lock.key))
+    pub(crate) fn forgotten(&self) -> Option<&LockRequest> {
+        let own_is_before = |position: usize| {
+            let wanted = &self.waiting[position];
+            let shares = |w: &LockRequest| {
+                let mut locks = wanted.locks.iter();
+                locks.any(|lock| w.wants(&wanted.resource, &lock.key))
             };
-            self.waiting[..place]
+            self.waiting[..position]
                 .iter()
-                .any(|w| w.xid == wish.xid && shares(w))
+                .any(|w| w.xid == wanted.xid && shares(w))
         };
-        let lost = |place: &usize| self.blockers(*place).is_empty() && !own_is_before(*place);
+        let lost =
+            |position: &usize| self.blockers(*position).is_empty() && !own_is_before(*position);
         (0..self.waiting.len())
             .find(lost)
-            .map(|place| &self.waiting[place])
+            .map(|position| &self.waiting[position])
     }
 
     /// Returns a request that holds local locks and waits for this transaction or for an undecided
     /// ancestor of it. A decided ancestor does not wait for its nested transactions.
-    pub(crate) fn held_up_by(&self, state: &State, xid: Xid) -> Option<&Wish> {
+    pub(crate) fn held_up_by(&self, state: &State, xid: Xid) -> Option<&LockRequest> {
         let undecided = |xid: &Xid| {
             let known = state.transaction(*xid);
             known.is_some_and(|transaction| transaction.decision().is_none())
@@ -311,36 +317,36 @@ impl Locks {
         let around = |xid: &Xid| self.nested.get(xid).copied().filter(undecided);
         // Nesting is shallow, and the limit also ends the walk if the parents form a cycle.
         let waits: BTreeSet<Xid> = std::iter::successors(Some(xid), around).take(16).collect();
-        let held_up = |place: &usize| {
-            self.waiting[*place].local && !self.blockers(*place).is_disjoint(&waits)
+        let held_up = |position: &usize| {
+            self.waiting[*position].local && !self.blockers(*position).is_disjoint(&waits)
         };
         (0..self.waiting.len())
             .find(held_up)
-            .map(|place| &self.waiting[place])
+            .map(|position| &self.waiting[position])
     }
 
     /// Finds a transaction that is rolling back, and a request that holds local locks while it
     /// waits for one of that transaction's rows.
-    pub(crate) fn blocked_undo(&self, state: &State) -> Option<(Xid, &Wish)> {
+    pub(crate) fn blocked_undo(&self, state: &State) -> Option<(Xid, &LockRequest)> {
         let rolls_back = |xid: &Xid| {
             let known = state.transaction(*xid);
             known.is_some_and(|transaction| transaction.decision() == Some(Decision::RollBack))
         };
         let mut waiting = self.waiting.iter().enumerate();
-        waiting.find_map(|(place, wish)| {
-            let blockers = wish.local.then(|| self.blockers(place))?;
-            Some((blockers.into_iter().find(rolls_back)?, wish))
+        waiting.find_map(|(position, wanted)| {
+            let blockers = wanted.local.then(|| self.blockers(position))?;
+            Some((blockers.into_iter().find(rolls_back)?, wanted))
         })
     }
 
     /// Returns the transactions that are deadlocked, if there are any.
     pub(crate) fn cycle(&self) -> Option<Vec<Xid>> {
         let mut waits: BTreeMap<Xid, BTreeSet<Xid>> = BTreeMap::new();
-        for place in 0..self.waiting.len() {
+        for position in 0..self.waiting.len() {
             waits
-                .entry(self.waiting[place].xid)
+                .entry(self.waiting[position].xid)
                 .or_default()
-                .extend(self.blockers(place));
+                .extend(self.blockers(position));
         }
         for (nested, parent) in &self.nested {
             waits.entry(*parent).or_default().insert(*nested);
@@ -361,7 +367,7 @@ impl Locks {
     }
 }
 
-impl Wish {
+impl LockRequest {
     fn wants(&self, resource: &Resource, key: &LockKey) -> bool {
         self.resource == *resource && self.locks.iter().any(|lock| lock.key == *key)
     }
@@ -380,16 +386,16 @@ impl Wish {
     }
 }
 
-fn wish_of(step: &Step<'_>) -> Option<Wish> {
+fn lock_request_of(step: &Step<'_>) -> Option<LockRequest> {
     match step.command {
-        Command::TakeLock(take) => wish_in(&Command::RegisterBranch(
+        Command::TakeLock(take) => lock_request_in(&Command::RegisterBranch(
             take.as_branch(step.before?.name()),
         )),
-        command => wish_in(command),
+        command => lock_request_in(command),
     }
 }
 
-fn wish_in(command: &Command) -> Option<Wish> {
+fn lock_request_in(command: &Command) -> Option<LockRequest> {
     let (xid, request, resource, locks, takes) = match command {
         Command::RegisterBranch(c) => (c.xid, c.request, &c.resource, c.locks.clone(), true),
         Command::CheckLocks(c) => {
@@ -403,7 +409,7 @@ fn wish_in(command: &Command) -> Option<Wish> {
         Command::CheckLocks(c) => c.holds_local_locks,
         _ => false,
     };
-    Some(Wish {
+    Some(LockRequest {
         xid,
         request,
         resource: resource.clone(),
@@ -413,7 +419,7 @@ fn wish_in(command: &Command) -> Option<Wish> {
     })
 }
 
-fn may_stand_together(one: &LockMode, other: &LockMode) -> bool {
+fn are_compatible(one: &LockMode, other: &LockMode) -> bool {
     matches!(
         (one, other),
         (LockMode::Shared, LockMode::Shared) | (LockMode::Escrow(_), LockMode::Escrow(_))

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use accede_core::{Command, Decision, Reply, Resource, State, Xid};
 
-use super::{Facts, News, Step};
-use crate::sender::{Numbered, TOPIC};
+use super::{Facts, Observation, Step};
+use crate::sender::{MessageId, TOPIC};
 
 /// The messages that each subscription should receive.
 #[derive(Default)]
@@ -13,9 +13,9 @@ pub(crate) struct Messages {
     expected: BTreeMap<Resource, Expected>,
     /// The work that the sender has committed for each message. A half message whose work has not
     /// committed is absent.
-    pub(crate) origins: BTreeMap<Numbered, Origin>,
+    pub(crate) origins: BTreeMap<MessageId, Origin>,
     /// The messages that the coordinator accepted, in the order of their first acceptance.
-    pub(crate) published: Vec<Numbered>,
+    pub(crate) published: Vec<MessageId>,
 }
 
 /// The work that a message reports: a local transaction, or a branch of a global transaction.
@@ -27,7 +27,7 @@ pub(crate) enum Origin {
 
 impl Facts {
     /// Whether the work that a message reports has committed permanently.
-    pub(crate) fn stands(&self, message: Numbered) -> bool {
+    pub(crate) fn work_committed(&self, message: MessageId) -> bool {
         self.messages
             .origins
             .get(&message)
@@ -39,22 +39,26 @@ impl Facts {
 
     /// Checks that the selected messages are delivered only if their work committed, and that by
     /// the end of the run all those whose work committed were published.
-    pub(crate) fn sent_as_done(
+    pub(crate) fn check_sent_if_committed(
         &self,
-        news: &News<'_>,
-        is_meant: impl Fn(&Numbered) -> bool,
+        observation: &Observation<'_>,
+        is_selected: impl Fn(&MessageId) -> bool,
     ) -> Result<(), String> {
         let Messages {
             origins, published, ..
         } = &self.messages;
-        match news {
-            News::Delivered { message, .. } if is_meant(message) && !self.stands(*message) => Err(
-                format!("{message} was delivered, but the work that it reports has not happened"),
-            ),
-            News::Over(_) => {
+        match observation {
+            Observation::Delivered { message, .. }
+                if is_selected(message) && !self.work_committed(*message) =>
+            {
+                Err(format!(
+                    "{message} was delivered, but the work that it reports has not happened"
+                ))
+            }
+            Observation::Over(_) => {
                 let mut due = origins
                     .keys()
-                    .filter(|known| is_meant(known) && self.stands(**known));
+                    .filter(|known| is_selected(known) && self.work_committed(**known));
                 let lost = due.find(|known| !published.contains(known));
                 lost.map_or(Ok(()), |message| {
                     Err(format!("{message} was never published"))
@@ -71,8 +75,8 @@ pub(crate) struct Expected {
     /// The number of messages accepted for the subscription, including duplicates.
     pub(crate) accepted: u64,
     /// The messages that it has not received yet, in the order in which they were published.
-    pub(crate) missing: Vec<Numbered>,
-    got: BTreeSet<Numbered>,
+    pub(crate) missing: Vec<MessageId>,
+    got: BTreeSet<MessageId>,
 }
 
 impl Messages {
@@ -91,7 +95,7 @@ impl Messages {
             (Command::Publish(publish), Reply::Published(outcomes)) => {
                 let all = publish.messages.iter().zip(outcomes);
                 let accepted = all.filter(|(_, outcome)| outcome.is_ok());
-                for message in accepted.filter_map(|(m, _)| Numbered::read(&m.payload)) {
+                for message in accepted.filter_map(|(m, _)| MessageId::read(&m.payload)) {
                     if !self.published.contains(&message) {
                         self.published.push(message);
                     }
@@ -113,7 +117,7 @@ impl Messages {
         }
     }
 
-    pub(super) fn delivered(&mut self, subscription: &Resource, message: Numbered) {
+    pub(super) fn delivered(&mut self, subscription: &Resource, message: MessageId) {
         if let Some(expected) = self.expected.get_mut(subscription) {
             expected.missing.retain(|missing| *missing != message);
             expected.got.insert(message);
@@ -128,7 +132,7 @@ fn listeners<'a>(witness: &'a State, topic: &'a str) -> impl Iterator<Item = &'a
 }
 
 impl Expected {
-    fn accept(&mut self, message: Numbered) {
+    fn accept(&mut self, message: MessageId) {
         self.accepted += 1;
         if !self.got.contains(&message) && !self.missing.contains(&message) {
             self.missing.push(message);

@@ -22,8 +22,8 @@ use crate::{
     coordinator::Applied,
     database::{Database, Image},
     invariants::{Invariant, all},
-    message::Answer,
-    sender::Numbered,
+    message::Response,
+    sender::MessageId,
 };
 
 /// An observed violation of an invariant.
@@ -48,7 +48,7 @@ pub(crate) struct Step<'a> {
 }
 
 /// An event that the oracle observes and passes to every invariant.
-pub(crate) enum News<'a> {
+pub(crate) enum Observation<'a> {
     /// A command took effect.
     Applied(&'a Step<'a>),
     /// The leader and the witness applied the same entry.
@@ -61,7 +61,7 @@ pub(crate) enum News<'a> {
     Answered {
         index: u64,
         xid: Option<Xid>,
-        answer: &'a Answer,
+        answer: &'a Response,
     },
     /// The coordinator issued an order, which is either sent or queued for an agent.
     Ordered(&'a accede_core::Order),
@@ -72,7 +72,7 @@ pub(crate) enum News<'a> {
     /// A client generated an XID.
     XidMade(Xid),
     /// A client received its transaction's decision.
-    Told(Xid, Decision),
+    ClientDecision(Xid, Decision),
     /// A branch committed locally.
     LocalCommit {
         database: &'a Resource,
@@ -90,7 +90,7 @@ pub(crate) enum News<'a> {
         to: Phase,
     },
     /// A participant received a decision that is impossible in its phase, whatever faults occur.
-    CannotBe {
+    Contradiction {
         xid: Xid,
         branch: BranchId,
         phase: Phase,
@@ -119,10 +119,10 @@ pub(crate) enum News<'a> {
     /// A subscription's handler processed a message, which may be a duplicate.
     Delivered {
         subscription: &'a Resource,
-        message: Numbered,
+        message: MessageId,
     },
     /// A local transaction writes a message. `waits` is true if a lock of the relay blocks it.
-    Writes { message: Numbered, waits: bool },
+    Writes { message: MessageId, waits: bool },
     /// A locking read was granted while the local locks are held.
     Read {
         database: &'a Resource,
@@ -208,9 +208,9 @@ impl Oracle {
         });
     }
 
-    pub(crate) fn hear(&mut self, now: u64, news: &News<'_>) {
+    pub(crate) fn observe(&mut self, now: u64, observation: &Observation<'_>) {
         for invariant in &mut self.invariants {
-            if let Err(what) = invariant.check(&self.facts, news) {
+            if let Err(what) = invariant.check(&self.facts, observation) {
                 let invariant = invariant.name();
                 self.violation.get_or_insert(Violation {
                     invariant,
@@ -219,10 +219,10 @@ impl Oracle {
                 });
             }
         }
-        if let News::Delivered {
+        if let Observation::Delivered {
             subscription,
             message,
-        } = news
+        } = observation
         {
             self.facts.messages.delivered(subscription, *message);
         }
@@ -294,7 +294,7 @@ impl Oracle {
         ended.extend(self.named_locks.extract_if(.., forgotten));
         locks.follow(witness, step);
         messages.follow(witness, step);
-        self.hear(now, &News::Applied(step));
+        self.observe(now, &Observation::Applied(step));
         for effect in step.effects {
             if let Effect::Decided { xid, decision } = effect {
                 self.facts.decisions.entry(*xid).or_insert(*decision);

@@ -7,11 +7,11 @@ use std::fmt;
 
 use accede_core::{Command, Message as Published, Payload, ProcessId, Publish};
 
-use self::{half::Halves, outbox::Outbox};
+use self::{half::HalfMessages, outbox::Outbox};
 use crate::{
-    agenda::Event,
-    message::{Address, Answer, Ask, Message, Peer},
-    outside::Outside,
+    environment::Env,
+    event_queue::Event,
+    message::{Address, Message, Peer, Request, Response},
 };
 
 /// Whether this bug is currently planted in the sender's model.
@@ -33,12 +33,12 @@ pub(crate) const KEYS: u8 = 4;
 
 /// Identifies a message. The messages of each key are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Numbered {
+pub(crate) struct MessageId {
     pub(crate) key: u8,
     pub(crate) number: u64,
 }
 
-impl Numbered {
+impl MessageId {
     /// Whether the message has a key, and so must be delivered in order.
     pub(crate) fn is_keyed(self) -> bool {
         self.key + 1 < KEYS
@@ -68,7 +68,7 @@ impl Numbered {
     }
 }
 
-impl fmt::Display for Numbered {
+impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "message {} of key {}", self.number, self.key)
     }
@@ -82,21 +82,24 @@ struct Connection {
 
 impl Connection {
     /// Sends a request, and returns the tag that its response will have.
-    fn ask(&mut self, out: &mut Outside, ask: Ask) -> u64 {
+    fn ask(&mut self, env: &mut Env, ask: Request) -> u64 {
         self.last_tag += 1;
         let me = Peer {
             address: Address::Sender,
-            life: 0,
+            incarnation: 0,
             process: ProcessId(2),
             session: 0,
         };
-        out.ask(me, self.last_tag, ask);
+        env.ask(me, self.last_tag, ask);
         self.last_tag
     }
 
-    fn publish(&mut self, out: &mut Outside, messages: impl IntoIterator<Item = Numbered>) -> u64 {
-        let messages = messages.into_iter().map(Numbered::message).collect();
-        self.ask(out, Ask::Command(Command::Publish(Publish { messages })))
+    fn publish(&mut self, env: &mut Env, messages: impl IntoIterator<Item = MessageId>) -> u64 {
+        let messages = messages.into_iter().map(MessageId::message).collect();
+        self.ask(
+            env,
+            Request::Command(Command::Publish(Publish { messages })),
+        )
     }
 }
 
@@ -106,33 +109,34 @@ impl Connection {
 pub(crate) struct Sender {
     connection: Connection,
     outbox: Outbox,
-    halves: Halves,
+    half_messages: HalfMessages,
 }
 
 impl Sender {
     /// Runs the outbox's writers and relay and the half messages once, and schedules the next
     /// round.
-    pub(crate) fn look(&mut self, out: &mut Outside) {
-        if out.plan.messages_per_key == 0 {
+    pub(crate) fn poll(&mut self, env: &mut Env) {
+        if env.plan.messages_per_key == 0 {
             return;
         }
-        let ms = out.random.between(50, 400);
-        out.later(ms, Event::Sender);
-        self.outbox.write(out);
-        self.outbox.relay(out, &mut self.connection);
-        self.halves.look(out, &mut self.connection);
+        let ms = env.random.between(50, 400);
+        env.later(ms, Event::Sender);
+        self.outbox.write(env);
+        self.outbox.relay(env, &mut self.connection);
+        self.half_messages.poll(env, &mut self.connection);
     }
 
-    pub(crate) fn receive(&mut self, out: &mut Outside, message: Message) {
+    pub(crate) fn receive(&mut self, env: &mut Env, message: Message) {
         match message {
-            Message::Answer {
+            Message::Response {
                 tag,
-                answer: Answer::Reply(reply),
+                answer: Response::Reply(reply),
             } => {
                 self.outbox.answered(tag, &reply);
-                self.halves.answered(out, &mut self.connection, tag, &reply);
+                self.half_messages
+                    .answered(env, &mut self.connection, tag, &reply);
             }
-            Message::Order(order) => self.halves.asked(out, &mut self.connection, &order),
+            Message::Order(order) => self.half_messages.asked(env, &mut self.connection, &order),
             _ => {}
         }
     }

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use accede_core::{Decision, Reply, Status, Xid};
 
-use super::{Connection, KEYS, Numbered, planted};
+use super::{Connection, KEYS, MessageId, planted};
 use crate::{
-    oracle::{News, Origin},
-    outside::Outside,
+    environment::Env,
+    oracle::{Observation, Origin},
 };
 
 /// The number of rows that the relay reads per page. It is small, so that many events fall between
 /// two pages.
 const PAGE: usize = 3;
 /// Milliseconds after which the relay gives up waiting for a response and starts over.
-const PATIENCE_MS: u64 = 1_500;
+const RESPONSE_TIMEOUT_MS: u64 = 1_500;
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
@@ -30,7 +30,7 @@ pub(super) struct Outbox {
 
 #[derive(Clone, Copy, Debug)]
 struct Row {
-    message: Numbered,
+    message: MessageId,
     of: Option<Xid>,
 }
 
@@ -47,7 +47,7 @@ struct Pass {
 struct Sent {
     tag: u64,
     at: u64,
-    rows: Vec<(u64, Numbered)>,
+    rows: Vec<(u64, MessageId)>,
     /// Whether the relay holds locks on these rows and on the gap after them.
     is_locked: bool,
 }
@@ -58,14 +58,14 @@ impl Outbox {
     }
 
     /// Randomly commits some writers' local transactions and begins new ones.
-    pub(super) fn write(&mut self, out: &mut Outside) {
+    pub(super) fn write(&mut self, env: &mut Env) {
         for key in 0..KEYS {
-            if !out.random.chance(500) {
+            if !env.random.chance(500) {
                 continue;
             }
             if let Some((id, row)) = self.open.remove(&key) {
                 let origin = row.of.map_or(Origin::Happened, Origin::Branch);
-                out.oracle
+                env.oracle
                     .facts
                     .messages
                     .origins
@@ -73,19 +73,19 @@ impl Outbox {
                 self.rows.insert(id, row);
             }
             let number = self.written.entry(key).or_default();
-            if *number == out.plan.messages_per_key || out.calm {
+            if *number == env.plan.messages_per_key || env.calm {
                 continue;
             }
             *number += 1;
-            let message = Numbered {
+            let message = MessageId {
                 key,
                 number: *number,
             };
             let sent = self.pass.as_ref().and_then(|pass| pass.sent.as_ref());
             let waits = sent.is_some_and(|sent| sent.is_locked);
-            out.tell(&News::Writes { message, waits });
-            let of = out.random.chance(200).then(|| {
-                let mut all = out.oracle.facts.witness.transactions_after(None);
+            env.observe(&Observation::Writes { message, waits });
+            let of = env.random.chance(200).then(|| {
+                let mut all = env.oracle.facts.witness.transactions_after(None);
                 all.find(|known| known.status() == Status::Active)
                     .map(|known| known.xid())
             });
@@ -104,11 +104,11 @@ impl Outbox {
     }
 
     /// Reads one page of the outbox and publishes it, as the real agent's relay does.
-    pub(super) fn relay(&mut self, out: &mut Outside, connection: &mut Connection) {
+    pub(super) fn relay(&mut self, env: &mut Env, connection: &mut Connection) {
         let is_late = |pass: &mut Pass| {
             pass.sent
                 .as_ref()
-                .is_some_and(|sent| out.now - sent.at > PATIENCE_MS)
+                .is_some_and(|sent| env.now - sent.at > RESPONSE_TIMEOUT_MS)
         };
         self.pass.take_if(is_late);
         let newest = self.rows.keys().next_back().copied().unwrap_or_default();
@@ -141,7 +141,7 @@ impl Outbox {
             pass.after = id;
             let of = of.filter(|_| !planted!(HeldMessageSent));
             let decision = of.map_or(Some(&Decision::Commit), |xid| {
-                out.oracle.facts.decisions.get(&xid)
+                env.oracle.facts.decisions.get(&xid)
             });
             match decision {
                 Some(Decision::RollBack) if !planted!(TakenBackMessageStays) => {
@@ -156,10 +156,10 @@ impl Outbox {
             }
         }
         if !rows.is_empty() {
-            let tag = connection.publish(out, rows.iter().map(|(_, message)| *message));
+            let tag = connection.publish(env, rows.iter().map(|(_, message)| *message));
             pass.sent = Some(Sent {
                 tag,
-                at: out.now,
+                at: env.now,
                 rows,
                 is_locked: planted!(RelayLocksRows),
             });

@@ -74,15 +74,15 @@ struct Customers {
 async fn run(shop: &mut Shop, fault: Fault) -> Result<String> {
     let (customers, front) = (Customers::default(), shop.front.clone());
     let orders = (1..=CUSTOMERS).map(|user| customers.keep_ordering(front.clone(), user, fault));
-    let (struck, _) = tokio::join!(
+    let (injected, _) = tokio::join!(
         async {
-            let struck = strike(shop, fault, &customers).await;
+            let injected = inject_fault(shop, fault, &customers).await;
             customers.leave.set(true);
-            struck
+            injected
         },
         join_all(orders)
     );
-    struck?;
+    injected?;
     let books = settled(shop).await?;
     let (confirmed, failed) = (customers.confirmed.take(), customers.failed.take());
     for (order, _) in &confirmed {
@@ -106,7 +106,7 @@ async fn run(shop: &mut Shop, fault: Fault) -> Result<String> {
     ))
 }
 
-async fn strike(shop: &mut Shop, fault: Fault, customers: &Customers) -> Result<()> {
+async fn inject_fault(shop: &mut Shop, fault: Fault, customers: &Customers) -> Result<()> {
     customers.are_served().await?;
     let leader = leader_of_three(shop).await?;
     match fault {
@@ -124,7 +124,7 @@ async fn strike(shop: &mut Shop, fault: Fault, customers: &Customers) -> Result<
         }
     }
     customers.are_served().await?;
-    shop.mend().await?;
+    shop.restore().await?;
     leader_of_three(shop).await?;
     customers.are_served().await
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use shop_api::{database::DatabaseKind, mode::ShopMode};
 use tonic::{Code, Status};
 
-use super::{Placing, item, rolled_back, settled, settled_as};
+use super::{PendingOrder, item, rolled_back, settled, settled_as};
 use crate::{
     books::{CUP, TEAPOT},
     clients::Clients,
@@ -24,26 +24,26 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let there = [item(TEAPOT, 1), item(CUP, 1)];
     let back = [item(CUP, 1), item(TEAPOT, 1)];
-    let mut first = Placing::start(shop, "crossing-there", 4, &there);
-    let mut second = Placing::start(shop, "crossing-back", 5, &back);
-    let first_held = first.watch.reach(1).await?;
-    let second_held = second.watch.reach(1).await?;
+    let mut first = PendingOrder::start(shop, "crossing-there", 4, &there);
+    let mut second = PendingOrder::start(shop, "crossing-back", 5, &back);
+    let first_paused = first.watch.reach(1).await?;
+    let second_paused = second.watch.reach(1).await?;
     if matches!(
         shop.mode,
         ShopMode::Tcc | ShopMode::ThreePhase | ShopMode::Saga
     ) {
         // These modes hold no locks between steps, so the orders do not conflict.
-        drop((first_held, second_held));
+        drop((first_paused, second_paused));
         tokio::try_join!(first.ordered(), second.ordered())?;
         let both = before.with("crossing-there", 4, &there);
         settled_as(shop, both.with("crossing-back", 5, &back)).await?;
         return Ok("both orders succeeded: this mode holds no row locks between steps".to_owned());
     }
-    let first_xid = first_held.step.xid.clone();
-    let second_xid = second_held.step.xid.clone();
+    let first_xid = first_paused.step.xid.clone();
+    let second_xid = second_paused.step.xid.clone();
 
     // The first order now waits for the cup, which the second order has locked.
-    drop(first_held);
+    drop(first_paused);
     // Seata's clients do not wait for locks. They retry, for less than a second.
     let asks_again = shop.clients == Some(Clients::Seata);
     if shop.mode != ShopMode::Xa && !asks_again {
@@ -64,12 +64,12 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         .await?;
     }
     // The second order now waits for the teapot, which the first order has locked.
-    drop(second_held);
+    drop(second_paused);
 
     let (first, second) = tokio::try_join!(first.answer(), second.answer())?;
-    let (loser, winner, user, items, told) = match (first, second) {
-        (Ok(_), Err(told)) => (second_xid, "crossing-there", 4, there, told),
-        (Err(told), Ok(_)) => (first_xid, "crossing-back", 5, back, told),
+    let (loser, winner, user, items, refusal) = match (first, second) {
+        (Ok(_), Err(refusal)) => (second_xid, "crossing-there", 4, there, refusal),
+        (Err(refusal), Ok(_)) => (first_xid, "crossing-back", 5, back, refusal),
         (Ok(_), Ok(_)) => bail!("both orders succeeded, so they did not deadlock"),
         // Both orders may fail. SQLite allows only one writer per database, so they block each
         // other there too. In XA they wait for each other's rows in the database, which cannot see
@@ -77,25 +77,28 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
         (Err(one), Err(other))
             if shop.kind == DatabaseKind::Sqlite || shop.mode == ShopMode::Xa || asks_again =>
         {
-            told_to_try_again(&other)?;
+            ensure_retryable(&other)?;
             rolled_back(shop, &second_xid).await?;
             rolled_back(shop, &first_xid).await?;
-            let again = Placing::start(shop, "crossing-there", 4, &there);
+            let again = PendingOrder::start(shop, "crossing-there", 4, &there);
             again.ordered().await?;
             (first_xid, "crossing-there", 4, there, one)
         }
         (Err(one), Err(other)) => bail!("both orders were refused: \"{one}\" and \"{other}\""),
     };
-    told_to_try_again(&told)?;
+    ensure_retryable(&refusal)?;
     rolled_back(shop, &loser).await?;
     settled_as(shop, before.with(winner, user, &items)).await?;
-    Ok(format!("one order was aborted with \"{}\"", told.message()))
+    Ok(format!(
+        "one order was aborted with \"{}\"",
+        refusal.message()
+    ))
 }
 
-fn told_to_try_again(told: &Status) -> Result<()> {
+fn ensure_retryable(refusal: &Status) -> Result<()> {
     ensure!(
-        told.code() == Code::Aborted && !told.message().is_empty(),
-        "the aborted order did not get a retryable error: {told}"
+        refusal.code() == Code::Aborted && !refusal.message().is_empty(),
+        "the aborted order did not get a retryable error: {refusal}"
     );
     Ok(())
 }

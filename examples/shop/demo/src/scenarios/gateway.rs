@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use accede_proto::v1::Status as Stand;
+use accede_proto::v1::Status as TransactionStatus;
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use shop_api::v1::{PlaceOrderRequest, PlaceOrderResponse};
 use tonic::{Code, Status};
 
 use super::{
-    COMMITTED, Placing, SHORT_OF_MONEY, Scenario, item, last_step, order, rolled_back, settled,
-    settled_as,
+    COMMITTED, PendingOrder, SHORT_OF_MONEY, Scenario, item, last_step, order, rolled_back,
+    settled, settled_as,
 };
 use crate::{
     books::{CUP, POOR_USER, TEAPOT},
@@ -98,16 +98,16 @@ async fn double_click(shop: &mut Shop) -> Result<String> {
 
 async fn answer_lost(shop: &mut Shop) -> Result<String> {
     let (before, order) = (settled(shop).await?, order("lost", 3, &[item(TEAPOT, 1)]));
-    let unheard = send(shop, &order).await?;
+    let lost_response = send(shop, &order).await?;
     shop.operator
-        .until_stands(&unheard.xid, Stand::Committed)
+        .until_status(&lost_response.xid, TransactionStatus::Committed)
         .await?;
     for part in [Part::Gateway, Part::Coordinator] {
         shop.kill(part)?;
     }
-    shop.mend().await?;
+    shop.restore().await?;
     ensure!(
-        repeat(shop, &order).await? == unheard,
+        repeat(shop, &order).await? == lost_response,
         "the retry got a different response"
     );
     settled_as(shop, before.with("lost", 3, &order.items)).await?;
@@ -125,15 +125,15 @@ async fn killed(shop: &mut Shop) -> Result<String> {
     };
     let mut watch = shop.observers.watch("half");
     let answer = tokio::spawn(send(shop, &order));
-    let held = watch.reach(last_step(shop, &order.items)).await?;
-    let xid = held.step.xid.clone();
+    let paused = watch.reach(last_step(shop, &order.items)).await?;
+    let xid = paused.step.xid.clone();
     shop.kill(Part::Gateway)?;
-    drop((held, watch));
+    drop((paused, watch));
     ensure!(
         answer.await?.is_err(),
         "the order succeeded although the gateway was killed"
     );
-    shop.mend().await?;
+    shop.restore().await?;
     let placed = repeat(shop, &order).await?;
     let reason = rolled_back(shop, &xid).await?;
     settled_as(shop, before.with("half", 4, &order.items)).await?;
@@ -166,7 +166,7 @@ async fn new_routes(shop: &mut Shop) -> Result<String> {
     };
     gateway.write_routes("timeout =", "timeuot =")?;
     counted(r#"result="refused""#).await?;
-    Placing::start(shop, "still-served", 5, &items)
+    PendingOrder::start(shop, "still-served", 5, &items)
         .ordered()
         .await?;
     gateway.write_routes("= 100", "= 1")?;

@@ -1,49 +1,52 @@
 //! Scenarios that kill a process with SIGKILL at the worst moment.
 
-use accede_proto::v1::{Decision, Status as Stand};
+use accede_proto::v1::{Decision, Status as TransactionStatus};
 use anyhow::{Result, ensure};
 use shop_api::{mode::ShopMode, v1::Item};
 use tonic::Code;
 
 use super::{
-    Placing, checked_books, item, last_step, rolled_back, settled, settled_as, written_down,
+    PendingOrder, checked_books, item, last_step, rolled_back, save_step, settled, settled_as,
 };
 use crate::{
     books::{Books, CUP, POOR_USER, SEAT, TEAPOT},
-    operator::is_observers,
+    operator::is_observer_step,
     shop::{Part, Shop},
 };
 
 /// The timeout of the order whose front is killed. It is much longer than the time until the kill.
-const PATIENCE_MS: u32 = 6_000;
+const ORDER_TIMEOUT_MS: u32 = 6_000;
 
 /// Kills the stock service after its local commit, in an order that then fails for lack of money.
 /// The stock branch can be undone only once the service is back, unless its agent is a proxy.
 pub(super) async fn service(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 2), item(SEAT, 1)];
-    let mut placing = Placing::start(shop, "service-killed", POOR_USER, &items);
-    let done = written_down(&items);
-    let held = placing.watch.reach(done).await?;
-    let xid = held.step.xid.clone();
+    let mut pending_order = PendingOrder::start(shop, "service-killed", POOR_USER, &items);
+    let done = save_step(&items);
+    let paused = pending_order.watch.reach(done).await?;
+    let xid = paused.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
     shop.kill(Part::Stock)?;
-    drop(held);
-    placing
+    drop(paused);
+    pending_order
         .refused(Code::FailedPrecondition, "not enough money")
         .await?;
     if shop.agents() == Part::PROXIES {
         rolled_back(shop, &xid).await?;
         settled_as(shop, before).await?;
-        shop.mend().await?;
+        shop.restore().await?;
         return Ok("its proxy rolled back while the service was down".to_owned());
     }
-    let detail = shop.operator.until_stands(&xid, Stand::RollingBack).await?;
+    let detail = shop
+        .operator
+        .until_status(&xid, TransactionStatus::RollingBack)
+        .await?;
     // Ignore observer steps, and the account's branch, which modes that reserve money register
     // before the payment is refused.
     let branches = detail.branches.iter();
     let branches =
-        branches.filter(|branch| !branch.resource.contains("account") && !is_observers(branch));
+        branches.filter(|branch| !branch.resource.contains("account") && !is_observer_step(branch));
     let branches = branches.count();
     ensure!(
         branches == done as usize,
@@ -76,25 +79,30 @@ pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     if shop.mode == ShopMode::Saga {
         return coordinator_of_a_saga(shop, before, &items).await;
     }
-    let mut placing = Placing::start(shop, "coordinator-killed", 2, &items);
+    let mut pending_order = PendingOrder::start(shop, "coordinator-killed", 2, &items);
     let done = last_step(shop, &items);
-    let held = placing.watch.reach(done).await?;
-    let xid = held.step.xid.clone();
+    let paused = pending_order.watch.reach(done).await?;
+    let xid = paused.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
     for part in shop.agents() {
         shop.freeze(part)?;
     }
-    drop(held);
-    placing.ordered().await?;
-    shop.operator.until_stands(&xid, Stand::Committing).await?;
+    drop(paused);
+    pending_order.ordered().await?;
+    shop.operator
+        .until_status(&xid, TransactionStatus::Committing)
+        .await?;
 
     shop.kill(Part::Coordinator)?;
     shop.restart(Part::Coordinator)?;
     shop.ready(Part::Coordinator).await?;
-    let detail = shop.operator.until_stands(&xid, Stand::Committing).await?;
+    let detail = shop
+        .operator
+        .until_status(&xid, TransactionStatus::Committing)
+        .await?;
     let summary = detail.summary.unwrap_or_default();
     // The parcel's saga step needs no phase two, so it is not counted.
-    let unfinished = written_down(&items) + 1;
+    let unfinished = save_step(&items) + 1;
     ensure!(
         summary.decision() == Decision::Commit && summary.unfinished_branches == unfinished,
         "after the restart {} branches are unfinished instead of {unfinished}",
@@ -107,7 +115,9 @@ pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
     for part in shop.agents() {
         shop.thaw(part)?;
     }
-    shop.operator.until_stands(&xid, Stand::Committed).await?;
+    shop.operator
+        .until_status(&xid, TransactionStatus::Committed)
+        .await?;
     settled_as(shop, before.with("coordinator-killed", 2, &items)).await?;
     for part in shop.agents() {
         shop.ready(part).await?;
@@ -119,20 +129,23 @@ pub(super) async fn coordinator(shop: &mut Shop) -> Result<String> {
 /// Kills the coordinator during a saga, which has no phase two. The coordinator has ordered the
 /// last step from a suspended service, and must order it again after its restart.
 async fn coordinator_of_a_saga(shop: &mut Shop, before: Books, items: &[Item]) -> Result<String> {
-    let mut placing = Placing::start(shop, "coordinator-killed", 2, items);
-    let done = written_down(items);
-    let held = placing.watch.reach(done).await?;
-    let xid = held.step.xid.clone();
+    let mut pending_order = PendingOrder::start(shop, "coordinator-killed", 2, items);
+    let done = save_step(items);
+    let paused = pending_order.watch.reach(done).await?;
+    let xid = paused.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
     shop.freeze(Part::Account)?;
-    placing.watch.leave();
-    drop(held);
+    pending_order.watch.leave();
+    drop(paused);
     shop.operator.until_runs(&xid, "account").await?;
 
     shop.kill(Part::Coordinator)?;
     shop.restart(Part::Coordinator)?;
     shop.ready(Part::Coordinator).await?;
-    let detail = shop.operator.until_stands(&xid, Stand::Active).await?;
+    let detail = shop
+        .operator
+        .until_status(&xid, TransactionStatus::Active)
+        .await?;
     let done_since = detail.branches.iter().any(|branch| {
         let is_over = matches!(branch.status.as_str(), "done" | "finished");
         branch.step == "account" && is_over
@@ -142,8 +155,10 @@ async fn coordinator_of_a_saga(shop: &mut Shop, before: Books, items: &[Item]) -
         "the account service debited the money while it was suspended"
     );
     shop.thaw(Part::Account)?;
-    shop.operator.until_stands(&xid, Stand::Committed).await?;
-    placing.ordered().await?;
+    shop.operator
+        .until_status(&xid, TransactionStatus::Committed)
+        .await?;
+    pending_order.ordered().await?;
     settled_as(shop, before.with("coordinator-killed", 2, items)).await?;
     for part in [Part::Account, Part::Front] {
         shop.ready(part).await?;
@@ -157,27 +172,29 @@ pub(super) async fn front(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 1), item(CUP, 1), item(SEAT, 1)];
     let is_saga = shop.mode == ShopMode::Saga;
-    let (done, patience) = if is_saga {
-        (written_down(&items), 0)
+    let (done, timeout_ms) = if is_saga {
+        (save_step(&items), 0)
     } else {
-        (last_step(shop, &items), PATIENCE_MS)
+        (last_step(shop, &items), ORDER_TIMEOUT_MS)
     };
-    let mut placing = Placing::start_within(shop, "front-killed", 3, &items, patience);
-    let held = placing.watch.reach(done).await?;
-    let xid = held.step.xid.clone();
+    let mut pending_order = PendingOrder::start_within(shop, "front-killed", 3, &items, timeout_ms);
+    let paused = pending_order.watch.reach(done).await?;
+    let xid = paused.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
     if shop.side_effects.is_some() {
         // The cascades and triggers of all three databases have written what must be undone.
         checked_books(shop).await?;
     }
     shop.kill(Part::Front)?;
-    drop(held);
+    drop(paused);
     ensure!(
-        placing.answer().await?.is_err(),
+        pending_order.answer().await?.is_err(),
         "the order succeeded although the front was killed"
     );
     let what = if is_saga {
-        shop.operator.until_stands(&xid, Stand::Committed).await?;
+        shop.operator
+            .until_status(&xid, TransactionStatus::Committed)
+            .await?;
         settled_as(shop, before.with("front-killed", 3, &items)).await?;
         "the coordinator ran the remaining steps without the front".to_owned()
     } else {

@@ -6,7 +6,7 @@ use shop_api::v1::{Item, PlaceOrderRequest};
 use tokio::task::JoinSet;
 use tonic::Code;
 
-use super::{Placing, SETTLE_LIMIT, Scenario, item, rolled_back, settled, settled_as};
+use super::{PendingOrder, SETTLE_LIMIT, Scenario, item, rolled_back, settled, settled_as};
 use crate::{
     books::{CUP, LAST_TICKETS, POOR_USER, RICH_USERS, TEAPOT},
     broker,
@@ -60,7 +60,7 @@ pub(super) const ALL: [Scenario; 8] = [
 async fn committed(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 1), item(CUP, 4)];
-    let placed = Placing::start(shop, "committed", 1, &items)
+    let placed = PendingOrder::start(shop, "committed", 1, &items)
         .ordered()
         .await?;
     settled_as(shop, before.with("committed", 1, &items)).await?;
@@ -69,7 +69,7 @@ async fn committed(shop: &mut Shop) -> Result<String> {
 
 async fn short_of_money(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
-    let placed = Placing::start(shop, "short", POOR_USER, &[item(TEAPOT, 3)])
+    let placed = PendingOrder::start(shop, "short", POOR_USER, &[item(TEAPOT, 3)])
         .ordered()
         .await?;
     settled_as(shop, before).await?;
@@ -81,16 +81,16 @@ async fn short_of_money(shop: &mut Shop) -> Result<String> {
 
 async fn never_sent(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?;
-    let mut placing = Placing::start(shop, "late", 1, &[item(TEAPOT, 2)]);
-    let held = placing.watch.reach(1).await?;
+    let mut pending_order = PendingOrder::start(shop, "late", 1, &[item(TEAPOT, 2)]);
+    let paused = pending_order.watch.reach(1).await?;
     ensure!(
         shop.databases.messages().await? == 1,
         "the order's message should wait for the decision"
     );
-    let reason = rolled_back(shop, &held.step.xid).await?;
-    drop(held);
+    let reason = rolled_back(shop, &paused.step.xid).await?;
+    drop(paused);
     ensure!(
-        placing.answer().await?.is_err(),
+        pending_order.answer().await?.is_err(),
         "the order should have been refused"
     );
     settled_as(shop, before).await?;
@@ -102,7 +102,7 @@ async fn never_sent(shop: &mut Shop) -> Result<String> {
 async fn hot_product(shop: &mut Shop) -> Result<String> {
     let before = settled(shop).await?.orders.len();
     // The cup is deducted first, and must be restocked if no ticket is left.
-    let customers = rush(shop, "hot", &[item(CUP, 1), item(LAST_TICKETS, 1)]);
+    let customers = order_for_all_customers(shop, "hot", &[item(CUP, 1), item(LAST_TICKETS, 1)]);
     customers
         .join_all()
         .await
@@ -120,7 +120,7 @@ async fn hot_product(shop: &mut Shop) -> Result<String> {
 }
 
 async fn killed(shop: &mut Shop, part: Part) -> Result<String> {
-    amid_orders(shop, part.name(), |shop| shop.kill(part)).await
+    kill_during_orders(shop, part.name(), |shop| shop.kill(part)).await
 }
 
 async fn broker_killed(shop: &mut Shop) -> Result<String> {
@@ -129,7 +129,7 @@ async fn broker_killed(shop: &mut Shop) -> Result<String> {
     let mut redis = broker::start(shop.home(), port)?;
     shop.use_broker(Some(format!("redis://127.0.0.1:{port}")))
         .await?;
-    let played = amid_orders(shop, "broker", |shop| {
+    let played = kill_during_orders(shop, "broker", |shop| {
         redis.kill()?;
         redis = broker::start(shop.home(), port)?;
         Ok(())
@@ -141,14 +141,14 @@ async fn broker_killed(shop: &mut Shop) -> Result<String> {
 
 /// Kills a process as soon as the first of many orders is paid, and checks that each order is
 /// processed exactly once.
-async fn amid_orders(
+async fn kill_during_orders(
     shop: &mut Shop,
     name: &str,
     kill: impl FnOnce(&mut Shop) -> Result<()>,
 ) -> Result<String> {
     let before = settled(shop).await?;
     let items = [item(CUP, 1)];
-    let customers = rush(shop, name, &items);
+    let customers = order_for_all_customers(shop, name, &items);
     let paid = until("an order is paid", SETTLE_LIMIT, async || {
         let orders = shop.databases.read().await?.orders;
         let paid = orders.values().filter(|order| order.paid > 0).count() - before.orders.len();
@@ -157,7 +157,7 @@ async fn amid_orders(
     });
     let paid = paid.await?;
     kill(shop)?;
-    shop.mend().await?;
+    shop.restore().await?;
     customers
         .join_all()
         .await
@@ -173,7 +173,7 @@ async fn amid_orders(
 }
 
 /// Places an order for every customer concurrently, and retries each until it is saved.
-fn rush(shop: &Shop, name: &str, items: &[Item]) -> JoinSet<Result<()>> {
+fn order_for_all_customers(shop: &Shop, name: &str, items: &[Item]) -> JoinSet<Result<()>> {
     let customers = (1..=RICH_USERS).map(|user| {
         let order = PlaceOrderRequest {
             reference: format!("{name}-{user}"),

@@ -11,7 +11,7 @@ mod proxy;
 
 use std::{future::Future, pin::Pin, time::Duration};
 
-use accede_proto::v1::Status as Stand;
+use accede_proto::v1::Status as TransactionStatus;
 use anyhow::{Context as _, Result, bail, ensure};
 use shop_api::{
     mode::ShopMode,
@@ -30,14 +30,14 @@ use crate::{
 /// How long everything may take to settle after a scenario.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
-type Story<'a> = Pin<Box<dyn Future<Output = Result<String>> + 'a>>;
+type ScenarioFuture<'a> = Pin<Box<dyn Future<Output = Result<String>> + 'a>>;
 
 /// A scenario of the demo. Running it returns a summary for the report.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     /// A one-line description of the scenario and its expected result.
     pub(crate) about: &'static str,
-    pub(crate) run: fn(&mut Shop) -> Story<'_>,
+    pub(crate) run: fn(&mut Shop) -> ScenarioFuture<'_>,
 }
 
 /// Which processes run besides one coordinator and the services.
@@ -117,13 +117,13 @@ fn order(reference: &str, user: i64, items: &[Item]) -> PlaceOrderRequest {
 }
 
 /// An order that is being placed while the scenario watches its steps.
-struct Placing {
+struct PendingOrder {
     reference: String,
     watch: Watch,
     answer: JoinHandle<Result<PlaceOrderResponse, Status>>,
 }
 
-impl Placing {
+impl PendingOrder {
     fn start(shop: &Shop, reference: &str, user: i64, items: &[Item]) -> Self {
         Self::start_within(shop, reference, user, items, 0)
     }
@@ -185,14 +185,14 @@ impl Placing {
 }
 
 /// Returns the number of the step that saves the order, which follows one stock step per item.
-fn written_down(items: &[Item]) -> u32 {
+fn save_step(items: &[Item]) -> u32 {
     items.len() as u32 + 1
 }
 
 /// The number of an order's last step.
 fn last_step(shop: &Shop, items: &[Item]) -> u32 {
     // The debit follows the step that saves the order, and in mixed mode the parcel follows that.
-    written_down(items) + 1 + u32::from(shop.mode == ShopMode::Mixed)
+    save_step(items) + 1 + u32::from(shop.mode == ShopMode::Mixed)
 }
 
 fn item(product: Product, count: i64) -> Item {
@@ -263,7 +263,10 @@ fn differences(expected: &Books, found: &Books) -> String {
 
 /// Waits until the transaction is rolled back, and returns the reason.
 async fn rolled_back(shop: &Shop, xid: &str) -> Result<String> {
-    let detail = shop.operator.until_stands(xid, Stand::RolledBack).await?;
+    let detail = shop
+        .operator
+        .until_status(xid, TransactionStatus::RolledBack)
+        .await?;
     let reason = detail.summary.and_then(|summary| summary.reason);
     Ok(reason
         .unwrap_or_default()

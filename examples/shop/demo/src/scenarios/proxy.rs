@@ -1,10 +1,10 @@
 //! A scenario that kills each service's `accede proxy` with SIGKILL in the middle of an order.
 
-use accede_proto::v1::Status as Stand;
+use accede_proto::v1::Status as TransactionStatus;
 use anyhow::{Result, ensure};
 use tonic::Code;
 
-use super::{Placing, Scenario, item, last_step, rolled_back, settled, settled_as};
+use super::{PendingOrder, Scenario, item, last_step, rolled_back, settled, settled_as};
 use crate::{
     books::{CUP, TEAPOT},
     shop::{Part, Shop},
@@ -29,22 +29,24 @@ async fn run(shop: &mut Shop) -> Result<String> {
 async fn before_the_next_step(shop: &mut Shop, proxy: Part, user: i64) -> Result<()> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 1), item(CUP, 2)];
-    let mut placing = Placing::start(shop, proxy.name(), user, &items);
-    let held = placing.watch.reach(1).await?;
-    let xid = held.step.xid.clone();
+    let mut pending_order = PendingOrder::start(shop, proxy.name(), user, &items);
+    let paused = pending_order.watch.reach(1).await?;
+    let xid = paused.step.xid.clone();
     shop.operator.until_done(&xid, 1).await?;
     shop.kill(proxy)?;
-    drop(held);
-    placing.refused(Code::Aborted, "").await?;
+    drop(paused);
+    pending_order.refused(Code::Aborted, "").await?;
     if proxy == Part::StockProxy {
-        shop.operator.until_stands(&xid, Stand::RollingBack).await?;
+        shop.operator
+            .until_status(&xid, TransactionStatus::RollingBack)
+            .await?;
         let middle = shop.databases.read().await?;
         ensure!(
             middle.stock[&TEAPOT.number] == before.stock[&TEAPOT.number] - 1,
             "the stock change was undone while its proxy was down"
         );
     }
-    shop.mend().await?;
+    shop.restore().await?;
     rolled_back(shop, &xid).await?;
     settled_as(shop, before).await
 }
@@ -54,17 +56,19 @@ async fn before_the_next_step(shop: &mut Shop, proxy: Part, user: i64) -> Result
 async fn after_the_last_step(shop: &mut Shop, user: i64) -> Result<()> {
     let before = settled(shop).await?;
     let items = [item(TEAPOT, 1), item(CUP, 2)];
-    let mut placing = Placing::start(shop, "proxies", user, &items);
+    let mut pending_order = PendingOrder::start(shop, "proxies", user, &items);
     let done = last_step(shop, &items);
-    let held = placing.watch.reach(done).await?;
-    let xid = held.step.xid.clone();
+    let paused = pending_order.watch.reach(done).await?;
+    let xid = paused.step.xid.clone();
     shop.operator.until_done(&xid, done).await?;
     for proxy in Part::PROXIES {
         shop.kill(proxy)?;
     }
-    drop(held);
-    placing.ordered().await?;
-    shop.mend().await?;
-    shop.operator.until_stands(&xid, Stand::Committed).await?;
+    drop(paused);
+    pending_order.ordered().await?;
+    shop.restore().await?;
+    shop.operator
+        .until_status(&xid, TransactionStatus::Committed)
+        .await?;
     settled_as(shop, before.with("proxies", user, &items)).await
 }

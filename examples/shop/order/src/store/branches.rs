@@ -11,12 +11,12 @@ use super::{
 };
 
 /// Saves an order. The transaction may be retried, so each attempt gets its own copy of the order.
-macro_rules! write_down {
+macro_rules! save_order {
     ($pool:ident, $sql:ident, $order:ident) => {
         $pool
             .run(|tx| {
                 let order = Arc::clone($order);
-                Box::pin(async move { $sql::write_down(tx, &order).await })
+                Box::pin(async move { $sql::save_order(tx, &order).await })
             })
             .await
     };
@@ -24,13 +24,13 @@ macro_rules! write_down {
 
 #[tonic::async_trait]
 impl Store for Branches {
-    async fn write_down(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>> {
+    async fn save_order(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>> {
         match self {
-            Self::Postgres(pool) => write_down!(pool, postgres, order),
-            Self::PostgresXa(pool) => write_down!(pool, postgres, order),
-            Self::MariaDb(pool) => write_down!(pool, mariadb, order),
-            Self::MariaDbXa(pool) => write_down!(pool, mariadb, order),
-            Self::Sqlite(pool) => write_down!(pool, sqlite, order),
+            Self::Postgres(pool) => save_order!(pool, postgres, order),
+            Self::PostgresXa(pool) => save_order!(pool, postgres, order),
+            Self::MariaDb(pool) => save_order!(pool, mariadb, order),
+            Self::MariaDbXa(pool) => save_order!(pool, mariadb, order),
+            Self::Sqlite(pool) => save_order!(pool, sqlite, order),
         }
     }
 }

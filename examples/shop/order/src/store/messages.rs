@@ -40,7 +40,7 @@ macro_rules! handlers {
                     tx: &mut $transaction,
                     message: Received<Order>,
                 ) -> Result<(), HandlerError> {
-                    for sql in [sql::STRIKE_ITEMS, sql::STRIKE] {
+                    for sql in [sql::DELETE_ITEMS, sql::DELETE_ORDER] {
                         sqlx::query(sql)
                             .bind(message.body.order)
                             .execute(&mut *tx)
@@ -64,12 +64,12 @@ macro_rules! handlers {
 shop_api::subscribers_by_database!(handlers);
 
 /// A store that saves an order and publishes its message in one local transaction.
-pub(super) struct Telling(pub(super) Branches);
+pub(super) struct PublishingStore(pub(super) Branches);
 
 macro_rules! place {
     ($pool:ident, $kind:ident, $wanted:ident) => {{
         let mut tx = $pool.begin().await?;
-        let order = sql::$kind::write_down(&mut tx, $wanted).await?;
+        let order = sql::$kind::save_order(&mut tx, $wanted).await?;
         if let Some(order) = order {
             tx.publish(placed(order, $wanted).news("order.placed")?)
                 .await?;
@@ -92,8 +92,8 @@ fn placed(order: i64, wanted: &CreateOrderRequest) -> Order {
 }
 
 #[tonic::async_trait]
-impl Store for Telling {
-    async fn write_down(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>> {
+impl Store for PublishingStore {
+    async fn save_order(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>> {
         match &self.0 {
             Branches::Postgres(pool) => place!(pool, postgres, order),
             Branches::PostgresXa(pool) => place!(pool, postgres, order),

@@ -29,7 +29,7 @@ const RESOURCE: &str = "order-db";
 pub(crate) trait Store: Send + Sync {
     /// Saves an order and returns its number, or `None` if an order with its reference already
     /// exists.
-    async fn write_down(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>>;
+    async fn save_order(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>>;
 }
 
 /// Starts the agent with the database at this URL, and creates the tables.
@@ -57,7 +57,7 @@ pub(crate) async fn open(
     home.create_tables(&agent, tables).await?;
     let store = home.branches(&agent)?;
     match mode {
-        ShopMode::Message => Ok((agent, Box::new(messages::Telling(store)))),
+        ShopMode::Message => Ok((agent, Box::new(messages::PublishingStore(store)))),
         _ => Ok((agent, Box::new(store))),
     }
 }

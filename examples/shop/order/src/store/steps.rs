@@ -67,7 +67,7 @@ macro_rules! handlers {
                 ) -> Result<WrittenDown, HandlerError> {
                     let order = priced(&step)?;
                     let paid = order.paid;
-                    match sql::write_down(tx, &order).await? {
+                    match sql::save_order(tx, &order).await? {
                         Some(order) => Ok(WrittenDown { order, paid }),
                         None => Err(definite(&OrderError::Exists(order.reference))),
                     }
@@ -82,7 +82,7 @@ macro_rules! handlers {
                     let Some(WrittenDown { order, .. }) = written else {
                         return Err(HandlerError::definite("the order number is unknown"));
                     };
-                    for sql in [sql::STRIKE_ITEMS, sql::STRIKE] {
+                    for sql in [sql::DELETE_ITEMS, sql::DELETE_ORDER] {
                         sqlx::query(sql).bind(order).execute(&mut *tx).await?;
                     }
                     Ok(())

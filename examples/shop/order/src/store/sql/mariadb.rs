@@ -4,7 +4,7 @@ use shop_api::v1::CreateOrderRequest;
 use sqlx::MySqlExecutor;
 
 /// Saves an order. The same SQL serves every transaction mode.
-pub(in crate::store) async fn write_down<T>(
+pub(in crate::store) async fn save_order<T>(
     tx: &mut T,
     order: &CreateOrderRequest,
 ) -> sqlx::Result<Option<i64>>
@@ -38,9 +38,9 @@ where
 }
 
 /// Deletes an order's items. Parameter: order.
-pub(in crate::store) const STRIKE_ITEMS: &str = "DELETE FROM order_items WHERE order_id = ?";
+pub(in crate::store) const DELETE_ITEMS: &str = "DELETE FROM order_items WHERE order_id = ?";
 /// Deletes an order. Parameter: order.
-pub(in crate::store) const STRIKE: &str = "DELETE FROM orders WHERE id = ?";
+pub(in crate::store) const DELETE_ORDER: &str = "DELETE FROM orders WHERE id = ?";
 /// Inserts a parcel. Parameters: reference, pieces.
 pub(in crate::store) const PACK: &str = "INSERT INTO parcels (reference, pieces) VALUES (?, ?)";
 /// Deletes a parcel. Parameter: reference.

@@ -4,7 +4,7 @@ use shop_api::v1::CreateOrderRequest;
 use sqlx::SqliteExecutor;
 
 /// Saves an order. The same SQL serves every transaction mode.
-pub(in crate::store) async fn write_down<T>(
+pub(in crate::store) async fn save_order<T>(
     tx: &mut T,
     order: &CreateOrderRequest,
 ) -> sqlx::Result<Option<i64>>
@@ -39,9 +39,9 @@ where
 }
 
 /// Deletes an order's items. Parameter: order.
-pub(in crate::store) const STRIKE_ITEMS: &str = "DELETE FROM order_items WHERE order_id = ?1";
+pub(in crate::store) const DELETE_ITEMS: &str = "DELETE FROM order_items WHERE order_id = ?1";
 /// Deletes an order. Parameter: order.
-pub(in crate::store) const STRIKE: &str = "DELETE FROM orders WHERE id = ?1";
+pub(in crate::store) const DELETE_ORDER: &str = "DELETE FROM orders WHERE id = ?1";
 /// Inserts a parcel. Parameters: reference, pieces.
 pub(in crate::store) const PACK: &str = "INSERT INTO parcels (reference, pieces) VALUES (?1, ?2)";
 /// Deletes a parcel. Parameter: reference.

@@ -15,7 +15,7 @@ use crate::{
 pub(crate) enum Event {
     Deliver {
         to: Address,
-        life: Option<u32>,
+        incarnation: Option<u32>,
         message: Message,
     },
     Coordinator(u32, CoordinatorEvent),
@@ -29,13 +29,13 @@ pub(crate) enum Event {
 
 /// The event queue. Events in the same millisecond run in the order in which they were scheduled.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct EventQueue {
     events: BTreeMap<(u64, u64), Event>,
     planned: u64,
 }
 
-impl Agenda {
-    pub(crate) fn plan(&mut self, at: u64, event: Event) {
+impl EventQueue {
+    pub(crate) fn schedule(&mut self, at: u64, event: Event) {
         self.planned += 1;
         self.events.insert((at, self.planned), event);
     }

@@ -4,23 +4,23 @@
 use accede_core::{ProcessId, Xid};
 
 use crate::{
-    agenda::{Agenda, Event},
     agent::AgentEvent,
     client::ClientEvent,
     database::{Database, Granted},
+    event_queue::{Event, EventQueue},
     faults::{Plan, Rates},
-    message::{Address, Answer, Ask, Message, Peer},
-    network::{Fate, Network},
-    oracle::{News, Oracle},
+    message::{Address, Message, Peer, Request, Response},
+    network::{Delivery, Network},
+    oracle::{Observation, Oracle},
     random::Random,
     trace::Trace,
 };
 
 /// The environment that all simulated processes share.
-pub(crate) struct Outside {
+pub(crate) struct Env {
     pub(crate) now: u64,
     pub(crate) random: Random,
-    pub(crate) agenda: Agenda,
+    pub(crate) event_queue: EventQueue,
     pub(crate) network: Network,
     pub(crate) databases: Vec<Database>,
     pub(crate) oracle: Oracle,
@@ -35,14 +35,14 @@ pub(crate) struct Outside {
     processes: u64,
 }
 
-impl Outside {
+impl Env {
     pub(crate) fn new(plan: Plan, random: Random, trace: Trace) -> Self {
         let databases = (0..plan.databases).map(|number| Database::new(number, plan.rows));
         let databases: Vec<Database> = databases.collect();
         Self {
             now: 0,
             random,
-            agenda: Agenda::default(),
+            event_queue: EventQueue::default(),
             network: Network::default(),
             oracle: Oracle::new(&databases),
             databases,
@@ -62,24 +62,24 @@ impl Outside {
     }
 
     /// Reports an event to the oracle.
-    pub(crate) fn tell(&mut self, news: &News<'_>) {
-        self.oracle.hear(self.now, news);
+    pub(crate) fn observe(&mut self, observation: &Observation<'_>) {
+        self.oracle.observe(self.now, observation);
     }
 
     /// Schedules an event `ms` milliseconds from now.
     pub(crate) fn later(&mut self, ms: u64, event: Event) {
-        self.agenda.plan(self.now + ms, event);
+        self.event_queue.schedule(self.now + ms, event);
     }
 
     pub(crate) fn agent_later(&mut self, ms: u64, who: Peer, event: AgentEvent) {
         if let Address::Agent(number) = who.address {
-            self.later(ms, Event::Agent(number, who.life, event));
+            self.later(ms, Event::Agent(number, who.incarnation, event));
         }
     }
 
     pub(crate) fn client_later(&mut self, ms: u64, who: Peer, event: ClientEvent) {
         if let Address::Client(number) = who.address {
-            self.later(ms, Event::Client(number, who.life, event));
+            self.later(ms, Event::Client(number, who.incarnation, event));
         }
     }
 
@@ -97,35 +97,46 @@ impl Outside {
     }
 
     /// Returns true `rate` times in a thousand, and counts each such result as an injected fault.
-    pub(crate) fn goes_wrong(&mut self, rate: u64) -> bool {
+    pub(crate) fn injects_fault(&mut self, rate: u64) -> bool {
         let wrong = self.random.chance(rate);
         self.faults += u64::from(wrong);
         wrong
     }
 
     /// Sends a request to the coordinator.
-    pub(crate) fn ask(&mut self, from: Peer, tag: u64, ask: Ask) {
-        let message = Message::Ask { from, tag, ask };
+    pub(crate) fn ask(&mut self, from: Peer, tag: u64, ask: Request) {
+        let message = Message::Request { from, tag, ask };
         self.send(from.address, Address::Coordinator, None, message);
     }
 
-    pub(crate) fn answer(&mut self, to: Peer, tag: u64, answer: Answer) {
-        let message = Message::Answer { tag, answer };
-        self.send(Address::Coordinator, to.address, Some(to.life), message);
+    pub(crate) fn answer(&mut self, to: Peer, tag: u64, answer: Response) {
+        let message = Message::Response { tag, answer };
+        self.send(
+            Address::Coordinator,
+            to.address,
+            Some(to.incarnation),
+            message,
+        );
     }
 
     /// Sends a message over the network, which may lose, delay or duplicate it.
-    pub(crate) fn send(&mut self, from: Address, to: Address, life: Option<u32>, message: Message) {
+    pub(crate) fn send(
+        &mut self,
+        from: Address,
+        to: Address,
+        incarnation: Option<u32>,
+        message: Message,
+    ) {
         let begin = match &message {
-            Message::Ask { from, .. } if message.is_begin() => Some(*from),
+            Message::Request { from, .. } if message.is_begin() => Some(*from),
             _ => None,
         };
-        let parts = (&mut self.agenda, &mut self.random, &self.rates);
-        let fate = self
+        let parts = (&mut self.event_queue, &mut self.random, &self.rates);
+        let delivery = self
             .network
-            .send(parts, self.now, (from, to, life), message);
-        self.faults += u64::from(fate != Fate::Sent);
-        if let (Fate::Lost, Some(client)) = (fate, begin) {
+            .send(parts, self.now, (from, to, incarnation), message);
+        self.faults += u64::from(delivery != Delivery::Sent);
+        if let (Delivery::Lost, Some(client)) = (delivery, begin) {
             // Losing a begin breaks its connection, which the client notices shortly afterward.
             let ms = self.random.between(5, 500);
             self.client_later(ms, client, ClientEvent::ConnectionLost(client.session));
@@ -134,8 +145,11 @@ impl Outside {
 
     /// Wakes the agents that got a local lock.
     pub(crate) fn wake(&mut self, granted: Vec<Granted>) {
-        for (agent, life, job) in granted {
-            self.later(0, Event::Agent(agent, life, AgentEvent::LocalLock(job)));
+        for (agent, incarnation, job) in granted {
+            self.later(
+                0,
+                Event::Agent(agent, incarnation, AgentEvent::LocalLock(job)),
+            );
         }
     }
 }
