@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_the_json_of_the_guide() {
+    fn callback_request_matches_the_documented_json() {
         let text = r#"{"xid":"0000026c8f400001","branch":4,"step":"mail","attempt":1,
             "direction":"run","input":null,"results":{"flight":571,"hotel":"room 12"}}"#;
         let call: Call = serde_json::from_str(text).expect("readable");
@@ -133,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_text() {
+    fn non_json_payload_is_parsed_as_a_string() {
         assert_eq!(json(b""), Value::Null);
         assert_eq!(json(b"[1]"), serde_json::json!([1]));
         assert_eq!(json(b"\xffno"), Value::from("\u{fffd}no"));
     }
 
     #[test]
-    fn statuses_are_read_as_the_guide_says() {
+    fn http_statuses_map_to_the_documented_verdicts() {
         for (status, verdict) in [
             (200, Verdict::Done),
             (204, Verdict::Done),

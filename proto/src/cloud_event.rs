@@ -15,7 +15,7 @@ const SOURCE: &str = "/accede";
 /// a server: `Host`, or `Nats-Rollup`.
 const SENDERS_HEADERS: &str = "accedeheaders";
 /// Those of the sender's headers that other software looks for under their own names.
-const PASSED_ON: [&str; 3] = ["content-type", "traceparent", "tracestate"];
+const FORWARDED_HEADERS: [&str; 3] = ["content-type", "traceparent", "tracestate"];
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 /// The end of the year 9999, after which RFC 3339 has no dates.
 const LAST_MS: u64 = 253_402_300_799_999;
@@ -71,7 +71,9 @@ impl Binding {
             };
             Some((format!("{}{name}", self.prefix), value))
         });
-        attributes.chain(passed_on(message.header_map())).collect()
+        attributes
+            .chain(forwarded_headers(message.header_map()))
+            .collect()
     }
 
     /// Parses a message from a broker, regardless of its producer. A message without an id is
@@ -119,12 +121,13 @@ impl Binding {
     }
 }
 
-fn passed_on(headers: BTreeMap<String, String>) -> impl Iterator<Item = (String, String)> {
+fn forwarded_headers(headers: BTreeMap<String, String>) -> impl Iterator<Item = (String, String)> {
     let headers = headers
         .into_iter()
         .map(|(name, value)| (name.to_ascii_lowercase(), value));
     headers.filter(|(name, value)| {
-        PASSED_ON.contains(&&**name) && value.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+        FORWARDED_HEADERS.contains(&&**name)
+            && value.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     })
 }
 
@@ -133,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_texts_of_users_stay_texts_and_come_back() {
+    fn user_supplied_values_are_escaped_and_round_trip() {
         let message = MessageDelivery {
             message_id: vec![7; 16].into(),
             topic: "größe 100%".to_owned(),
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_others_are_known_by_source_and_id_or_by_their_place() {
+    fn foreign_events_are_identified_by_source_and_id_or_by_position() {
         let id = |source: &str, id: &str, place| {
             let headers = [
                 ("Ce-Source".into(), source.into()),

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_spills_out_of_its_place_is_ambiguous() {
+    fn url_with_unencoded_delimiters_in_its_password_is_ambiguous() {
         for (url, expected) in [
             ("postgres://u:p%40ss%2Fw@host/db", false),
             ("postgres://u:p@ss@host/db?application_name=a@b", false),

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_of_other_libraries_are_read_or_ignored() {
+    fn valid_traceparent_is_parsed_and_invalid_is_ignored() {
         let (trace, span) = ("00000000000000000123456789abcdef", "00000000000000a7");
         let plain = format!("00-{trace}-{span}-01");
         assert_eq!(TraceContext::parse(&plain).unwrap().to_string(), plain);

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_parts_round_trip() {
+    fn xid_round_trips_through_text_and_parts() {
         let parts = XidParts {
             time_ms: 28_000_000_123,
             sequence: 511,
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_id() {
+    fn invalid_xid_text_and_parts_are_refused() {
         for bad in [
             "",
             "0",

@@ -1,16 +1,16 @@
 //! Tells what a text does from the first words of its statements, and from a few words anywhere in
 //! them. It parses nothing else.
 
+mod markers;
 mod reads;
-mod signs;
 #[cfg(test)]
 mod tests;
 
 use accede_proxy_wire::{ErrorResponse, Scope, Search, Statement, codes};
 use accede_rm_agent::proxied::{Mode, Token, scan};
 
+use self::markers::Markers;
 pub(crate) use self::reads::only_reads;
-use self::signs::Signs;
 
 /// Enough for `ROLLBACK TRANSACTION AND NO CHAIN` and `SET SESSION accede.xid TO '…'`.
 const FIRST_TOKENS: usize = 8;
@@ -77,7 +77,7 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
 struct Start<'a> {
     tokens: [Token<'a>; FIRST_TOKENS],
     length: usize,
-    signs: Signs<'a>,
+    markers: Markers<'a>,
     /// All words and quoted names of a LOCK TABLE.
     names: Vec<String>,
 }
@@ -87,7 +87,7 @@ impl Default for Start<'_> {
         Self {
             tokens: [Token::End; FIRST_TOKENS],
             length: 0,
-            signs: Signs::default(),
+            markers: Markers::default(),
             names: Vec::new(),
         }
     }
@@ -99,12 +99,12 @@ impl<'a> Start<'a> {
             *slot = token;
         }
         self.length += 1;
-        self.signs.push(token, mode);
+        self.markers.push(token, mode);
         if self.is(0, &["lock"]) {
             self.names.extend(name_of(token));
         }
         if let (true, Token::Other(body)) = (self.is(0, &["do"]), token) {
-            self.signs.push_body(body, mode);
+            self.markers.push_body(body, mode);
         }
     }
 
@@ -113,10 +113,10 @@ impl<'a> Start<'a> {
     }
 
     fn classify(&self, mode: Mode) -> Statement {
-        if let Some(what) = &self.signs.irreversible {
+        if let Some(what) = &self.markers.irreversible {
             return Statement::Irreversible(irreversible(what));
         }
-        if let Some(value) = self.signs.sets_xid {
+        if let Some(value) = self.markers.sets_xid {
             return bypasses_proxy("set_config", value, Statement::Work);
         }
         let Token::Word(first) = self.tokens[0] else {
@@ -160,7 +160,7 @@ impl<'a> Start<'a> {
     /// Whether PostgreSQL refuses it inside a transaction.
     fn is_standalone(&self) -> bool {
         let is_shared = self.is(1, &["database", "tablespace"]) && !self.is(0, &["alter"]);
-        let is_whole = is_shared || self.is(1, &["system"]) || self.signs.is_concurrent;
+        let is_whole = is_shared || self.is(1, &["system"]) || self.markers.is_concurrent;
         self.is(0, &["create", "drop", "alter", "reindex"]) && is_whole
             || self.is(0, &["reindex"]) && self.is(1, &["schema"])
             || self.is(0, &["cluster"]) && self.length == 1
@@ -168,20 +168,20 @@ impl<'a> Start<'a> {
 
     /// Whether it may do nothing because of a row that it names.
     fn search(&self) -> Option<Search> {
-        let signs = &self.signs;
+        let markers = &self.markers;
         let is_search = match () {
             () if self.is(0, &["update", "delete"]) => true,
-            () if self.is(0, &["insert"]) => signs.has_exists,
-            () if self.is(0, &["select"]) => signs.locks,
-            () => self.is(0, &["with"]) && (signs.locks || signs.writes),
+            () if self.is(0, &["insert"]) => markers.has_exists,
+            () if self.is(0, &["select"]) => markers.locks,
+            () => self.is(0, &["with"]) && (markers.locks || markers.writes),
         };
         // The count of a WITH need not be that of its write.
-        is_search.then(|| Search::new(signs.has_list || self.is(0, &["with"])))
+        is_search.then(|| Search::new(markers.has_list || self.is(0, &["with"])))
     }
 
     fn isolation_level(&self) -> Option<&'static str> {
         let is_set = self.is(0, &["set"]) && self.is(1, &["transaction"]);
-        self.signs.isolation.filter(|_| is_set)
+        self.markers.isolation.filter(|_| is_set)
     }
 
     fn creates_temporary(&self) -> bool {

@@ -18,30 +18,30 @@ use crate::{Shared, relay::Relay, stream::Stream};
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client that has said what it wants.
-struct Greeted {
+struct StartupRequest {
     client: Stream,
     has_tls: bool,
     packet: Result<Vec<u8>, ErrorResponse>,
 }
 
 pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
-    let greeted = timeout(STARTUP_TIMEOUT, Box::pin(greet(client, &shared)));
-    let greeted = match shared.stopping.run_until_cancelled(greeted).await {
-        Some(Ok(Ok(greeted))) => greeted,
+    let request = timeout(STARTUP_TIMEOUT, Box::pin(read_startup(client, &shared)));
+    let request = match shared.stopping.run_until_cancelled(request).await {
+        Some(Ok(Ok(request))) => request,
         // Load balancers connect and hang up.
         Some(Ok(Err(error))) => return tracing::debug!(%error, "a client left before its login"),
         Some(Err(_)) | None => return,
     };
-    let Greeted {
+    let StartupRequest {
         mut client,
         has_tls,
         packet,
-    } = greeted;
+    } = request;
     let served = match packet {
         Ok(packet) => dispatch(&mut client, has_tls, &packet, &shared).await,
         Err(error) => Err(error),
     };
-    let goodbye = async {
+    let close = async {
         if let Err(error) = served {
             tracing::info!(%error, "refused a client");
             let mut message = BytesMut::new();
@@ -51,11 +51,11 @@ pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
         client.shutdown().await
     };
     // The client may be gone.
-    let _ = timeout(crate::relay::GOODBYE, goodbye).await;
+    let _ = timeout(crate::relay::CLOSE_TIMEOUT, close).await;
 }
 
 /// Answers requests for encryption until another packet arrives.
-async fn greet(mut client: Stream, shared: &Shared) -> io::Result<Greeted> {
+async fn read_startup(mut client: Stream, shared: &Shared) -> io::Result<StartupRequest> {
     let mut has_tls = false;
     loop {
         let start = client.read_u32().await?.to_be_bytes();
@@ -78,7 +78,7 @@ async fn greet(mut client: Stream, shared: &Shared) -> io::Result<Greeted> {
                 client.flush().await?;
             }
             _ => {
-                return Ok(Greeted {
+                return Ok(StartupRequest {
                     client,
                     has_tls,
                     packet,
@@ -122,13 +122,13 @@ async fn dispatch(
             let _ = timeout(STARTUP_TIMEOUT, forward).await;
             return Ok(());
         }
-        Startup::Tls | Startup::Gss => unreachable!("greet has answered them"),
+        Startup::Tls | Startup::Gss => unreachable!("read_startup has answered these requests"),
     };
     if shared.requires_tls && !has_tls {
         let message = "this proxy requires TLS; connect with sslmode=require or stricter";
         return Err(ErrorResponse::fatal(codes::INVALID_AUTHORIZATION, message));
     }
-    let _room = shared.room.try_acquire().map_err(|_| {
+    let _permit = shared.connection_permits.try_acquire().map_err(|_| {
         let message = "the proxy has reached its --max-connections; raise it, or use smaller pools";
         ErrorResponse::fatal(codes::TOO_MANY_CONNECTIONS, message)
     })?;

@@ -59,7 +59,7 @@ struct Shared {
     is_local: bool,
     /// Clients that do not ask for TLS are refused.
     requires_tls: bool,
-    room: Semaphore,
+    connection_permits: Semaphore,
     cancels: Cancels,
     metrics: Metrics,
     stopping: CancellationToken,
@@ -99,7 +99,7 @@ impl Proxy {
             tls,
             is_local,
             requires_tls,
-            room: Semaphore::new(config.max_connections),
+            connection_permits: Semaphore::new(config.max_connections),
             cancels: Cancels::default(),
             metrics: Metrics::new(),
             stopping: CancellationToken::new(),

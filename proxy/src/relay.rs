@@ -20,7 +20,7 @@ use self::pipes::Pipes;
 use crate::{Shared, classify, sqlstate, stream::Stream};
 
 /// How long the last bytes of a connection may take to leave.
-pub(crate) const GOODBYE: Duration = Duration::from_secs(5);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The SQL side of one connection.
 struct Sql<'a> {
@@ -126,7 +126,7 @@ impl<'a> Relay<'a> {
             }
             self.session.close(&error);
         }
-        let _ = timeout(GOODBYE, self.pipes.drain(&mut self.session)).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.pipes.drain(&mut self.session)).await;
     }
 
     async fn relay(&mut self) -> Result<(), ErrorResponse> {
@@ -215,7 +215,7 @@ impl<'a> Relay<'a> {
         }
         let mut result = result.map_err(|error| sqlstate::for_client(&local.failed(error)));
         if let (Err(error), true) = (&mut result, is_reported) {
-            *error = sqlstate::overlooked(error);
+            *error = sqlstate::after_results_sent(error);
             local.doom(error.message().to_owned()).await;
         }
         if xid.is_some() && (commits || result.is_err()) {

@@ -12,7 +12,7 @@ use accede_rm_agent::{
 };
 
 /// The agent's advice names the Rust API. These are the proxy's equivalents.
-const IN_THE_PROXY: [(&str, &str); 5] = [
+const ADVICE_REPLACEMENTS: [(&str, &str); 5] = [
     (
         "call `AtPool::builder(url).undo_url(\"postgres://…\")`",
         "pass `--undo-url postgres://…`",
@@ -96,7 +96,7 @@ pub(crate) fn duplicate(error: &Error) -> Option<&ErrorResponse> {
 }
 
 /// The error for a client that has already seen the statement succeed.
-pub(crate) fn overlooked(error: &ErrorResponse) -> ErrorResponse {
+pub(crate) fn after_results_sent(error: &ErrorResponse) -> ErrorResponse {
     let message = format!(
         "the statement's results were sent before its commit failed, so the global transaction \
          rolls back; to retry such a statement, run it in a local transaction. The failure: {}",
@@ -140,7 +140,7 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
 pub fn with_proxy_advice(message: String) -> String {
     let message = with_trigger_flag(&message).unwrap_or(message);
     let replace = |message: String, (api, flag): &(&str, &str)| message.replace(api, flag);
-    IN_THE_PROXY.iter().fold(message, replace)
+    ADVICE_REPLACEMENTS.iter().fold(message, replace)
 }
 
 fn with_trigger_flag(message: &str) -> Option<String> {

@@ -38,7 +38,7 @@ pub trait Displayed {
 impl<E: Display> Displayed for &&Told<'_, E> {
     fn text(&self) -> String {
         // The alternate form of errors that collect causes, such as anyhow's, names them all.
-        told::<E>(format_args!("{:#}", self.0))
+        reason_text::<E>(format_args!("{:#}", self.0))
     }
 }
 
@@ -50,7 +50,7 @@ pub trait Debugged {
 
 impl<E: Debug> Debugged for &Told<'_, E> {
     fn text(&self) -> String {
-        told::<E>(format_args!("{:?}", self.0))
+        reason_text::<E>(format_args!("{:?}", self.0))
     }
 }
 
@@ -66,7 +66,7 @@ impl<E> Silent for Told<'_, E> {
     }
 }
 
-fn told<E>(text: std::fmt::Arguments<'_>) -> String {
+fn reason_text<E>(text: std::fmt::Arguments<'_>) -> String {
     let text = one_line(text, MAX_REASON_BYTES);
     if text.is_empty() {
         return of_type::<E>();

@@ -13,11 +13,11 @@ use crate::limits::MAX_UNLOGGED_BEGINS;
 /// their XIDs, which is the order in which they were and are sent.
 #[derive(Debug, Default)]
 pub(crate) struct Begins {
-    unlogged: VecDeque<Kept>,
+    unlogged: VecDeque<PendingBegin>,
 }
 
 /// A begin, and the lock that it is under.
-type Kept = (v1::Begin, Option<Xid>);
+type PendingBegin = (v1::Begin, Option<Xid>);
 
 pub(crate) fn frame(begin: &v1::Begin, under: Option<Xid>) -> Body {
     match under.map(Xid::as_u64) {
@@ -61,12 +61,12 @@ impl Begins {
     }
 
     /// What to send again, in order.
-    pub(crate) fn unlogged(&self) -> impl Iterator<Item = &Kept> {
+    pub(crate) fn unlogged(&self) -> impl Iterator<Item = &PendingBegin> {
         self.unlogged.iter()
     }
 
     /// Takes all out: their worker's lease is over.
-    pub(crate) fn take_all(&mut self) -> VecDeque<Kept> {
+    pub(crate) fn take_all(&mut self) -> VecDeque<PendingBegin> {
         std::mem::take(&mut self.unlogged)
     }
 }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn logged_and_refused_ones_are_forgotten() {
+    fn logged_and_refused_begins_are_removed() {
         let mut begins = kept(&[3, 5, 8, 9]);
         begins.logged_through(4);
         assert_eq!(left(&begins), [5, 8, 9]);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_bound() {
+    fn pending_begins_are_full_at_the_limit() {
         let all: Vec<u64> = (1..=MAX_UNLOGGED_BEGINS as u64).collect();
         let mut begins = kept(&all[1..]);
         assert!(!begins.is_full());

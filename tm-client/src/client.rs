@@ -32,7 +32,7 @@ use crate::{
     registry::Registry,
     renewal,
     worker::{Missing, RefusedCell, Worker},
-    xid_maker::XidMaker,
+    xid_generator::XidGenerator,
 };
 
 /// Begins, commits and rolls back global transactions.
@@ -50,13 +50,13 @@ pub struct TransactionClient {
 pub(crate) struct Inner {
     pub(crate) worker: Arc<Worker>,
     pub(crate) session: Session<TransactionFrames>,
-    pub(crate) patience: Patience,
+    pub(crate) timeouts: Timeouts,
     /// Where rollbacks of dropped guards run, wherever they are dropped.
     pub(crate) runtime: Handle,
     /// Bounds them.
     pub(crate) dropped: Arc<Semaphore>,
     pub(crate) hooks: Hooks,
-    pub(crate) ids: OnceCell<Arc<parking_lot::Mutex<XidMaker>>>,
+    pub(crate) ids: OnceCell<Arc<parking_lot::Mutex<XidGenerator>>>,
     last_request: AtomicU64,
     renewal: AbortHandle,
 }
@@ -87,7 +87,7 @@ impl fmt::Debug for TransactionClient {
 
 /// How long calls wait before they give up.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     pub(crate) begin: Duration,
     pub(crate) decision: Duration,
     pub(crate) roll_back: Duration,
@@ -102,7 +102,7 @@ pub struct TransactionClientBuilder {
     session: SessionOptions,
     credentials: Credentials,
     announced: Vec<v1::Announce>,
-    patience: Patience,
+    timeouts: Timeouts,
 }
 
 impl TransactionClientBuilder {
@@ -154,20 +154,20 @@ impl TransactionClientBuilder {
 
     /// Sets how long `begin` waits for a lease. Defaults to [`limits::BEGIN_PATIENCE`].
     pub fn begin_patience(mut self, patience: Duration) -> Self {
-        self.patience.begin = patience;
+        self.timeouts.begin = patience;
         self
     }
 
     /// Sets how long a commit is retried before its outcome is reported as unknown. Defaults to
     /// [`limits::DECISION_PATIENCE`].
     pub fn decision_patience(mut self, patience: Duration) -> Self {
-        self.patience.decision = patience;
+        self.timeouts.decision = patience;
         self
     }
 
     /// Sets how long a rollback is retried. Defaults to [`limits::ROLL_BACK_PATIENCE`].
     pub fn rollback_patience(mut self, patience: Duration) -> Self {
-        self.patience.roll_back = patience;
+        self.timeouts.roll_back = patience;
         self
     }
 
@@ -179,7 +179,7 @@ impl TransactionClientBuilder {
 
     /// Sets how long `outcome` waits for a response. Defaults to [`limits::OUTCOME_PATIENCE`].
     pub fn outcome_patience(mut self, patience: Duration) -> Self {
-        self.patience.outcome = patience;
+        self.timeouts.outcome = patience;
         self
     }
 
@@ -220,7 +220,7 @@ impl TransactionClientBuilder {
             inner: Arc::new(Inner {
                 worker,
                 session,
-                patience: self.patience,
+                timeouts: self.timeouts,
                 runtime: Handle::current(),
                 dropped: Arc::new(Semaphore::new(limits::MAX_ROLL_BACKS_OF_DROPPED)),
                 hooks: Hooks::default(),
@@ -244,7 +244,7 @@ impl TransactionClient {
                 addresses: vec![address.into()],
                 ..SessionOptions::default()
             },
-            patience: Patience {
+            timeouts: Timeouts {
                 begin: limits::BEGIN_PATIENCE,
                 decision: limits::DECISION_PATIENCE,
                 roll_back: limits::ROLL_BACK_PATIENCE,
@@ -272,7 +272,7 @@ impl TransactionClient {
     /// [`Error::CannotBegin`], [`Error::ShutDown`].
     pub async fn ready(&self) -> Result<(), Error> {
         let worker = &self.inner.worker;
-        self.until_done(|| Ok(worker.can_make().map_err(Missing::Xid)))
+        self.until_done(|| Ok(worker.can_generate().map_err(Missing::Xid)))
             .await
     }
 
@@ -341,7 +341,7 @@ impl TransactionClient {
         let (xid, refused) = self
             .until_done(|| match session.try_send_slot() {
                 Ok(slot) => self.inner.worker.begin(&frame, under, slot),
-                Err(SessionError::Busy { .. }) => Ok(Err(Missing::QueueRoom)),
+                Err(SessionError::Busy { .. }) => Ok(Err(Missing::QueueSlot)),
                 Err(_) => Err(Error::ShutDown),
             })
             .await?;
@@ -364,7 +364,7 @@ impl TransactionClient {
         &self,
         attempt: impl Fn() -> Result<Result<T, Missing>, Error>,
     ) -> Result<T, Error> {
-        let waited = self.inner.patience.begin;
+        let waited = self.inner.timeouts.begin;
         let until = clock::now() + waited;
         loop {
             // Listens before it looks, so that no news in between is lost.
@@ -375,21 +375,21 @@ impl TransactionClient {
                 Ok(done) => return Ok(done),
                 Err(missing) => missing,
             };
-            let came = match missing {
+            let wait_result = match missing {
                 // The room itself is given back: the next attempt takes it again.
-                Missing::QueueRoom => timeout_at(until, self.inner.session.send_slot())
+                Missing::QueueSlot => timeout_at(until, self.inner.session.send_slot())
                     .await
                     .map(drop),
-                Missing::Xid(_) | Missing::BeginRoom => timeout_at(until, changed).await,
+                Missing::Xid(_) | Missing::BeginCapacity => timeout_at(until, changed).await,
             };
-            if came.is_err() {
+            if wait_result.is_err() {
                 return Err(match missing {
                     Missing::Xid(reason) => Error::CannotBegin {
                         reason,
                         waited,
                         problem: self.problem(),
                     },
-                    Missing::QueueRoom | Missing::BeginRoom => Error::TooManyBegins {
+                    Missing::QueueSlot | Missing::BeginCapacity => Error::TooManyBegins {
                         unlogged: limits::MAX_UNLOGGED_BEGINS,
                     },
                 });
@@ -419,11 +419,11 @@ impl TransactionClient {
         self.inner.worker.shut_down();
         self.inner.renewal.abort();
         let close = transaction_request::Body::Close(v1::CloseTransactionSession {});
-        let said = timeout_at(
+        let sent = timeout_at(
             clock::now() + limits::SHUTDOWN_PATIENCE,
             self.inner.session.send(close),
         );
-        if !matches!(said.await, Ok(Ok(()))) {
+        if !matches!(sent.await, Ok(Ok(()))) {
             tracing::debug!("could not release the lease; it will expire");
         }
         self.inner.session.close(limits::SHUTDOWN_PATIENCE).await;

@@ -482,7 +482,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grpc_caller_hears_what_it_can_do() {
+    fn errors_map_to_grpc_status_codes() {
         let xid = Xid::from_u64(0x4d).expect("an id");
         let refusal = Refusal {
             code: Code::Invalid,

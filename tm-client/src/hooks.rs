@@ -66,7 +66,7 @@ type Before = Box<dyn FnOnce() -> Running + Send>;
 type After = Box<dyn FnOnce(&Ended) + Send>;
 
 #[derive(Default)]
-struct OfTransaction {
+struct TransactionHooks {
     before: Vec<Before>,
     after: Vec<After>,
     /// How many there were, those that have run included.
@@ -75,14 +75,14 @@ struct OfTransaction {
 
 /// The hooks of the transactions that this process has begun and not ended.
 #[derive(Default)]
-pub(crate) struct Hooks(Mutex<HashMap<Xid, OfTransaction>>);
+pub(crate) struct Hooks(Mutex<HashMap<Xid, TransactionHooks>>);
 
 impl Hooks {
     pub(crate) fn open(&self, xid: Xid) {
-        self.0.lock().insert(xid, OfTransaction::default());
+        self.0.lock().insert(xid, TransactionHooks::default());
     }
 
-    fn add(&self, xid: Xid, add: impl FnOnce(&mut OfTransaction)) -> Result<(), Error> {
+    fn add(&self, xid: Xid, add: impl FnOnce(&mut TransactionHooks)) -> Result<(), Error> {
         let mut all = self.0.lock();
         let hooks = all.get_mut(&xid).ok_or(Error::BegunElsewhere { xid })?;
         if hooks.count >= MAX_HOOKS {
@@ -155,7 +155,7 @@ impl TransactionClient {
         R: Future<Output = Result<(), HookError>> + Send + 'static,
     {
         let hook: Before = Box::new(move || Box::pin(hook()));
-        let add = |hooks: &mut OfTransaction| hooks.before.push(hook);
+        let add = |hooks: &mut TransactionHooks| hooks.before.push(hook);
         self.inner
             .hooks
             .add(running("a hook before the commit")?, add)
@@ -170,7 +170,7 @@ impl TransactionClient {
     /// # Errors
     /// See [`before_commit`](Self::before_commit).
     pub fn after_end(&self, hook: impl FnOnce(&Ended) + Send + 'static) -> Result<(), Error> {
-        let add = |hooks: &mut OfTransaction| hooks.after.push(Box::new(hook));
+        let add = |hooks: &mut TransactionHooks| hooks.after.push(Box::new(hook));
         self.inner.hooks.add(running("a hook after the end")?, add)
     }
 }

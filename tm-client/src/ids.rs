@@ -10,14 +10,14 @@ use crate::{
     Error, TransactionClient,
     client::Inner,
     clock, limits,
-    xid_maker::{LeaseTerms, XidMaker},
+    xid_generator::{LeaseTerms, XidGenerator},
 };
 
 /// Generates ids that are unique within the cluster, without a round trip. Clones share their
 /// state.
 #[derive(Clone, Debug)]
 pub struct Ids {
-    maker: Arc<Mutex<XidMaker>>,
+    generator: Arc<Mutex<XidGenerator>>,
     /// Keeps the lease alive.
     _client: TransactionClient,
 }
@@ -31,7 +31,7 @@ impl Ids {
     #[inline]
     pub fn next(&self) -> Result<u64, Error> {
         let now = clock::now();
-        let made = self.maker.lock().make(now);
+        let made = self.generator.lock().generate(now);
         made.map(|id| id.as_u64()).map_err(Error::NoId)
     }
 }
@@ -44,19 +44,19 @@ impl TransactionClient {
     /// [`Error::Unanswered`], [`Error::Refused`].
     pub async fn ids(&self) -> Result<Ids, Error> {
         let start = async || {
-            let (maker, process) = (Arc::new(Mutex::default()), rand::random::<u64>().max(1));
-            let renew_at = renew(&self.inner, &maker, process).await?;
+            let (generator, process) = (Arc::new(Mutex::default()), rand::random::<u64>().max(1));
+            let renew_at = renew(&self.inner, &generator, process).await?;
             tokio::spawn(keep_lease(
                 Arc::downgrade(&self.inner),
-                Arc::clone(&maker),
+                Arc::clone(&generator),
                 process,
                 renew_at,
             ));
-            Ok::<_, Error>(maker)
+            Ok::<_, Error>(generator)
         };
-        let maker = Arc::clone(self.inner.ids.get_or_try_init(start).await?);
+        let generator = Arc::clone(self.inner.ids.get_or_try_init(start).await?);
         Ok(Ids {
-            maker,
+            generator,
             _client: self.clone(),
         })
     }
@@ -64,7 +64,7 @@ impl TransactionClient {
 
 async fn keep_lease(
     inner: Weak<Inner>,
-    maker: Arc<Mutex<XidMaker>>,
+    generator: Arc<Mutex<XidGenerator>>,
     process: u64,
     mut renew_at: Instant,
 ) {
@@ -73,7 +73,7 @@ async fn keep_lease(
         let Some(inner) = inner.upgrade().filter(|inner| !inner.worker.is_shut_down()) else {
             return;
         };
-        match renew(&inner, &maker, process).await {
+        match renew(&inner, &generator, process).await {
             Ok(next) => renew_at = next,
             Err(error) => tracing::warn!(%error, "retrying"),
         }
@@ -83,7 +83,11 @@ async fn keep_lease(
 }
 
 /// Tells when to do it again. A lease that has ended is replaced by a new one.
-async fn renew(inner: &Inner, maker: &Mutex<XidMaker>, process: u64) -> Result<Instant, Error> {
+async fn renew(
+    inner: &Inner,
+    generator: &Mutex<XidGenerator>,
+    process: u64,
+) -> Result<Instant, Error> {
     let (ask, sent) = (
         Body::LeaseForIds(v1::LeaseForIds { client: process }),
         clock::now(),
@@ -92,8 +96,8 @@ async fn renew(inner: &Inner, maker: &Mutex<XidMaker>, process: u64) -> Result<I
         transaction_event::Body::Lease(lease) => LeaseTerms::from_wire(&lease).ok(),
         _ => None,
     };
-    let terms = inner.request(ask, inner.patience.begin, read).await;
+    let terms = inner.request(ask, inner.timeouts.begin, read).await;
     let terms = terms.map_err(|failed| failed.into_error("get a lease for ids".to_owned()))?;
-    maker.lock().grant(terms, sent);
+    generator.lock().grant(terms, sent);
     Ok(sent + terms.ttl / limits::RENEW_AFTER_PART)
 }

@@ -94,7 +94,6 @@
 
 #[doc(hidden)]
 pub mod __macros;
-mod ask;
 mod begins;
 mod client;
 mod clock;
@@ -109,11 +108,12 @@ mod outcome;
 mod propagation;
 mod registry;
 mod renewal;
+mod retry;
 mod saga;
 mod sequence;
 mod transaction;
 mod worker;
-mod xid_maker;
+mod xid_generator;
 
 pub use accede_link::{
     context::{self, NoTransaction, TransactionContext, current_xid, spawn_in_transaction},
@@ -134,7 +134,7 @@ pub use registry::{Service, ServiceChannel};
 pub use saga::{Saga, SagaBuilder, SagaError, SagaOutcome, Step};
 pub use sequence::Sequence;
 pub use transaction::GlobalTransaction;
-pub use xid_maker::NoXid;
+pub use xid_generator::NoXid;
 
 /// The code of these pages compiles.
 #[cfg(doctest)]

@@ -69,7 +69,7 @@ pub const DEFAULT_LOCK_WAIT: Duration = Duration::from_secs(10);
 pub(crate) const LOCK_WAIT_AT_ONCE: Duration = Duration::from_secs(600);
 
 /// How often a lock holder checks whether an operator has revoked the lock.
-pub(crate) const LOCK_LOOK: Duration = Duration::from_secs(2);
+pub(crate) const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long the release of a lock is retried in the background. After an outage of this length, the
 /// lease has expired anyway.

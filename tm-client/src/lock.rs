@@ -13,11 +13,11 @@ use tokio::{
 };
 
 use crate::{
-    Error, Options, Outcome, TransactionClient, ask::Told, clock, limits, options::check_name,
+    Error, Options, Outcome, TransactionClient, clock, limits, options::check_name, retry::Reply,
 };
 
 tokio::task_local! {
-    static UNDER: Arc<Held>;
+    static CURRENT_LOCK: Arc<Held>;
 }
 
 /// A lock, and the one that it was taken under.
@@ -30,7 +30,7 @@ struct Held {
 
 /// The innermost lock whose [`Lock::run`] the running task is in.
 pub(crate) fn current() -> Option<Xid> {
-    UNDER.try_with(|held| held.xid).ok()
+    CURRENT_LOCK.try_with(|held| held.xid).ok()
 }
 
 impl TransactionClient {
@@ -93,7 +93,7 @@ impl LockRequest {
     }
 
     async fn take(self) -> Result<Lock, Error> {
-        let outer = UNDER.try_with(Arc::clone).ok();
+        let outer = CURRENT_LOCK.try_with(Arc::clone).ok();
         self.check(outer.as_deref())?;
         let began = clock::now();
         loop {
@@ -150,7 +150,7 @@ impl LockRequest {
             _ => None,
         };
         let answer = inner
-            .request(Body::TakeLock(take), wait + inner.patience.decision, read)
+            .request(Body::TakeLock(take), wait + inner.timeouts.decision, read)
             .await;
         lock.token = Some(answer.map_err(|failed| match failed.refusal() {
             Some(refusal) if refusal.code() == Code::LockWaitTimedOut => Error::LockBusy {
@@ -218,7 +218,7 @@ impl Lock {
         tokio::select! {
             biased;
             () = self.lost() => Err(Error::LockLost { name: self.held.name.clone() }),
-            done = UNDER.scope(Arc::clone(&self.held), work) => Ok(done),
+            done = CURRENT_LOCK.scope(Arc::clone(&self.held), work) => Ok(done),
         }
     }
 
@@ -230,9 +230,9 @@ impl Lock {
                 sleep_until(until).await;
             }
         };
-        let is_taken_away = async {
+        let is_revoked = async {
             loop {
-                tokio::time::sleep(limits::LOCK_LOOK).await;
+                tokio::time::sleep(limits::LOCK_CHECK_INTERVAL).await;
                 if !matches!(
                     self.client.outcome(self.xid()).await,
                     Ok(Outcome::Active) | Err(_)
@@ -243,7 +243,7 @@ impl Lock {
         };
         tokio::select! {
             () = lease_runs_out => {}
-            () = is_taken_away => {}
+            () = is_revoked => {}
         }
     }
 
@@ -258,13 +258,13 @@ impl Lock {
     /// continues in the background.
     pub async fn release(mut self) -> Result<(), Error> {
         let (name, has_lease) = (self.held.name.clone(), self.safe_until().is_some());
-        let reason = match timeout(self.client.inner.patience.decision, self.end()).await {
+        let reason = match timeout(self.client.inner.timeouts.decision, self.end()).await {
             // A lock that was released is forgotten at once: the first answer may have been lost.
-            Ok(Ok(Told::Outcome(Outcome::Committed(_)))) => return Ok(()),
-            Ok(Ok(Told::Outcome(Outcome::Forgotten))) if has_lease => return Ok(()),
-            Ok(Ok(Told::Outcome(_))) => return Err(Error::LockLost { name }),
-            Ok(Ok(Told::Refused(refusal))) => refusal.message,
-            Ok(Ok(Told::Silence(reason))) => reason,
+            Ok(Ok(Reply::Outcome(Outcome::Committed(_)))) => return Ok(()),
+            Ok(Ok(Reply::Outcome(Outcome::Forgotten))) if has_lease => return Ok(()),
+            Ok(Ok(Reply::Outcome(_))) => return Err(Error::LockLost { name }),
+            Ok(Ok(Reply::Refused(refusal))) => refusal.message,
+            Ok(Ok(Reply::NoResponse(reason))) => reason,
             Ok(Err(_)) | Err(_) => "the request timed out".to_owned(),
         };
         Err(Error::Unanswered {
@@ -275,7 +275,7 @@ impl Lock {
 
     /// Asks until the coordinator has answered. A lock has no timeout: a release that was given up would
     /// leave it held for as long as this process lives.
-    fn end(&mut self) -> JoinHandle<Told> {
+    fn end(&mut self) -> JoinHandle<Reply> {
         self.is_ending = true;
         let (inner, xid) = (Arc::clone(&self.client.inner), self.xid());
         inner.worker.forget(xid);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bounds_hold() {
+    fn invalid_names_and_timeouts_are_refused() {
         assert_eq!(
             Options::new("n").checked_timeout_ms().expect("default"),
             60_000

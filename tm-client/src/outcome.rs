@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cause_has_its_name() {
+    fn rollback_reason_codes_map_to_causes_and_messages() {
         let causes = [
             (
                 Code::Requested,
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_decision_counts_not_the_status() {
+    fn outcome_follows_the_decision_regardless_of_the_status() {
         for (status, phase_two) in [
             (Status::PreCommitted, PhaseTwo::Running),
             (Status::Committing, PhaseTwo::Running),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_named() {
+    fn inconsistent_outcome_response_is_an_error() {
         let odd = wire(Status::Stuck, Decision::Unspecified, Code::Unspecified);
         let error = from_wire(xid(), odd).expect_err("no decision");
         assert!(error.contains("STATUS_STUCK but no decision"), "{error}");

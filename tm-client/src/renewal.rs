@@ -12,7 +12,7 @@ use tokio::{
 use crate::{clock, limits, worker::Worker};
 
 /// How long one renewal may take. The next attempt sends a new request.
-const RENEWAL_PATIENCE: Duration = Duration::from_secs(3);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Renews for ever; ends when the session does.
 ///
@@ -59,7 +59,7 @@ async fn renew(worker: &Worker, session: &Session<TransactionFrames>) {
     });
     // Before it is sent, so that the lease ends here before it ends there.
     let sent = clock::now();
-    match session.call(ask, Call::once(RENEWAL_PATIENCE)).await {
+    match session.call(ask, Call::once(RENEWAL_TIMEOUT)).await {
         Ok(transaction_event::Body::Lease(lease)) => {
             if let Err(problem) = worker.granted(&lease, sent) {
                 tracing::error!(

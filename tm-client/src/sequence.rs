@@ -22,9 +22,9 @@ pub struct Sequence {
 
 #[derive(Default)]
 struct Segments {
-    present: Range<u64>,
+    current: Range<u64>,
     /// How many numbers the last segment had, and when it was asked for.
-    last_asked: Option<(u32, Instant)>,
+    last_fetch: Option<(u32, Instant)>,
     next: Option<JoinHandle<Result<Range<u64>, BoxError>>>,
 }
 
@@ -50,7 +50,7 @@ impl TransactionClient {
             };
             async move {
                 let last = inner
-                    .request(Body::TakeNumbers(take), inner.patience.begin, read)
+                    .request(Body::TakeNumbers(take), inner.timeouts.begin, read)
                     .await;
                 last.map_err(|failed| failed.into_error(doing))
             }
@@ -92,33 +92,33 @@ impl Sequence {
     /// again.
     pub async fn next(&self) -> Result<u64, Error> {
         let mut segments = self.segments.lock().await;
-        if segments.present.is_empty() {
-            let was_asked_ahead = segments.next.is_some();
+        if segments.current.is_empty() {
+            let was_prefetched = segments.next.is_some();
             let mut next = self.await_next(&mut segments).await;
-            if next.is_err() && was_asked_ahead {
+            if next.is_err() && was_prefetched {
                 // That failure may be long past.
                 next = self.await_next(&mut segments).await;
             }
-            segments.present = next.map_err(|error| Error::NoNumber {
+            segments.current = next.map_err(|error| Error::NoNumber {
                 reason: error.to_string(),
             })?;
         }
-        let number = segments.present.start;
-        segments.present.start += 1;
-        let size = segments.last_asked.map_or(0, |(size, _)| u64::from(size));
+        let number = segments.current.start;
+        segments.current.start += 1;
+        let size = segments.last_fetch.map_or(0, |(size, _)| u64::from(size));
         // When a tenth is used, which leaves the source much time.
-        if (segments.present.end - segments.present.start).saturating_mul(10) <= size * 9 {
-            self.ask_ahead(&mut segments);
+        if (segments.current.end - segments.current.start).saturating_mul(10) <= size * 9 {
+            self.prefetch(&mut segments);
         }
         Ok(number)
     }
 
     async fn await_next(&self, segments: &mut Segments) -> Result<Range<u64>, BoxError> {
-        let next = self.ask_ahead(segments).await;
+        let next = self.prefetch(segments).await;
         segments.next = None;
         let (next, used) = (
-            next?.inspect_err(|_| segments.last_asked = None)?,
-            segments.present.end,
+            next?.inspect_err(|_| segments.last_fetch = None)?,
+            segments.current.end,
         );
         if next.start < used {
             let text = format!(
@@ -130,13 +130,13 @@ impl Sequence {
         Ok(next)
     }
 
-    fn ask_ahead<'a>(
+    fn prefetch<'a>(
         &self,
         segments: &'a mut Segments,
     ) -> &'a mut JoinHandle<Result<Range<u64>, BoxError>> {
         segments.next.get_or_insert_with(|| {
             let now = clock::now();
-            let count = match segments.last_asked {
+            let count = match segments.last_fetch {
                 None => limits::FIRST_SEGMENT,
                 Some((size, at)) if now - at < limits::SEGMENT_LASTS => size.saturating_mul(2),
                 Some((size, at)) if now - at > 2 * limits::SEGMENT_LASTS => {
@@ -145,7 +145,7 @@ impl Sequence {
                 Some((size, _)) => size,
             };
             let count = count.min(self.most_at_once);
-            segments.last_asked = Some((count, now));
+            segments.last_fetch = Some((count, now));
             let added = (self.source)(count);
             tokio::spawn(async move {
                 let last = added.await?;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::{
     CommitError, Committed, Ended, HookError, Outcome, PhaseTwo, Refusal, RollBackCause,
-    RollBackError, RolledBack, TransactionClient, ask::Told, limits, worker::RefusedCell,
+    RollBackError, RolledBack, TransactionClient, limits, retry::Reply, worker::RefusedCell,
 };
 
 /// A transaction that this process began and must end.
@@ -81,7 +81,7 @@ impl GlobalTransaction {
     }
 
     /// From now on dropping it rolls nothing back.
-    pub(crate) fn left_to_the_coordinator(mut self) -> Self {
+    pub(crate) fn detach(mut self) -> Self {
         self.ending = true;
         self
     }
@@ -161,26 +161,26 @@ impl GlobalTransaction {
             None => transaction_request::Body::Commit(v1::CommitRequest { xid: xid.as_u64() }),
         };
         let inner = &self.client.inner;
-        let told = inner.ask(xid, body, inner.patience.decision, true).await;
-        self.read_commit(told)
+        let reply = inner.ask(xid, body, inner.timeouts.decision, true).await;
+        self.read_commit(reply)
     }
 
-    fn read_commit(&self, told: Told) -> Result<Committed, CommitError> {
+    fn read_commit(&self, reply: Reply) -> Result<Committed, CommitError> {
         let xid = self.xid();
-        let error = match told {
-            Told::Outcome(Outcome::Committed(committed)) => return Ok(committed),
-            Told::Outcome(Outcome::RolledBack(back)) => CommitError::RolledBack(back),
-            Told::Outcome(Outcome::Forgotten) => CommitError::Forgotten { xid },
-            Told::Outcome(Outcome::NotBegun) => CommitError::NeverBegun {
+        let error = match reply {
+            Reply::Outcome(Outcome::Committed(committed)) => return Ok(committed),
+            Reply::Outcome(Outcome::RolledBack(back)) => CommitError::RolledBack(back),
+            Reply::Outcome(Outcome::Forgotten) => CommitError::Forgotten { xid },
+            Reply::Outcome(Outcome::NotBegun) => CommitError::NeverBegun {
                 xid,
                 refusal: self.why_not_begun(),
             },
-            Told::Outcome(Outcome::Active) => CommitError::Unknown {
+            Reply::Outcome(Outcome::Active) => CommitError::Unknown {
                 xid,
                 reason: "the coordinator has not decided yet".into(),
             },
-            Told::Silence(reason) => CommitError::Unknown { xid, reason },
-            Told::Refused(refusal) => match decided_before(xid, &refusal) {
+            Reply::NoResponse(reason) => CommitError::Unknown { xid, reason },
+            Reply::Refused(refusal) => match decided_before(xid, &refusal) {
                 Some(Outcome::Committed(committed)) => return Ok(committed),
                 Some(Outcome::RolledBack(back)) => CommitError::RolledBack(back),
                 _ => CommitError::Refused {
@@ -222,25 +222,25 @@ impl GlobalTransaction {
         }
         let inner = &self.client.inner;
         let body = roll_back_frame(xid, reason);
-        let told = inner.ask(xid, body, inner.patience.roll_back, true).await;
-        self.read_roll_back(told)
+        let reply = inner.ask(xid, body, inner.timeouts.roll_back, true).await;
+        self.read_roll_back(reply)
     }
 
-    fn read_roll_back(&self, told: Told) -> Result<RolledBack, RollBackError> {
+    fn read_roll_back(&self, reply: Reply) -> Result<RolledBack, RollBackError> {
         let xid = self.xid();
-        let error = match told {
-            Told::Outcome(Outcome::RolledBack(back)) => return Ok(back),
-            Told::Outcome(Outcome::NotBegun) => {
+        let error = match reply {
+            Reply::Outcome(Outcome::RolledBack(back)) => return Ok(back),
+            Reply::Outcome(Outcome::NotBegun) => {
                 return Ok(nothing_to_undo(xid, &self.why_not_begun()));
             }
-            Told::Outcome(Outcome::Committed(committed)) => RollBackError::Committed(committed),
-            Told::Outcome(Outcome::Forgotten) => RollBackError::Forgotten { xid },
-            Told::Outcome(Outcome::Active) => RollBackError::Unknown {
+            Reply::Outcome(Outcome::Committed(committed)) => RollBackError::Committed(committed),
+            Reply::Outcome(Outcome::Forgotten) => RollBackError::Forgotten { xid },
+            Reply::Outcome(Outcome::Active) => RollBackError::Unknown {
                 xid,
                 reason: "the coordinator has not decided yet".into(),
             },
-            Told::Silence(reason) => RollBackError::Unknown { xid, reason },
-            Told::Refused(refusal) => match decided_before(xid, &refusal) {
+            Reply::NoResponse(reason) => RollBackError::Unknown { xid, reason },
+            Reply::Refused(refusal) => match decided_before(xid, &refusal) {
                 Some(Outcome::RolledBack(back)) => return Ok(back),
                 Some(Outcome::Committed(committed)) => RollBackError::Committed(committed),
                 _ => RollBackError::Refused {
@@ -344,23 +344,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decision_made_before_is_told() {
+    fn already_decided_refusal_yields_the_earlier_decision() {
         let xid = Xid::from_u64(5).expect("an id");
         let refusal = |code: Code, decision: Decision| v1::Refusal {
             code: code.into(),
             decision: decision.into(),
             ..v1::Refusal::default()
         };
-        let told = |code, decision| decided_before(xid, &refusal(code, decision));
+        let decided = |code, decision| decided_before(xid, &refusal(code, decision));
         assert!(matches!(
-            told(Code::AlreadyDecided, Decision::Commit),
+            decided(Code::AlreadyDecided, Decision::Commit),
             Some(Outcome::Committed(_))
         ));
         assert!(matches!(
-            told(Code::AlreadyDecided, Decision::RollBack),
+            decided(Code::AlreadyDecided, Decision::RollBack),
             Some(Outcome::RolledBack(_))
         ));
-        assert_eq!(told(Code::AlreadyDecided, Decision::Unspecified), None);
-        assert_eq!(told(Code::Invalid, Decision::Commit), None);
+        assert_eq!(decided(Code::AlreadyDecided, Decision::Unspecified), None);
+        assert_eq!(decided(Code::Invalid, Decision::Commit), None);
     }
 }

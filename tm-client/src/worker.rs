@@ -23,7 +23,7 @@ use crate::{
     error::Error,
     limits,
     registry::Registry,
-    xid_maker::{LeaseTerms, XidMaker},
+    xid_generator::{LeaseTerms, XidGenerator},
 };
 
 /// Why a begun transaction cannot go on; set at most once.
@@ -36,7 +36,7 @@ pub(crate) struct Worker {
     /// Random; a reconnect shows the same one.
     client: u64,
     /// The application has named the cluster: no other one will do.
-    names_cluster: bool,
+    is_cluster_pinned: bool,
     pub(crate) registry: Registry,
     state: Mutex<State>,
     /// Told when a lease came or room for begins.
@@ -47,7 +47,7 @@ pub(crate) struct Worker {
 
 #[derive(Debug, Default)]
 struct State {
-    maker: XidMaker,
+    generator: XidGenerator,
     begins: Begins,
     /// One for each open transaction of this process.
     open: HashMap<Xid, RefusedCell>,
@@ -63,22 +63,22 @@ pub(crate) enum Missing {
     /// A live lease: [`Worker::changed`] tells.
     Xid(NoXid),
     /// Room among the begins that are not logged: [`Worker::changed`] tells.
-    BeginRoom,
+    BeginCapacity,
     /// Room in the session's queue.
-    QueueRoom,
+    QueueSlot,
 }
 
 impl Worker {
     pub(crate) fn new(
         client_name: String,
         client: u64,
-        names_cluster: bool,
+        is_cluster_pinned: bool,
         registry: Registry,
     ) -> Self {
         Self {
             client_name,
             client,
-            names_cluster,
+            is_cluster_pinned,
             registry,
             state: Mutex::default(),
             changed: Notify::new(),
@@ -119,11 +119,11 @@ impl Worker {
             });
         }
         if state.begins.is_full() {
-            return Ok(Err(Missing::BeginRoom));
+            return Ok(Err(Missing::BeginCapacity));
         }
         // Should the process be paused right after the clock was read, the id is
         // still unique, as nobody else gets the range; its begin is then refused.
-        let xid = match state.maker.make(now) {
+        let xid = match state.generator.generate(now) {
             Ok(xid) => xid,
             Err(reason) => {
                 self.wants_renewal.notify_one();
@@ -161,15 +161,15 @@ impl Worker {
     pub(crate) fn safe_until(&self, lock: Xid) -> Option<Instant> {
         let state = self.state.lock();
         state
-            .maker
+            .generator
             .last_part_of(lock, limits::RENEW_AFTER_PART)
             .filter(|_| !state.shut_down)
     }
 
     /// Whether XIDs can be made now.
-    pub(crate) fn can_make(&self) -> Result<(), NoXid> {
+    pub(crate) fn can_generate(&self) -> Result<(), NoXid> {
         let state = self.state.lock();
-        match state.maker.times(limits::RENEW_AFTER_PART) {
+        match state.generator.times(limits::RENEW_AFTER_PART) {
             None => Err(NoXid::NoLease),
             Some((ends, _)) if clock::now() >= ends => Err(NoXid::LeaseEnded),
             Some(_) => Ok(()),
@@ -179,8 +179,8 @@ impl Worker {
     /// The worker held and when its lease ends and should be renewed.
     pub(crate) fn lease(&self) -> Option<(u16, Instant, Instant)> {
         let state = self.state.lock();
-        let (ends, renew_at) = state.maker.times(limits::RENEW_AFTER_PART)?;
-        Some((state.maker.worker()?, ends, renew_at))
+        let (ends, renew_at) = state.generator.times(limits::RENEW_AFTER_PART)?;
+        Some((state.generator.worker()?, ends, renew_at))
     }
 
     /// A lease was granted or renewed; the request for it was sent at `sent`.
@@ -190,7 +190,7 @@ impl Worker {
 
     fn grant(&self, state: &mut State, lease: &v1::Lease, sent: Instant) -> Result<(), String> {
         let terms = LeaseTerms::from_wire(lease)?;
-        if let Some(former) = state.maker.worker()
+        if let Some(former) = state.generator.worker()
             && former != terms.worker
         {
             tracing::warn!(
@@ -200,7 +200,7 @@ impl Worker {
             );
             give_up_begins(state);
         }
-        state.maker.grant(terms, sent);
+        state.generator.grant(terms, sent);
         // Zero says that nothing is logged.
         state.begins.logged_through(lease.begun_through);
         tracing::debug!(worker = terms.worker, ttl = ?terms.ttl, "acquired a lease");
@@ -211,19 +211,19 @@ impl Worker {
     /// The coordinator says that the lease is over.
     pub(crate) fn lease_over(&self, refusal: &v1::Refusal) {
         let mut state = self.state.lock();
-        if let Some(worker) = state.maker.worker() {
+        if let Some(worker) = state.generator.worker() {
             tracing::warn!(
                 worker,
                 reason = %refusal.message,
                 "the lease has ended; its undecided transactions are rolled back"
             );
         }
-        state.maker.end();
+        state.generator.end();
         give_up_begins(&mut state);
     }
 
     fn open_frame(&self, cluster: Option<ClusterId>) -> transaction_request::Body {
-        let worker = self.state.lock().maker.worker();
+        let worker = self.state.lock().generator.worker();
         transaction_request::Body::Open(v1::OpenTransactionSession {
             client_name: self.client_name.clone(),
             client: self.client,
@@ -312,11 +312,11 @@ impl Role<TransactionFrames> for Worker {
 
     fn leaves_cluster(&self, _: &ConnectProblem) -> bool {
         let mut state = self.state.lock();
-        if self.names_cluster || !state.open.is_empty() {
+        if self.is_cluster_pinned || !state.open.is_empty() {
             return false;
         }
         // Without a lease nothing is begun before the next cluster has given one.
-        state.maker.end();
+        state.generator.end();
         give_up_begins(&mut state);
         true
     }
@@ -337,7 +337,7 @@ impl Role<TransactionFrames> for Worker {
                 self.lease_over(&refusal);
                 self.wants_renewal.notify_one();
             }
-            transaction_event::Body::Endpoints(news) => self.registry.heard(news),
+            transaction_event::Body::Endpoints(news) => self.registry.update_endpoints(news),
             transaction_event::Body::Refusal(refusal) => {
                 tracing::warn!(reason = %refusal.message, "the coordinator refused a message");
             }

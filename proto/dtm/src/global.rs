@@ -22,10 +22,10 @@ const TIMEOUT_MS: u64 = 35_000;
 const REQUEST_TIMEOUT_MS: u64 = 3_000;
 const RESUME_MS: u64 = 10_000;
 /// The width of the barrier's columns. MySQL would cut longer names, so that two become one.
-const NAME_CHARACTERS: usize = 128;
-const MOST_HEADERS: usize = 256;
+const MAX_NAME_CHARACTERS: usize = 128;
+const MAX_HEADERS: usize = 256;
 /// These belong to one request. Services that pass on all headers of their own caller send them, too.
-const NOT_PASSED_ON: [&str; 10] = [
+const NOT_FORWARDED_HEADERS: [&str; 10] = [
     "accept-encoding",
     "connection",
     "content-length",
@@ -101,7 +101,7 @@ impl Global {
     /// # Errors
     /// The error names the invalid field.
     pub fn from_grpc(wire: wire::Global) -> Result<Self, Error> {
-        let urls = json::within("steps", &wire.steps)?;
+        let urls = json::parse_embedded("steps", &wire.steps)?;
         Self::read(wire, urls, false)
     }
 
@@ -117,7 +117,7 @@ impl Global {
         );
         let custom: CustomData = match kind {
             Kind::Tcc | Kind::Xa => CustomData::default(),
-            _ => json::within("custom_data", &wire.custom_data)?,
+            _ => json::parse_embedded("custom_data", &wire.custom_data)?,
         };
         let (timeout, interval) = (ms(given.timeout_to_fail), ms(given.retry_interval));
         let retry_interval_ms =
@@ -245,9 +245,9 @@ pub fn gid(text: &str) -> Result<String, Error> {
 
 pub(crate) fn name(field: &str, text: String) -> Result<String, Error> {
     match text.chars().count() {
-        1..=NAME_CHARACTERS if !text.contains(char::is_control) => Ok(text),
+        1..=MAX_NAME_CHARACTERS if !text.contains(char::is_control) => Ok(text),
         _ => Err(Error::Invalid(format!(
-            "{field} must have 1 to {NAME_CHARACTERS} characters and no control characters"
+            "{field} must have 1 to {MAX_NAME_CHARACTERS} characters and no control characters"
         ))),
     }
 }
@@ -265,13 +265,13 @@ fn base64(field: &str, text: &str) -> Result<Vec<u8>, Error> {
 fn headers(mut given: BTreeMap<String, String>) -> Result<BTreeMap<String, String>, Error> {
     given.retain(|name, _| {
         !name.starts_with(':')
-            && !NOT_PASSED_ON
+            && !NOT_FORWARDED_HEADERS
                 .iter()
                 .any(|own| name.eq_ignore_ascii_case(own))
     });
-    if given.len() > MOST_HEADERS {
+    if given.len() > MAX_HEADERS {
         return Err(Error::Invalid(format!(
-            "branch_headers has more than {MOST_HEADERS} headers; send fewer"
+            "branch_headers has more than {MAX_HEADERS} headers; send fewer"
         )));
     }
     match given.iter().find(|(name, value)| {

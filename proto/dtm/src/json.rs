@@ -47,7 +47,10 @@ fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, Error> {
 }
 
 /// JSON within a text, which may be empty.
-pub(crate) fn within<T: DeserializeOwned + Default>(field: &str, text: &str) -> Result<T, Error> {
+pub(crate) fn parse_embedded<T: DeserializeOwned + Default>(
+    field: &str,
+    text: &str,
+) -> Result<T, Error> {
     if text.is_empty() {
         return Ok(T::default());
     }

@@ -45,7 +45,7 @@ mod tests {
     use crate::Target;
 
     #[test]
-    fn names_are_read_as_their_frameworks_write_them() {
+    fn service_names_of_go_zero_kratos_and_grpc_are_parsed() {
         let go_zero = |hosts, key| GoZero { hosts, key };
         for (name, expected) in [
             ("stock:9000", Hosts("stock:9000")),

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{Error, Kind, kept::Branch};
 
 /// Bounds the work of sorting. The coordinator has lower limits of its own.
-const MOST: usize = 1_024;
+const MAX_STEPS: usize = 1_024;
 
 /// A step, which is sorted after every step that it depends on.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,9 +40,9 @@ pub(crate) fn read(
     orders: Option<&Orders>,
 ) -> Result<Vec<Step>, Error> {
     let (count, given) = (urls.len(), payloads.len());
-    if count > MOST {
+    if count > MAX_STEPS {
         return Err(Error::Invalid(format!(
-            "{count} steps exceed the limit of {MOST}; split the transaction"
+            "{count} steps exceed the limit of {MAX_STEPS}; split the transaction"
         )));
     }
     if given != 0 && given != count {
@@ -85,7 +85,7 @@ fn sorted(steps: &[Step], orders: &Orders) -> Result<Vec<Step>, Error> {
     let mut missing: BTreeMap<usize, BTreeSet<usize>> = (0..steps.len())
         .map(|step| (step, before(step).copied().collect()))
         .collect();
-    let (mut sorted, mut places) = (Vec::new(), vec![0; steps.len()]);
+    let (mut sorted, mut sorted_indexes) = (Vec::new(), vec![0; steps.len()]);
     while let Some(&first) = missing.keys().next() {
         let (&next, _) = missing
             .iter()
@@ -95,8 +95,8 @@ fn sorted(steps: &[Step], orders: &Orders) -> Result<Vec<Step>, Error> {
         for others in missing.values_mut() {
             others.remove(&next);
         }
-        places[next] = sorted.len() as u16;
-        let mut after: Vec<u16> = before(next).map(|step| places[*step]).collect();
+        sorted_indexes[next] = sorted.len() as u16;
+        let mut after: Vec<u16> = before(next).map(|step| sorted_indexes[*step]).collect();
         after.sort_unstable();
         sorted.push(Step {
             branch: steps[next].branch.clone(),

@@ -18,7 +18,7 @@ fn ordered(orders: &str) -> Value {
 }
 
 #[test]
-fn steps_stand_behind_those_that_they_wait_for_and_keep_their_ids() {
+fn steps_are_sorted_after_their_dependencies_and_keep_their_ids() {
     let steps = saga("custom_data", ordered(r#"{"0": [2, 1, 2], "1": null}"#))
         .unwrap()
         .steps;
@@ -30,7 +30,7 @@ fn steps_stand_behind_those_that_they_wait_for_and_keep_their_ids() {
 }
 
 #[test]
-fn what_is_wrong_with_a_request_is_named() {
+fn invalid_request_error_names_the_problem() {
     for (field, value, words) in [
         ("gid", json!(";"), "gid must have 1 to 128"),
         ("gid", json!("订".repeat(129)), "gid must have 1 to 128"),
@@ -57,7 +57,7 @@ fn what_is_wrong_with_a_request_is_named() {
 }
 
 #[test]
-fn words_in_the_text_of_an_error_do_not_change_its_meaning() {
+fn dtm_keywords_in_an_error_message_do_not_change_its_verdict() {
     let text = || "gid FAILURE-ONGOING".to_owned();
     for (error, verdict) in [
         (Error::Failure(text()), Verdict::Failure),
@@ -72,7 +72,7 @@ fn words_in_the_text_of_an_error_do_not_change_its_meaning() {
 }
 
 #[test]
-fn what_stands_in_logs_keeps_its_bytes() {
+fn stored_options_branches_and_digest_keep_their_encoding() {
     let global = saga("branch_headers", json!({"k": "v", "Host": "h"})).unwrap();
     let options = kept::Options {
         request_timeout_ms: 3000,

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn scopes_nest_and_end() {
+    async fn nested_scope_restores_the_outer_transaction() {
         assert_eq!(current(), None);
         scope(Some(xid(1).into()), async {
             assert_eq!(current_xid(), Some(xid(1)));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_spawned_task_keeps_the_transaction_only_when_asked_to() {
+    async fn spawned_task_inherits_the_transaction_only_when_it_is_passed_explicitly() {
         scope(Some(xid(7).into()), async {
             let plain = tokio::spawn(async { current_xid() });
             assert_eq!(plain.await.expect("no panic"), None);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_step_knows_its_transaction_and_cannot_join_it() {
+    async fn saga_step_sees_its_xid_but_cannot_join_the_transaction() {
         scope(Some(TransactionContext::of_step(xid(1))), async {
             assert_eq!(current_xid(), Some(xid(1)));
             assert_eq!(joinable(), None);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_remaining_time_ends_at_zero() {
+    async fn remaining_time_is_zero_after_the_deadline() {
         let context = TransactionContext::new(xid(1)).with_remaining(Duration::from_secs(2));
         assert_eq!(context.remaining(), Some(Duration::from_secs(2)));
         tokio::time::advance(Duration::from_secs(3)).await;

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_others_can_call_is_announced() {
+    fn endpoint_must_be_a_callable_url_without_credentials() {
         for good in ["http://stock-1:8001", "https://[::1]/", "http://10.0.0.7"] {
             assert_eq!(check_endpoint(good), Ok(()));
         }

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_one_line_and_short() {
+    fn reason_is_collapsed_to_one_line_and_truncated() {
         let line = |text: &str, limit| one_line(format_args!("{text}"), limit);
         assert_eq!(line(" a\r\n\t b\u{0}\u{1b}[0m ", 99), "a b [0m");
         assert_eq!(line("", 9), "");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_text_ends() {
+    fn formatting_of_endless_text_stops_at_the_limit() {
         assert_eq!(one_line(format_args!("{Endless}"), 9), "more more");
     }
 }

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_has_a_password_and_all_tell_databases_apart() {
+    fn resource_names_omit_passwords_and_stay_unique() {
         for (given, name) in [
             (
                 "jdbc:postgresql://db:5432/a@b?currentSchema=x",
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_separator_in_a_key_hides_no_other_row() {
+    fn separator_in_a_lock_key_does_not_hide_other_rows() {
         let keys: Vec<_> = lock_keys("public.\"t\":a;b,c;`u`:12:30,;").collect();
         assert_eq!(
             keys,

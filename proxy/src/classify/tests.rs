@@ -10,7 +10,7 @@ fn kind(sql: &str, mode: Mode) -> String {
 }
 
 #[test]
-fn texts_are_classified_by_their_first_words() {
+fn sql_is_classified_by_its_keywords() {
     let cases: &[(&str, &[&str])] = &[
         (
             "Work",
@@ -193,7 +193,7 @@ fn only_queries_without_unknown_calls_are_reads() {
 }
 
 #[test]
-fn xa_takes_everything_but_notifications() {
+fn xa_mode_allows_ddl_but_refuses_notifications() {
     for (sql, expected) in [
         ("TRUNCATE t", "Work"),
         ("SELECT set_config('accede.xid', $1, false)", "Invalid"),

@@ -217,11 +217,11 @@ impl<R: Rules> Session<R> {
 
     /// Whether to read from the server. A slow client does not delay the commit of its branch.
     pub fn wants_server(&self) -> bool {
-        let room = match self.commit {
+        let max_bytes = match self.commit {
             Some(_) => limits::HELD_BYTES + 3 * limits::BUFFERED_BYTES,
             None => limits::BUFFERED_BYTES,
         };
-        self.io.to_client.len() < room
+        self.io.to_client.len() < max_bytes
     }
 
     /// Whether the server has accepted the login.

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_database_defaults_to_the_user() {
+    fn database_name_defaults_to_the_user_name() {
         let named = packet("user\0ann\0database\0shop\0\0");
         assert_eq!(read(&named), Ok(Startup::Login(b"shop")));
         assert_eq!(read(&packet("user\0ann\0\0")), Ok(Startup::Login(b"ann")));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn other_protocols_are_refused_by_name() {
+    fn unsupported_startup_packets_are_refused_with_a_reason() {
         let replication = read(&packet("user\0ann\0replication\0database\0\0")).map(drop);
         for (result, expected) in [
             (replication, "replication is not supported"),

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plus_in_an_option_stays_a_plus() {
+    fn plus_in_a_url_option_is_not_decoded_as_a_space() {
         for more in ["", "&durable=true"] {
             let all = list(&format!("kafka://h:9092?sasl.password=a+b%20c{more}"));
             let all = all.expect("it is valid");

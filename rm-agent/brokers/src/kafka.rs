@@ -45,7 +45,7 @@ impl Kind for Kafka {
             producer: client(&address.url, &settings)?,
             admin: Arc::new(client(&address.url, &[])?),
             is_durable: address.is_durable,
-            fit: HashSet::new(),
+            checked_topics: HashSet::new(),
         }))
     }
 
@@ -129,9 +129,12 @@ async fn check(admin: &Admin, topic: &str, is_durable: bool) -> Result<(), Error
             "has an invalid name; use only letters, digits, dots, dashes and underscores",
         );
     }
-    let (asker, name) = (Arc::clone(admin), topic.to_owned());
-    let metadata =
-        spawn_blocking(move || asker.inner().fetch_metadata(Some(&name), limits::REQUEST));
+    let (admin_client, name) = (Arc::clone(admin), topic.to_owned());
+    let metadata = spawn_blocking(move || {
+        admin_client
+            .inner()
+            .fetch_metadata(Some(&name), limits::REQUEST)
+    });
     let metadata = metadata.await.map_err(unavailable)?.map_err(unavailable)?;
     let partitions = metadata
         .topics()
@@ -184,7 +187,7 @@ struct Producer {
     admin: Admin,
     is_durable: bool,
     /// Topics that were checked.
-    fit: HashSet<String>,
+    checked_topics: HashSet<String>,
 }
 
 impl Producer {
@@ -222,11 +225,11 @@ impl Sender for Producer {
     ) -> Result<Vec<Result<(), Refused>>, Error> {
         let mut unfit = HashMap::new();
         for MessageDelivery { topic, .. } in messages {
-            if self.fit.contains(topic) || unfit.contains_key(topic) {
+            if self.checked_topics.contains(topic) || unfit.contains_key(topic) {
                 continue;
             }
             match check(&self.admin, topic, self.is_durable).await {
-                Ok(()) => drop(self.fit.insert(topic.clone())),
+                Ok(()) => drop(self.checked_topics.insert(topic.clone())),
                 Err(Error::Unfit(why)) => drop(unfit.insert(topic, Refused::ForNow(why))),
                 Err(error) => return Err(error),
             }

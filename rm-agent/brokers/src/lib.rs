@@ -216,11 +216,11 @@ impl Broker {
         F: Future<Output = Result<T, Error>>,
     {
         let (count, first) = (self.addresses.len(), self.current.load(Ordering::Relaxed));
-        let patience = (limits::ANSWER / count as u32).max(limits::REQUEST);
+        let time_limit = (limits::ANSWER / count as u32).max(limits::REQUEST);
         let mut reasons = Vec::new();
         for at in (first..count).chain(0..first) {
             self.current.store(at, Ordering::Relaxed);
-            match within(patience, open(at)).await {
+            match within(time_limit, open(at)).await {
                 Err(Error::Unavailable(why)) if count > 1 => {
                     reasons.push(format!("{}: {why}", host_and_port(&self.addresses[at].url)));
                 }
@@ -257,9 +257,9 @@ pub async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<
 }
 
 async fn within<T>(
-    patience: Duration,
+    time_limit: Duration,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let late = |_| unavailable(format!("no response within {patience:.0?}"));
-    tokio::time::timeout(patience, work).await.map_err(late)?
+    let late = |_| unavailable(format!("no response within {time_limit:.0?}"));
+    tokio::time::timeout(time_limit, work).await.map_err(late)?
 }

@@ -44,7 +44,7 @@ impl Kind for Nats {
     ) -> Result<Box<dyn Receiver>, Error> {
         let connection = Connection::open(address).await?;
         is_subject(topic)
-            .and_then(|()| connection.keeps(topic))
+            .and_then(|()| connection.check_stored(topic))
             .map_err(Error::Unfit)?;
         // The names of consumers have no dots.
         let name = utf8_percent_encode(name, NON_ALPHANUMERIC)
@@ -71,7 +71,7 @@ impl Kind for Nats {
         }
         let pending = info.ack_floor.stream_sequence + 1..=info.delivered.stream_sequence;
         Ok(Box::new(Consumer {
-            left_behind: (info.num_ack_pending > 0).then_some(pending),
+            unacknowledged: (info.num_ack_pending > 0).then_some(pending),
             deliveries: info.delivered.consumer_sequence,
             stream: connection.stream,
             topic: topic.to_owned(),
@@ -107,7 +107,8 @@ impl Connection {
                 }
             }
         }
-        let options = once_only(url).tls_client_config(tls::client_config().map_err(unavailable)?);
+        let options =
+            single_login_options(url).tls_client_config(tls::client_config().map_err(unavailable)?);
         let options = match requires_tls {
             true => options.require_tls(true),
             // The client would otherwise take its TLS configuration as a demand for TLS.
@@ -126,13 +127,13 @@ impl Connection {
         let (context, name) = (jetstream::new(client), url.path().trim_matches('/'));
         let stream = context.get_stream(name).await.map_err(|error| match error.kind() {
             GetStreamErrorKind::Request => unavailable(error),
-            GetStreamErrorKind::JetStream(said) if said.error_code() != ErrorCode::STREAM_NOT_FOUND => unavailable(error),
+            GetStreamErrorKind::JetStream(server_error) if server_error.error_code() != ErrorCode::STREAM_NOT_FOUND => unavailable(error),
             _ => Error::Unfit(format!(
                 "NATS has no stream {name:?}; create one whose subjects are your topics, and name it as \
                  in nats://host:4222/STREAM"
             )),
         })?;
-        if let Some(why) = loses(&stream.cached_info().config) {
+        if let Some(why) = loss_reason(&stream.cached_info().config) {
             return Err(Error::Unfit(format!(
                 "NATS stream {name} would lose messages: {why}"
             )));
@@ -144,7 +145,7 @@ impl Connection {
         })
     }
 
-    fn keeps(&self, topic: &str) -> Result<(), String> {
+    fn check_stored(&self, topic: &str) -> Result<(), String> {
         let Config { name, subjects, .. } = &self.stream.cached_info().config;
         match subjects.iter().any(|pattern| matches(pattern, topic)) {
             true => Ok(()),
@@ -157,7 +158,7 @@ impl Connection {
     async fn publish(&self, message: &MessageDelivery) -> Result<Result<(), Refused>, Error> {
         let named = is_subject(&message.topic).map_err(Refused::Never);
         if let Err(refused) =
-            named.and_then(|()| self.keeps(&message.topic).map_err(Refused::ForNow))
+            named.and_then(|()| self.check_stored(&message.topic).map_err(Refused::ForNow))
         {
             return Ok(Err(refused));
         }
@@ -182,7 +183,7 @@ impl Connection {
 
 /// The client cannot be told not to connect again, but it can be denied a second login. Otherwise a
 /// message that it has buffered could overtake one that the server lost in a restart.
-fn once_only(url: &Url) -> ConnectOptions {
+fn single_login_options(url: &Url) -> ConnectOptions {
     let plain = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let mut auth = Auth::new();
     match (url.username(), url.password()) {
@@ -202,7 +203,7 @@ fn once_only(url: &Url) -> ConnectOptions {
     ConnectOptions::with_auth_callback(login).max_reconnects(1)
 }
 
-fn loses(stream: &Config) -> Option<&'static str> {
+fn loss_reason(stream: &Config) -> Option<&'static str> {
     let is_limited = stream.max_messages > 0 || stream.max_bytes > 0;
     if stream.storage != StorageType::File {
         Some("it is stored in memory; use file storage")
@@ -219,8 +220,8 @@ fn loses(stream: &Config) -> Option<&'static str> {
 
 /// Subjects that begin with `$` are commands to the server.
 fn is_subject(topic: &str) -> Result<(), String> {
-    let is_odd = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | '>');
-    if topic.starts_with('$') || topic.contains(is_odd) || topic.split('.').any(str::is_empty) {
+    let is_invalid = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | '>');
+    if topic.starts_with('$') || topic.contains(is_invalid) || topic.split('.').any(str::is_empty) {
         return Err(format!(
             "topic {topic:?} is not a valid NATS subject; use words separated by dots"
         ));
@@ -241,9 +242,9 @@ fn matches(pattern: &str, subject: &str) -> bool {
 }
 
 fn refusal(error: &PublishError) -> Result<Refused, Error> {
-    let said = std::error::Error::source(error).and_then(|source| source.downcast_ref());
+    let server_error = std::error::Error::source(error).and_then(|source| source.downcast_ref());
     let reason = format!("NATS refused the message: {error}");
-    match (error.kind(), said.map(jetstream::Error::error_code)) {
+    match (error.kind(), server_error.map(jetstream::Error::error_code)) {
         (PublishErrorKind::MaxPayloadExceeded, _)
         | (
             _,
@@ -266,7 +267,7 @@ impl Sender for Connection {
         // Somebody may have added the subject since.
         if messages
             .iter()
-            .any(|message| self.keeps(&message.topic).is_err())
+            .any(|message| self.check_stored(&message.topic).is_err())
         {
             self.stream.info().await.map_err(unavailable)?;
         }
@@ -288,7 +289,7 @@ struct Consumer {
     topic: String,
     /// What an earlier receiver had in hand. NATS would deliver it again only after later messages, so
     /// it is read from the stream first.
-    left_behind: Option<RangeInclusive<u64>>,
+    unacknowledged: Option<RangeInclusive<u64>>,
     /// How many deliveries the consumer has made: a jump shows that some went elsewhere.
     deliveries: u64,
     /// To acknowledge this one is to acknowledge all before it.
@@ -301,19 +302,19 @@ impl Consumer {
         &self,
         headers: Option<&HeaderMap>,
         body: &[u8],
-        place: (u64, i128),
+        position: (u64, i128),
     ) -> MessageDelivery {
         let headers = headers.into_iter().flat_map(HeaderMap::iter);
         let headers = headers
             .filter_map(|(name, values)| Some((name.to_string(), values.first()?.to_string())));
-        let place = format!("{}/{}", place.0, place.1);
-        Binding::HTTP.read(&self.topic, headers, body.to_vec(), Some(&place))
+        let position = format!("{}/{}", position.0, position.1);
+        Binding::HTTP.read(&self.topic, headers, body.to_vec(), Some(&position))
     }
 
     async fn catch_up(&mut self) -> Result<Vec<MessageDelivery>, Error> {
         let mut found = Vec::new();
         while found.len() < limits::RECEIVE_BATCH
-            && let Some(left) = self.left_behind.take()
+            && let Some(left) = self.unacknowledged.take()
         {
             match self
                 .stream
@@ -321,9 +322,9 @@ impl Consumer {
                 .await
             {
                 Ok(message) if left.contains(&message.sequence) => {
-                    self.left_behind = Some(message.sequence + 1..=*left.end());
-                    let place = (message.sequence, message.time.unix_timestamp_nanos());
-                    found.push(self.read(Some(&message.headers), &message.payload, place));
+                    self.unacknowledged = Some(message.sequence + 1..=*left.end());
+                    let position = (message.sequence, message.time.unix_timestamp_nanos());
+                    found.push(self.read(Some(&message.headers), &message.payload, position));
                 }
                 Err(error) if error.kind() != RawMessageErrorKind::NoMessageFound => {
                     return Err(unavailable(error));
@@ -362,14 +363,14 @@ impl Receiver for Consumer {
             if info.consumer_sequence != self.deliveries {
                 return Err(unavailable("some messages went to another receiver"));
             }
-            let place = (info.stream_sequence, info.published.unix_timestamp_nanos());
-            found.push(self.read(message.headers.as_ref(), &message.payload, place));
+            let position = (info.stream_sequence, info.published.unix_timestamp_nanos());
+            found.push(self.read(message.headers.as_ref(), &message.payload, position));
             if self
                 .newest
                 .as_ref()
-                .is_none_or(|(newest, _)| *newest < place.0)
+                .is_none_or(|(newest, _)| *newest < position.0)
             {
-                self.newest = Some((place.0, message));
+                self.newest = Some((position.0, message));
             }
         }
         Ok(found)

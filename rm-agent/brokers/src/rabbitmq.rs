@@ -26,9 +26,9 @@ pub(crate) struct RabbitMq;
 #[async_trait]
 impl Kind for RabbitMq {
     async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error> {
-        let open = Open::new(&address.url)
+        let open = OpenChannel::new(&address.url)
             .await
-            .map_err(|error| sort(&error))?;
+            .map_err(|error| classify_error(&error))?;
         open.channel
             .confirm_select(Default::default())
             .await
@@ -43,16 +43,16 @@ impl Kind for RabbitMq {
         name: &str,
     ) -> Result<Box<dyn Receiver>, Error> {
         let (key, queue) = (
-            short(topic).map_err(Error::Unfit)?,
-            short(name).map_err(Error::Unfit)?,
+            short_string(topic).map_err(Error::Unfit)?,
+            short_string(name).map_err(Error::Unfit)?,
         );
-        let open = Open::new(&address.url)
+        let open = OpenChannel::new(&address.url)
             .await
-            .map_err(|error| sort(&error))?;
+            .map_err(|error| classify_error(&error))?;
         let consumer = open
             .consume(key, queue)
             .await
-            .map_err(|error| sort(&error))?;
+            .map_err(|error| classify_error(&error))?;
         let deliveries = consumer.ready_chunks(limits::RECEIVE_BATCH);
         Ok(Box::new(Queue {
             open,
@@ -63,16 +63,16 @@ impl Kind for RabbitMq {
     }
 }
 
-fn short(name: &str) -> Result<ShortString, String> {
+fn short_string(name: &str) -> Result<ShortString, String> {
     ShortString::try_new(name)
         .map_err(|_| format!("{name:?} is too long for RabbitMQ; use a shorter name"))
 }
 
-fn sort(error: &lapin::Error) -> Error {
-    let ErrorKind::ProtocolError(said) = error.kind() else {
+fn classify_error(error: &lapin::Error) -> Error {
+    let ErrorKind::ProtocolError(server_error) = error.kind() else {
         return unavailable(error);
     };
-    let advice = match said.get_id() {
+    let advice = match server_error.get_id() {
         403 | 530 => "correct the URL or the user's permissions",
         406 => {
             "with its current settings it could lose or reorder messages: delete it, or use \
@@ -82,17 +82,17 @@ fn sort(error: &lapin::Error) -> Error {
     };
     Error::Unfit(format!(
         "RabbitMQ reported {}; {advice}",
-        said.get_message()
+        server_error.get_message()
     ))
 }
 
-struct Open {
+struct OpenChannel {
     channel: Channel,
     /// Closed when it is dropped.
     _connection: Connection,
 }
 
-impl Open {
+impl OpenChannel {
     async fn new(url: &Url) -> lapin::Result<Self> {
         if url.scheme() == "amqps" {
             tls::ensure_default_provider();
@@ -160,7 +160,7 @@ fn properties(message: &MessageDelivery) -> BasicProperties {
     let (mut properties, mut headers) = (BasicProperties::default(), FieldTable::default());
     for (name, value) in Binding::AMQP.headers(message) {
         if name == "content-type"
-            && let Ok(value) = short(&value)
+            && let Ok(value) = short_string(&value)
         {
             properties = properties.with_content_type(value);
         }
@@ -173,7 +173,7 @@ fn properties(message: &MessageDelivery) -> BasicProperties {
 }
 
 #[async_trait]
-impl Sender for Open {
+impl Sender for OpenChannel {
     async fn send(
         &mut self,
         messages: &[MessageDelivery],
@@ -185,8 +185,8 @@ impl Sender for Open {
         };
         let mut outcomes = vec![Ok(()); messages.len()];
         let mut confirms = Vec::with_capacity(messages.len());
-        for (place, message) in messages.iter().enumerate() {
-            match short(&message.topic) {
+        for (index, message) in messages.iter().enumerate() {
+            match short_string(&message.topic) {
                 Ok(key) => {
                     let sent = self.channel.basic_publish(
                         EXCHANGE.into(),
@@ -195,18 +195,18 @@ impl Sender for Open {
                         &message.body,
                         properties(message),
                     );
-                    confirms.push((place, sent.await.map_err(unavailable)?));
+                    confirms.push((index, sent.await.map_err(unavailable)?));
                 }
-                Err(why) => outcomes[place] = Err(Refused::Never(why)),
+                Err(why) => outcomes[index] = Err(Refused::Never(why)),
             }
         }
         let mut returned = Vec::new();
-        for (place, confirm) in confirms {
+        for (index, confirm) in confirms {
             let confirmation: Confirmation = confirm.await.map_err(unavailable)?;
             if !confirmation.is_ack() {
                 let why =
                     "RabbitMQ refused the message; check whether a queue for its topic is full";
-                outcomes[place] = Err(Refused::ForNow(why.to_owned()));
+                outcomes[index] = Err(Refused::ForNow(why.to_owned()));
             }
             returned.extend(confirmation.take_message());
         }
@@ -230,7 +230,7 @@ impl Sender for Open {
 
 struct Queue {
     deliveries: ReadyChunks<Consumer>,
-    open: Open,
+    open: OpenChannel,
     newest: Option<u64>,
     runtime: Handle,
 }

@@ -28,10 +28,10 @@ pub(crate) struct Redis;
 impl Kind for Redis {
     async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error> {
         let mut connection = connect(address).await?;
-        let history = history(&mut connection).await?;
+        let replication_identity = replication_identity(&mut connection).await?;
         Ok(Box::new(Writer {
             connection,
-            history,
+            replication_identity,
         }))
     }
 
@@ -45,12 +45,12 @@ impl Kind for Redis {
         let made: RedisResult<()> = connection.xgroup_create_mkstream(topic, name, "0").await;
         made.or_else(|error| match error.code() {
             Some("BUSYGROUP") => Ok(()),
-            _ => Err(sort(&error)),
+            _ => Err(classify_error(&error)),
         })?;
         let all: StreamInfoGroupsReply = connection
             .xinfo_groups(topic)
             .await
-            .map_err(|error| sort(&error))?;
+            .map_err(|error| classify_error(&error))?;
         let group = all.groups.into_iter().find(|group| group.name == name);
         let group = group.ok_or_else(|| unavailable(format!("the group {name:?} was removed")))?;
         Ok(Box::new(Reader {
@@ -66,25 +66,25 @@ async fn connect(Address { url, is_durable }: &Address) -> Result<MultiplexedCon
     if url.scheme() == "rediss" {
         tls::ensure_default_provider();
     }
-    let client = Client::open(url.as_str()).map_err(|error| sort(&error))?;
+    let client = Client::open(url.as_str()).map_err(|error| classify_error(&error))?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(limits::REQUEST))
         .set_response_timeout(Some(limits::ANSWER));
     let connection = client
         .get_multiplexed_async_connection_with_config(&config)
         .await;
-    let mut connection = connection.map_err(|error| sort(&error))?;
+    let mut connection = connection.map_err(|error| classify_error(&error))?;
     let info: InfoDict = cmd("INFO")
         .query_async(&mut connection)
         .await
-        .map_err(|error| sort(&error))?;
-    let told = |name| info.get::<String>(name).unwrap_or_default();
-    let why = if told("loading") == "1" {
+        .map_err(|error| classify_error(&error))?;
+    let info_field = |name| info.get::<String>(name).unwrap_or_default();
+    let why = if info_field("loading") == "1" {
         return Err(unavailable("Redis is still loading its data"));
-    } else if told("aof_enabled") != "1" && !is_durable {
+    } else if info_field("aof_enabled") != "1" && !is_durable {
         "it does not log its writes; set appendonly yes, or add durable=true to the URL if the \
          service keeps them in another way"
-    } else if told("maxmemory_policy").starts_with("allkeys") {
+    } else if info_field("maxmemory_policy").starts_with("allkeys") {
         "it evicts streams when its memory is full; set maxmemory-policy noeviction"
     } else {
         return Ok(connection);
@@ -93,13 +93,15 @@ async fn connect(Address { url, is_durable }: &Address) -> Result<MultiplexedCon
 }
 
 /// Changes when the server becomes a replica, which takes another's data, or when a proxy leads elsewhere.
-async fn history(connection: &mut MultiplexedConnection) -> Result<[Option<String>; 2], Error> {
+async fn replication_identity(
+    connection: &mut MultiplexedConnection,
+) -> Result<[Option<String>; 2], Error> {
     let info: RedisResult<InfoDict> = cmd("INFO").arg("replication").query_async(connection).await;
-    let info = info.map_err(|error| sort(&error))?;
+    let info = info.map_err(|error| classify_error(&error))?;
     Ok(["role", "master_replid"].map(|name| info.get(name)))
 }
 
-fn sort(error: &RedisError) -> Error {
+fn classify_error(error: &RedisError) -> Error {
     match (error.kind(), error.code()) {
         (_, Some("NOPERM")) => Error::Unfit(format!(
             "the Redis user lacks a permission: {error}; {GRANT}"
@@ -118,7 +120,7 @@ fn sort(error: &RedisError) -> Error {
 
 struct Writer {
     connection: MultiplexedConnection,
-    history: [Option<String>; 2],
+    replication_identity: [Option<String>; 2],
 }
 
 #[async_trait]
@@ -142,7 +144,7 @@ impl Sender for Writer {
             // After a switch-over only a new connection finds the primary.
             Err(error) if error.code() == Some("READONLY") => Err(unavailable(error)),
             Err(error) if error.code() == Some("NOPERM") => {
-                Ok(Err(Refused::ForNow(sort(&error).to_string())))
+                Ok(Err(Refused::ForNow(classify_error(&error).to_string())))
             }
             Err(error) => Ok(Err(Refused::ForNow(format!(
                 "Redis refused the message: {error}"
@@ -161,7 +163,7 @@ impl Sender for Writer {
     }
 
     async fn is_unbroken(&mut self) -> Result<(), Error> {
-        match history(&mut self.connection).await? == self.history {
+        match replication_identity(&mut self.connection).await? == self.replication_identity {
             true => Ok(()),
             false => Err(unavailable(
                 "Redis has changed its role or its replication id",
@@ -201,7 +203,10 @@ impl Receiver for Reader {
             .connection
             .xread_options(&[&self.topic], &[&self.last], &options)
             .await;
-        let streams = read.map_err(|error| sort(&error))?.unwrap_or_default().keys;
+        let streams = read
+            .map_err(|error| classify_error(&error))?
+            .unwrap_or_default()
+            .keys;
         let entries = streams.into_iter().flat_map(|stream| stream.ids);
         Ok(entries.map(|entry| self.read(entry)).collect())
     }
@@ -210,6 +215,6 @@ impl Receiver for Reader {
         self.connection
             .xgroup_setid(&self.topic, &self.group, &self.last)
             .await
-            .map_err(|error| sort(&error))
+            .map_err(|error| classify_error(&error))
     }
 }

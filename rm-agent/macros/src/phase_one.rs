@@ -17,7 +17,7 @@ pub(crate) struct PhaseOne {
 
 impl PhaseOne {
     /// The error and the output of the `Result` that the method returns.
-    pub(crate) fn sides(&self) -> (TokenStream, TokenStream) {
+    pub(crate) fn error_and_output(&self) -> (TokenStream, TokenStream) {
         let result = &self.output;
         let side = |side: TokenStream| {
             quote! { <#result as ::accede_rm_agent::tcc::__macros::Outcome>::#side }
@@ -127,7 +127,7 @@ fn read(shape: &Shape, signature: &Signature) -> syn::Result<PhaseOne> {
 }
 
 /// The `T` of an argument like `StepInput<T>`.
-pub(crate) fn inside_of(argument: &Type, outside: &str, shape: &Shape) -> syn::Result<Type> {
+pub(crate) fn type_argument_of(argument: &Type, outside: &str, shape: &Shape) -> syn::Result<Type> {
     let wrong = || Error::new(argument.span(), shape.inputs);
     let Type::Path(path) = argument else {
         return Err(wrong());

@@ -25,7 +25,7 @@ const SHAPE: Shape = Shape {
 
 pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream {
     phase_one::expand(&SHAPE, item, |found, method| {
-        let input = phase_one::inside_of(&found.arguments, "StepInput", &SHAPE)?;
+        let input = phase_one::type_argument_of(&found.arguments, "StepInput", &SHAPE)?;
         let Arguments { resource, methods } = arguments::read(arguments, &KEYS)?;
         let [Some(compensate)] = &methods else {
             unreachable!("a missing method is an error");

@@ -33,7 +33,7 @@ pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream 
             Some(_) => "Received",
             None => "Envelope",
         };
-        let body = phase_one::inside_of(&found.arguments, outside, &SHAPE)?;
+        let body = phase_one::type_argument_of(&found.arguments, outside, &SHAPE)?;
         let subscription = read.parse2(arguments)?;
         Ok(subscriber(&subscription, found, &body, method))
     })

@@ -52,7 +52,7 @@ fn action(
         resource.value()
     );
     let (confirm, cancel) = (ended(confirm), ended(cancel));
-    let (error, output) = found.sides();
+    let (error, output) = found.error_and_output();
     quote! {
         #[doc = #about]
         #visibility fn #name(

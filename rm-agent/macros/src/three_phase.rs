@@ -70,7 +70,7 @@ fn participant(
         None => quote! { ::std::option::Option::None },
     };
     let (do_commit, abort) = (ended(do_commit), ended(abort));
-    let (error, output) = found.sides();
+    let (error, output) = found.error_and_output();
     quote! {
         #[doc = #about]
         #visibility fn #name(

@@ -2,6 +2,6 @@
 //! After changing a message on purpose, run with `TRYBUILD=overwrite`.
 
 #[test]
-fn refusals_point_at_what_is_wrong() {
+fn macro_misuse_gives_the_expected_compile_errors() {
     trybuild::TestCases::new().compile_fail("tests/compile_fail/*.rs");
 }

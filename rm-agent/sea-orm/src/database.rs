@@ -71,15 +71,15 @@ impl AtDatabase {
         self.0.name()
     }
 
-    fn lend(&self) -> std::future::Ready<Result<Lent<'_>, DbErr>> {
-        std::future::ready(Ok(Lent(&self.0)))
+    fn acquire(&self) -> std::future::Ready<Result<PoolGuard<'_>, DbErr>> {
+        std::future::ready(Ok(PoolGuard(&self.0)))
     }
 }
 
 /// A pool needs no lock, unlike a transaction.
-struct Lent<'a>(&'a Pool);
+struct PoolGuard<'a>(&'a Pool);
 
-impl Lent<'_> {
+impl PoolGuard<'_> {
     fn executor(&mut self) -> Result<&Pool, DbErr> {
         Ok(self.0)
     }

@@ -52,8 +52,8 @@ macro_rules! runs_statements {
                 }
 
                 async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-                    let mut lent = self.lend().await?;
-                    on_any!(lent.executor()?, |on| query(statement)
+                    let mut guard = self.acquire().await?;
+                    on_any!(guard.executor()?, |on| query(statement)
                         .execute(on)
                         .await
                         .map(Into::into))
@@ -61,18 +61,21 @@ macro_rules! runs_statements {
                 }
 
                 async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {
-                    let mut lent = self.lend().await?;
+                    let mut guard = self.acquire().await?;
                     let sql = sqlx::raw_sql(sqlx::AssertSqlSafe(sql));
-                    on_any!(lent.executor()?, |on| sql.execute(on).await.map(Into::into))
-                        .map_err(exec_error)
+                    on_any!(guard.executor()?, |on| sql
+                        .execute(on)
+                        .await
+                        .map(Into::into))
+                    .map_err(exec_error)
                 }
 
                 async fn query_one_raw(
                     &self,
                     statement: Statement,
                 ) -> Result<Option<QueryResult>, DbErr> {
-                    let mut lent = self.lend().await?;
-                    on_any!(lent.executor()?, |on| {
+                    let mut guard = self.acquire().await?;
+                    on_any!(guard.executor()?, |on| {
                         let row = query(statement).fetch_optional(on).await;
                         Ok(row.map_err(query_error)?.map(Into::into))
                     })
@@ -82,8 +85,8 @@ macro_rules! runs_statements {
                     &self,
                     statement: Statement,
                 ) -> Result<Vec<QueryResult>, DbErr> {
-                    let mut lent = self.lend().await?;
-                    on_any!(lent.executor()?, |on| query(statement)
+                    let mut guard = self.acquire().await?;
+                    on_any!(guard.executor()?, |on| query(statement)
                         .fetch(on)
                         .map_ok(QueryResult::from)
                         .try_collect()
@@ -104,8 +107,8 @@ macro_rules! runs_statements {
                     statement: Statement,
                 ) -> BoxFuture<'_, Result<Rows<'_>, DbErr>> {
                     let rows: Rows<'_> = Box::pin(async_stream::try_stream! {
-                        let mut lent = self.lend().await?;
-                        let executor = lent.executor()?;
+                        let mut guard = self.acquire().await?;
+                        let executor = guard.executor()?;
                         let mut rows = on_any!(executor, |on| {
                             query(statement).fetch(on).map_ok(QueryResult::from).boxed()
                         });

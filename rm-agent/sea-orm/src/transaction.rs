@@ -104,7 +104,7 @@ impl AtDatabaseTransaction {
     /// The transaction is rolled back after an error. [`is_retryable`](crate::is_retryable) tells
     /// whether to run it again.
     pub async fn commit(self) -> Result<(), DbErr> {
-        self.lend().await?.end(self.number, true).await
+        self.acquire().await?.end(self.number, true).await
     }
 
     /// Rolls back the transaction. For a nested one, the transaction around it continues.
@@ -112,7 +112,7 @@ impl AtDatabaseTransaction {
     /// # Errors
     /// Fails if the connection is lost.
     pub async fn rollback(self) -> Result<(), DbErr> {
-        self.lend().await?.end(self.number, false).await
+        self.acquire().await?.end(self.number, false).await
     }
 
     /// Writes a message to the outbox. It is sent once this transaction, and the global one if any, has
@@ -121,7 +121,7 @@ impl AtDatabaseTransaction {
     /// # Errors
     /// As for [`Publish::publish`](accede_rm_agent::message::Publish::publish).
     pub async fn publish(&self, message: Message) -> Result<MessageId, DbErr> {
-        let mut open = self.lend().await?;
+        let mut open = self.acquire().await?;
         on_any!(open.executor()?, |local| Box::pin(local.publish(message))
             .await)
         .map_err(exec_error)
@@ -132,7 +132,7 @@ impl AtDatabaseTransaction {
     }
 
     /// Waits for the connection, and first rolls back the transactions that were dropped.
-    async fn lend(&self) -> Result<MutexGuard<'_, Open>, DbErr> {
+    async fn acquire(&self) -> Result<MutexGuard<'_, Open>, DbErr> {
         let mut open = self.shared.open.lock().await;
         // An entry goes only when its rollback is done, because this future may be canceled.
         while let Some(dropped) = self.shared.outermost_dropped(&open) {
@@ -147,7 +147,7 @@ impl AtDatabaseTransaction {
 
     /// As in SeaORM, a savepoint cannot have its own options.
     async fn begin_transaction(&self, _: TransactionOptions) -> Result<Self, DbErr> {
-        let mut open = self.lend().await?;
+        let mut open = self.acquire().await?;
         open.begun += 1;
         let (shared, number) = (Arc::clone(&self.shared), open.begun);
         open.savepoint("SAVEPOINT", number).await?;

@@ -9,7 +9,7 @@ use accede_rm_agent::{
 };
 
 use crate::{
-    play::{Failure, Played},
+    play::{Failure, ScriptRunner},
     report::{Broken, Report, Rule},
     script::{Case, Script},
     trial::Trial,
@@ -55,11 +55,11 @@ where
             let played = self.play(&case.scripts, case.reversed, &arguments, &mut story);
             let committed = played.await.map_err(|rule| broken(rule, &story))?;
             let found = self
-                .look_at_end()
+                .observe_final_state()
                 .await
                 .map_err(|rule| broken(rule, &story))?;
             if !expected.contains_key(&committed) {
-                let left = self.undisturbed(&committed, &arguments).await?;
+                let left = self.without_faults(&committed, &arguments).await?;
                 expected.insert(committed.clone(), left);
             }
             let expected = &expected[&committed];
@@ -76,25 +76,25 @@ where
     }
 
     /// What these transactions leave when nothing disturbs them.
-    async fn undisturbed(
+    async fn without_faults(
         &self,
         committed: &[u64],
         arguments: &impl Fn(u64) -> A,
     ) -> Result<String, Broken> {
         let scripts: Vec<Script> = committed
             .iter()
-            .map(|&number| Script::undisturbed(number, Decision::Commit))
+            .map(|&number| Script::without_faults(number, Decision::Commit))
             .collect();
         let mut story = vec!["without any injected faults".to_owned()];
-        let mut look = async || {
+        let mut run_baseline = async || {
             let done = self.play(&scripts, false, arguments, &mut story).await?;
             if done != committed {
                 let reason = "a try fails even without injected faults".to_owned();
                 return Err(Rule::Test(reason));
             }
-            self.look_at_end().await
+            self.observe_final_state().await
         };
-        let left = look().await;
+        let left = run_baseline().await;
         left.map_err(|rule| Broken {
             rule,
             seed: 0,
@@ -110,14 +110,14 @@ where
         arguments: &impl Fn(u64) -> A,
         story: &mut Vec<String>,
     ) -> Result<Vec<u64>, Rule> {
-        self.begin_anew().await?;
+        self.reset_data().await?;
         let mut open = Vec::with_capacity(scripts.len());
         for script in scripts {
             let Calls {
                 action,
                 participant,
             } = &self.subject;
-            let played = Played::new(&self.coordinator, action, participant, script);
+            let played = ScriptRunner::new(&self.coordinator, action, participant, script);
             let tried = played
                 .try_it(arguments(script.number))
                 .await

@@ -26,14 +26,14 @@ const PROCESS: ProcessId = ProcessId(1);
 /// A transaction's timeout. Nothing waits for it.
 const TIMEOUT_MS: u32 = 600_000;
 /// How often time passes in a row until something must have happened.
-const MOST_PASSING: u32 = 1_000;
+const MAX_TIME_ADVANCES: u32 = 1_000;
 /// Transactions begun under one renewal of the lease: its range of XIDs is limited.
 const BEGUN_PER_LEASE: u64 = 400;
 
 pub(crate) struct Coordinator {
     inner: Mutex<Inner>,
     /// The agent is dead: what its remains say is not heard.
-    deaf: AtomicBool,
+    is_muted: AtomicBool,
 }
 
 struct Inner {
@@ -73,7 +73,7 @@ impl Coordinator {
         }
         Self {
             inner: Mutex::new(inner),
-            deaf: AtomicBool::new(false),
+            is_muted: AtomicBool::new(false),
         }
     }
 
@@ -171,11 +171,11 @@ impl Coordinator {
 
     /// Lets time pass until something is to be done for a transaction, or it has ended. False if
     /// nothing ever is.
-    pub(crate) fn pass_time(&self, xid: Xid) -> bool {
+    pub(crate) fn advance_time(&self, xid: Xid) -> bool {
         let mut inner = self.inner.lock();
         let xid = core_xid(xid);
-        for _ in 0..MOST_PASSING {
-            if inner.has_news(xid) {
+        for _ in 0..MAX_TIME_ADVANCES {
+            if inner.has_orders_or_ended(xid) {
                 return true;
             }
             let Some(next) = inner.state.next_deadline() else {
@@ -194,7 +194,7 @@ impl Coordinator {
         inner.orders.clear();
         inner.apply(Command::TakeOffice(TakeOffice::default()));
         inner.effects = inner.state.resume();
-        inner.carry_out();
+        inner.queue_orders();
     }
 
     pub(crate) fn decision(&self, xid: Xid) -> Option<Decision> {
@@ -203,14 +203,14 @@ impl Coordinator {
     }
 
     /// Drops what is left of a dead agent's work: nobody hears what it says in passing.
-    pub(crate) fn bury<T>(&self, remains: T) {
-        self.deaf.store(true, Ordering::SeqCst);
-        drop(remains);
-        self.deaf.store(false, Ordering::SeqCst);
+    pub(crate) fn drop_as_crashed<T>(&self, work: T) {
+        self.is_muted.store(true, Ordering::SeqCst);
+        drop(work);
+        self.is_muted.store(false, Ordering::SeqCst);
     }
 
-    fn hear(&self, command: impl FnOnce(&mut Inner) -> Option<Command>) {
-        if self.deaf.load(Ordering::SeqCst) {
+    fn apply_unless_muted(&self, command: impl FnOnce(&mut Inner) -> Option<Command>) {
+        if self.is_muted.load(Ordering::SeqCst) {
             return;
         }
         let mut inner = self.inner.lock();
@@ -231,11 +231,11 @@ impl Inner {
             command,
         };
         let reply = self.state.apply(entry, &mut self.effects);
-        self.carry_out();
+        self.queue_orders();
         reply
     }
 
-    fn carry_out(&mut self) {
+    fn queue_orders(&mut self) {
         for effect in self.effects.drain(..) {
             if let Effect::Order(order) = effect {
                 self.orders.push_back(order);
@@ -256,7 +256,7 @@ impl Inner {
     }
 
     /// Something is to be done for a transaction, or it has ended.
-    fn has_news(&self, xid: accede_core::Xid) -> bool {
+    fn has_orders_or_ended(&self, xid: accede_core::Xid) -> bool {
         let transaction = self.state.transaction(xid);
         self.orders.iter().any(|order| order.xid == xid)
             || transaction.is_none_or(|transaction| transaction.status().has_ended())
@@ -355,7 +355,7 @@ impl Registrar for Coordinator {
     }
 
     fn done(&self, xid: Xid, branch: u32) {
-        self.hear(|_| {
+        self.apply_unless_muted(|_| {
             Some(Command::BranchDone(BranchDone {
                 xid: core_xid(xid),
                 branch: BranchId(branch),
@@ -365,7 +365,7 @@ impl Registrar for Coordinator {
 
     fn withdrawn(&self, xid: Xid, branch: u32) {
         let xid = core_xid(xid);
-        self.hear(|inner| {
+        self.apply_unless_muted(|inner| {
             let known = inner.registered.iter();
             let request = known
                 .rev()
@@ -378,7 +378,7 @@ impl Registrar for Coordinator {
     fn blocked(&self, _: Xid) {}
 
     fn doomed(&self, xid: Xid, branch: u32, detail: String) {
-        self.hear(|_| {
+        self.apply_unless_muted(|_| {
             Some(Command::DoomBranch(DoomBranch {
                 xid: core_xid(xid),
                 branch: BranchId(branch),

@@ -7,7 +7,7 @@ use accede_rm_agent::{
 use futures_util::future::join;
 
 use crate::{
-    play::persist,
+    play::retry_until_done,
     report::{Broken, Report, Rule},
     script::{Case, Delivery},
     trial::Trial,
@@ -30,7 +30,7 @@ impl Trial<Messages> {
     /// # Errors
     /// The first rule that is violated.
     pub async fn run(self, message: impl Fn(u64) -> Message) -> Result<Report, Broken> {
-        let expected = self.undisturbed(&message).await;
+        let expected = self.without_faults(&message).await;
         let expected = expected.map_err(|rule| Broken {
             rule,
             seed: 0,
@@ -56,12 +56,12 @@ impl Trial<Messages> {
     }
 
     /// What the first message leaves, and what both do.
-    async fn undisturbed(&self, message: impl Fn(u64) -> Message) -> Result<Vec<String>, Rule> {
-        self.begin_anew().await?;
+    async fn without_faults(&self, message: impl Fn(u64) -> Message) -> Result<Vec<String>, Rule> {
+        self.reset_data().await?;
         let mut left = Vec::new();
         for number in 0..2 {
             self.deliver(&message(number)).await?;
-            left.push(self.look_at_end().await?);
+            left.push(self.observe_final_state().await?);
         }
         Ok(left)
     }
@@ -74,7 +74,7 @@ impl Trial<Messages> {
         expected: &str,
         story: &mut Vec<String>,
     ) -> Result<(), Rule> {
-        self.begin_anew().await?;
+        self.reset_data().await?;
         let mut late = Vec::new();
         for script in &case.scripts {
             let (number, message) = (script.number, message(script.number));
@@ -104,13 +104,13 @@ impl Trial<Messages> {
             }
             story.push(format!("message {number} is delivered"));
             self.deliver(&message).await?;
-            late.extend(script.echo.then_some((number, message)));
+            late.extend(script.repeat_at_end.then_some((number, message)));
         }
         for (number, message) in late {
             story.push(format!("message {number} is delivered again"));
             self.deliver(&message).await?;
         }
-        match self.look_at_end().await? {
+        match self.observe_final_state().await? {
             found if found == expected => Ok(()),
             found => Err(Rule::SameAsUndisturbed {
                 expected: expected.to_owned(),
@@ -133,7 +133,7 @@ impl Trial<Messages> {
     }
 
     async fn deliver(&self, message: &Message) -> Result<(), Rule> {
-        persist(|| self.subject.0.receive(message))
+        retry_until_done(|| self.subject.0.receive(message))
             .await
             .map_err(Rule::Finishes)
     }

@@ -12,7 +12,7 @@ use futures_util::future::join;
 
 use crate::{
     coordinator::Coordinator,
-    script::{Delivery, Fate, Script},
+    script::{Delivery, Script, TryFault},
 };
 
 /// How often an order is tried in a row. What a dead agent's session still holds in the database
@@ -31,7 +31,7 @@ pub(crate) enum Failure {
 }
 
 /// One transaction that is played.
-pub(crate) struct Played<'a, A, E, O> {
+pub(crate) struct ScriptRunner<'a, A, E, O> {
     pub(crate) coordinator: &'a Coordinator,
     pub(crate) action: &'a Callable<A, E, O>,
     pub(crate) participant: &'a Participant,
@@ -39,7 +39,7 @@ pub(crate) struct Played<'a, A, E, O> {
     xid: Xid,
 }
 
-impl<'a, A, E, O> Played<'a, A, E, O>
+impl<'a, A, E, O> ScriptRunner<'a, A, E, O>
 where
     A: 'static,
     E: From<Error> + std::fmt::Display + 'static,
@@ -63,21 +63,21 @@ where
     /// Tries. Says why no commit can be asked for.
     pub(crate) async fn try_it(&self, arguments: A) -> Result<Result<(), String>, Failure> {
         let mut call = Box::pin(self.action.call_in(self.xid, arguments));
-        let ended = match self.script.fate {
-            Fate::Undisturbed => Some(call.as_mut().await),
-            Fate::Dies(polls) | Fate::Late(polls) => polled(polls, call.as_mut()).await,
+        let ended = match self.script.try_fault {
+            TryFault::Undisturbed => Some(call.as_mut().await),
+            TryFault::Dies(polls) | TryFault::Late(polls) => polled(polls, call.as_mut()).await,
         };
-        match (ended, self.script.fate) {
+        match (ended, self.script.try_fault) {
             (Some(Ok(_)), _) => Ok(Ok(())),
             (Some(Err(error)), _) => Ok(Err(error.to_string())),
-            (None, Fate::Late(_)) => {
+            (None, TryFault::Late(_)) => {
                 self.coordinator.decide(self.xid, Decision::RollBack);
                 // The cancel and the rest of the try, side by side.
                 let (ended, _) = join(self.finish_all(), call).await;
                 ended.map(|()| Err("it was canceled".to_owned()))
             }
-            (None, Fate::Undisturbed | Fate::Dies(_)) => {
-                self.coordinator.bury(call);
+            (None, TryFault::Undisturbed | TryFault::Dies(_)) => {
+                self.coordinator.drop_as_crashed(call);
                 Ok(Err("its agent died".to_owned()))
             }
         }
@@ -104,18 +104,18 @@ where
             if orders.is_empty() {
                 return Ok(());
             }
-            self.carry_out(orders).await?;
+            self.execute(orders).await?;
         }
     }
 
-    async fn carry_out(&self, orders: Vec<Order>) -> Result<(), Failure> {
+    async fn execute(&self, orders: Vec<Order>) -> Result<(), Failure> {
         for order in orders {
             for delivery in &self.script.deliveries {
                 match delivery {
                     Delivery::Dies(polls) => {
                         let mut work = Box::pin(self.finish(&order));
                         polled(*polls, work.as_mut()).await;
-                        self.coordinator.bury(work);
+                        self.coordinator.drop_as_crashed(work);
                     }
                     // What comes of it is asked for below.
                     Delivery::Once => drop(self.finish(&order).await),
@@ -124,13 +124,17 @@ where
                     }
                 }
             }
-            let done = self.persist(&order, || self.finish(&order)).await?;
-            if self.script.silence && done == Done::PreCommitted {
-                self.persist(&order, || self.hear_nothing(&order)).await?;
+            let done = self
+                .retry_until_done(&order, || self.finish(&order))
+                .await?;
+            if self.script.times_out_after_pre_commit && done == Done::PreCommitted {
+                self.retry_until_done(&order, || self.time_out_after_pre_commit(&order))
+                    .await?;
             }
             self.coordinator.finished(&order, done);
-            if self.script.echo {
-                self.persist(&order, || self.finish(&order)).await?;
+            if self.script.repeat_at_end {
+                self.retry_until_done(&order, || self.finish(&order))
+                    .await?;
             }
         }
         Ok(())
@@ -150,7 +154,10 @@ where
     }
 
     /// The coordinator is away.
-    fn hear_nothing(&self, order: &Order) -> impl Future<Output = Result<(), Trouble>> {
+    fn time_out_after_pre_commit(
+        &self,
+        order: &Order,
+    ) -> impl Future<Output = Result<(), Trouble>> {
         let payload = order.payload.clone();
         let (xid, branch) = (self.xid, order.branch.0);
         async move {
@@ -159,7 +166,7 @@ where
         }
     }
 
-    async fn persist<T, F: Future<Output = Result<T, Trouble>>>(
+    async fn retry_until_done<T, F: Future<Output = Result<T, Trouble>>>(
         &self,
         order: &Order,
         work: impl Fn() -> F,
@@ -168,13 +175,13 @@ where
             Action::Commit | Action::PreCommit => Decision::Commit,
             _ => Decision::RollBack,
         };
-        let done = persist(work).await;
+        let done = retry_until_done(work).await;
         done.map_err(|reason| Failure::Stuck { decision, reason })
     }
 }
 
 /// Until it is done; else why not.
-pub(crate) async fn persist<T, F: Future<Output = Result<T, Trouble>>>(
+pub(crate) async fn retry_until_done<T, F: Future<Output = Result<T, Trouble>>>(
     work: impl Fn() -> F,
 ) -> Result<T, String> {
     let mut last = String::new();

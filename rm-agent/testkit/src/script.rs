@@ -6,11 +6,11 @@ use accede_core::Decision;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 /// How many polls a future may get before its agent dies. Tries take some ten.
-pub(crate) const MOST_POLLS: usize = 14;
+pub(crate) const MAX_POLLS: usize = 14;
 
 /// What becomes of a try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum TryFault {
     /// It is left alone.
     Undisturbed,
     /// Its agent dies at this moment.
@@ -35,14 +35,14 @@ pub(crate) enum Delivery {
 pub(crate) struct Script {
     /// Which arguments it is called with.
     pub(crate) number: u64,
-    pub(crate) fate: Fate,
+    pub(crate) try_fault: TryFault,
     /// What is asked for, if the try succeeds.
     pub(crate) wanted: Decision,
     pub(crate) deliveries: Vec<Delivery>,
     /// Its order comes once more when everything is over.
-    pub(crate) echo: bool,
+    pub(crate) repeat_at_end: bool,
     /// A participant of 3PC hears nothing any more after it heard of its commit.
-    pub(crate) silence: bool,
+    pub(crate) times_out_after_pre_commit: bool,
 }
 
 /// Transactions that share what they work on.
@@ -60,7 +60,7 @@ impl Case {
         let mut scripts: Vec<_> = (0..count).map(|n| Script::draw(&mut random, n)).collect();
         let reversed = random.random_bool(0.5);
         for script in &mut scripts {
-            script.silence = random.random_bool(0.3);
+            script.times_out_after_pre_commit = random.random_bool(0.3);
         }
         Self { scripts, reversed }
     }
@@ -68,39 +68,39 @@ impl Case {
 
 impl Script {
     fn draw(random: &mut StdRng, number: u64) -> Self {
-        let fate = match random.random_range(0..10) {
-            0..=4 => Fate::Undisturbed,
-            5..=7 => Fate::Dies(random.random_range(1..=MOST_POLLS)),
-            _ => Fate::Late(random.random_range(1..=MOST_POLLS)),
+        let try_fault = match random.random_range(0..10) {
+            0..=4 => TryFault::Undisturbed,
+            5..=7 => TryFault::Dies(random.random_range(1..=MAX_POLLS)),
+            _ => TryFault::Late(random.random_range(1..=MAX_POLLS)),
         };
         let wanted = match random.random_bool(0.6) {
             true => Decision::Commit,
             false => Decision::RollBack,
         };
         let deliveries = (0..random.random_range(0..=3)).map(|_| match random.random_range(0..4) {
-            0 | 1 => Delivery::Dies(random.random_range(1..=MOST_POLLS)),
+            0 | 1 => Delivery::Dies(random.random_range(1..=MAX_POLLS)),
             2 => Delivery::Once,
             _ => Delivery::Twice,
         });
         Self {
             number,
-            fate,
+            try_fault,
             wanted,
             deliveries: deliveries.collect(),
-            echo: random.random_bool(0.5),
-            silence: false,
+            repeat_at_end: random.random_bool(0.5),
+            times_out_after_pre_commit: false,
         }
     }
 
     /// One that nothing disturbs.
-    pub(crate) fn undisturbed(number: u64, wanted: Decision) -> Self {
+    pub(crate) fn without_faults(number: u64, wanted: Decision) -> Self {
         Self {
             number,
-            fate: Fate::Undisturbed,
+            try_fault: TryFault::Undisturbed,
             wanted,
             deliveries: Vec::new(),
-            echo: false,
-            silence: false,
+            repeat_at_end: false,
+            times_out_after_pre_commit: false,
         }
     }
 }
@@ -111,12 +111,16 @@ impl fmt::Display for Script {
             Decision::Commit => "commits",
             Decision::RollBack => "rolls back",
         };
-        let fate = match self.fate {
-            Fate::Undisturbed => "is tried".to_owned(),
-            Fate::Dies(polls) => format!("is tried by an agent that dies after step {polls}"),
-            Fate::Late(polls) => format!("is canceled during step {polls} of its try"),
+        let try_fault = match self.try_fault {
+            TryFault::Undisturbed => "is tried".to_owned(),
+            TryFault::Dies(polls) => format!("is tried by an agent that dies after step {polls}"),
+            TryFault::Late(polls) => format!("is canceled during step {polls} of its try"),
         };
-        write!(f, "transaction {}: {fate}; then it {wanted}", self.number)?;
+        write!(
+            f,
+            "transaction {}: {try_fault}; then it {wanted}",
+            self.number
+        )?;
         for delivery in &self.deliveries {
             match delivery {
                 Delivery::Dies(polls) => {
@@ -126,10 +130,10 @@ impl fmt::Display for Script {
                 Delivery::Twice => f.write_str("; order sent to two agents concurrently")?,
             }
         }
-        if self.silence {
+        if self.times_out_after_pre_commit {
             f.write_str("; in 3PC no order arrives after the pre-commit")?;
         }
-        f.write_str(if self.echo {
+        f.write_str(if self.repeat_at_end {
             "; order retried until it succeeds, then sent again"
         } else {
             "; order retried until it succeeds"
@@ -142,16 +146,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_tells_the_same_story_again() {
+    fn same_seed_generates_the_same_events() {
         for seed in 0..50 {
             assert_eq!(Case::draw(seed), Case::draw(seed));
         }
-        let fates: Vec<Fate> = (0..200)
+        let try_faults: Vec<TryFault> = (0..200)
             .flat_map(|seed| Case::draw(seed).scripts)
-            .map(|script| script.fate)
+            .map(|script| script.try_fault)
             .collect();
-        assert!(fates.contains(&Fate::Undisturbed));
-        assert!(fates.iter().any(|fate| matches!(fate, Fate::Dies(_))));
-        assert!(fates.iter().any(|fate| matches!(fate, Fate::Late(_))));
+        assert!(try_faults.contains(&TryFault::Undisturbed));
+        assert!(
+            try_faults
+                .iter()
+                .any(|try_fault| matches!(try_fault, TryFault::Dies(_)))
+        );
+        assert!(
+            try_faults
+                .iter()
+                .any(|try_fault| matches!(try_fault, TryFault::Late(_)))
+        );
     }
 }

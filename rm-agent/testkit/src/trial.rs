@@ -39,7 +39,7 @@ impl<S: fmt::Debug> fmt::Debug for Trial<S> {
     }
 }
 
-fn of_environment(name: &str) -> Option<u64> {
+fn from_env(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
@@ -51,8 +51,8 @@ impl<S> Trial<S> {
             reset: None,
             observe: None,
             invariant: None,
-            seed: of_environment("ACCEDE_TESTKIT_SEED").unwrap_or(SEED).max(1),
-            cases: of_environment("ACCEDE_TESTKIT_CASES").unwrap_or(CASES),
+            seed: from_env("ACCEDE_TESTKIT_SEED").unwrap_or(SEED).max(1),
+            cases: from_env("ACCEDE_TESTKIT_CASES").unwrap_or(CASES),
         }
     }
 
@@ -92,7 +92,7 @@ impl<S> Trial<S> {
     /// Sets the number of cases, 200 by default. `ACCEDE_TESTKIT_CASES` takes precedence.
     #[must_use]
     pub fn cases(mut self, cases: u64) -> Self {
-        self.cases = of_environment("ACCEDE_TESTKIT_CASES").unwrap_or(cases);
+        self.cases = from_env("ACCEDE_TESTKIT_CASES").unwrap_or(cases);
         self
     }
 
@@ -101,7 +101,7 @@ impl<S> Trial<S> {
     }
 
     /// To where each case begins.
-    pub(crate) async fn begin_anew(&self) -> Result<(), Rule> {
+    pub(crate) async fn reset_data(&self) -> Result<(), Rule> {
         let Some(reset) = &self.reset else {
             return Ok(());
         };
@@ -110,7 +110,7 @@ impl<S> Trial<S> {
     }
 
     /// What there is now.
-    pub(crate) async fn look(&self) -> Result<String, Rule> {
+    pub(crate) async fn observe_state(&self) -> Result<String, Rule> {
         let Some(observe) = &self.observe else {
             let reason = "nothing is observed: give the trial an `observe`".to_owned();
             return Err(Rule::Test(reason));
@@ -120,8 +120,8 @@ impl<S> Trial<S> {
     }
 
     /// The same when nothing is under way, so that the invariant must hold.
-    pub(crate) async fn look_at_end(&self) -> Result<String, Rule> {
-        let seen = self.look().await?;
+    pub(crate) async fn observe_final_state(&self) -> Result<String, Rule> {
+        let seen = self.observe_state().await?;
         if let Some(invariant) = &self.invariant {
             invariant(&seen).map_err(Rule::Invariant)?;
         }

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn good_and_bad_texts() {
+    fn valid_timeouts_are_parsed_and_invalid_ones_refused() {
         for (text, ms) in [
             ("1ms", 1),
             ("30s", 30_000),

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_body_becomes_an_argument() {
+    fn expansion_passes_the_body_and_options_to_the_client() {
         let text = expanded(
             quote! { client = self.tx, timeout = "30s", propagation = "requires_new" },
             &quote! { pub async fn go(self) -> Result<impl Send, E> { work().await } },
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_function_stays() {
+    fn function_is_kept_next_to_the_compile_error() {
         let text = expanded(
             quote! {},
             &quote! { async fn go() -> Result<(), E> { Ok(()) } },

@@ -51,7 +51,7 @@ impl TransactionLayer {
             _ => None,
         };
         let inner = &self.client.inner;
-        let claim = inner.request(ask, inner.patience.begin, read).await;
+        let claim = inner.request(ask, inner.timeouts.begin, read).await;
         let claim = claim.map_err(|failed| failed.into_error("claim a key".to_owned()))?;
         match claim.state() {
             State::Fresh => {

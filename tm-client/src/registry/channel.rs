@@ -89,7 +89,7 @@ impl ServiceChannel {
     fn attempt(&self, endpoint: &str) -> Attempt {
         let mut connections = self.connections.lock();
         let attempt = connections.entry(endpoint.to_owned()).or_default();
-        let is_over = attempt.get().is_some_and(|came| match came {
+        let is_over = attempt.get().is_some_and(|wait_result| match wait_result {
             Ok(connection) => connection.is_closed(),
             Err((at, _)) => clock::now() - *at > limits::SERVICE_DOWN,
         });

@@ -46,7 +46,7 @@ impl Registry {
             .collect()
     }
 
-    pub(crate) fn heard(&self, news: v1::Endpoints) {
+    pub(crate) fn update_endpoints(&self, news: v1::Endpoints) {
         if let Some(list) = self.watched.lock().get(&news.service) {
             list.send_if_modified(|list| {
                 let next = merged(list, news);
@@ -122,7 +122,7 @@ impl Service {
     pub async fn pick(&self) -> Result<String, Error> {
         let mut list = self.endpoints();
         let known = tokio::time::timeout(
-            self.client.inner.patience.begin,
+            self.client.inner.timeouts.begin,
             list.wait_for(|list| !list.is_empty()),
         );
         match known.await {
@@ -140,9 +140,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_complete_list_with_somebody_in_it_removes_endpoints() {
+    fn only_a_complete_non_empty_list_removes_endpoints() {
         let list = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
-        for (told, complete, expected) in [
+        for (received, complete, expected) in [
             ("bc", true, "bc"),
             ("bc", false, "abc"),
             ("", true, "ab"),
@@ -150,7 +150,7 @@ mod tests {
         ] {
             let news = v1::Endpoints {
                 service: String::new(),
-                endpoints: list(told),
+                endpoints: list(received),
                 complete,
             };
             assert_eq!(merged(&list("ab"), news), list(expected));

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_follow_each_other_unless_they_say_otherwise() {
+    fn step_depends_on_the_previous_step_by_default() {
         let saga = Saga::builder("trip")
             .step(step("a"))
             .step(step("b"))
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_cannot_be_is_refused_with_the_step() {
+    fn invalid_plan_is_refused_with_a_reason() {
         let saga = || Saga::builder("trip").step(step("a"));
         assert!(refused(Saga::builder("trip")).contains("has 0 steps, 1 to 64"));
         assert!(refused(saga().step(step("a"))).contains("two steps named \"a\""));

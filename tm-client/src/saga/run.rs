@@ -12,9 +12,8 @@ use serde::de::DeserializeOwned;
 
 use super::Saga;
 use crate::{
-    Error, GlobalTransaction, PhaseTwo, Refusal, RolledBack, TransactionClient,
-    ask::{Again, again},
-    clock,
+    Error, GlobalTransaction, PhaseTwo, Refusal, RolledBack, TransactionClient, clock,
+    retry::{RetryHint, retry_hint},
 };
 
 /// The outcome of a saga whose steps all succeeded.
@@ -104,11 +103,11 @@ pub enum SagaError {
 }
 
 /// The coordinator's word about a plan.
-enum Told {
+enum SagaReply {
     Done(BTreeMap<String, Bytes>),
     RolledBack(RolledBack),
     Refused(Box<v1::Refusal>),
-    Odd(String),
+    Unexpected(String),
 }
 
 impl Saga {
@@ -121,11 +120,11 @@ impl Saga {
     /// See [`SagaError`]. [`SagaError::Unknown`] does not mean that the saga failed.
     pub async fn run(&self, client: &TransactionClient) -> Result<SagaOutcome, SagaError> {
         let transaction = client.begin(self.options.clone()).await?;
-        let patience = client.inner.patience.decision;
+        let patience = client.inner.timeouts.decision;
         let (xid, deadline) = (transaction.xid(), transaction.context().remaining());
         let patience = deadline.unwrap_or_default() + patience;
         // Not taken back from here on, as a commit is not.
-        let transaction = transaction.left_to_the_coordinator();
+        let transaction = transaction.detach();
         self.start(client, xid, true, patience, || transaction.refused())
             .await
     }
@@ -142,7 +141,7 @@ impl Saga {
     /// steps.
     pub async fn run_in(&self, transaction: &GlobalTransaction) -> Result<SagaOutcome, SagaError> {
         let client = transaction.client();
-        let patience = client.inner.patience.decision;
+        let patience = client.inner.timeouts.decision;
         let patience = transaction.context().remaining().unwrap_or_default() + patience;
         let refused = || transaction.refused();
         self.start(client, transaction.xid(), false, patience, refused)
@@ -165,14 +164,14 @@ impl Saga {
         };
         let body = transaction_request::Body::StartSaga(request);
         let until = clock::now() + patience;
-        let told = client
+        let reply = client
             .inner
             .repeat(body, until, |answer| read(xid, answer))
             .await;
-        match told {
-            Ok(Told::Done(results)) => Ok(SagaOutcome { xid, results }),
-            Ok(Told::RolledBack(back)) => Err(SagaError::RolledBack(back)),
-            Ok(Told::Refused(refusal)) => {
+        match reply {
+            Ok(SagaReply::Done(results)) => Ok(SagaOutcome { xid, results }),
+            Ok(SagaReply::RolledBack(back)) => Err(SagaError::RolledBack(back)),
+            Ok(SagaReply::Refused(refusal)) => {
                 let refusal = match refusal.code() {
                     Code::NotBegun => refused(),
                     _ => None,
@@ -180,36 +179,41 @@ impl Saga {
                 .unwrap_or_else(|| Refusal::from_wire(*refusal));
                 Err(SagaError::Refused { xid, refusal })
             }
-            Ok(Told::Odd(reason)) | Err(reason) => Err(SagaError::Unknown { xid, reason }),
+            Ok(SagaReply::Unexpected(reason)) | Err(reason) => {
+                Err(SagaError::Unknown { xid, reason })
+            }
         }
     }
 }
 
-fn read(xid: Xid, answer: Result<transaction_event::Body, SessionError>) -> Result<Told, Again> {
+fn read(
+    xid: Xid,
+    answer: Result<transaction_event::Body, SessionError>,
+) -> Result<SagaReply, RetryHint> {
     match answer {
         Ok(transaction_event::Body::Saga(saga)) => Ok(of_wire(xid, saga)),
-        Ok(other) => Ok(Told::Odd(format!(
+        Ok(other) => Ok(SagaReply::Unexpected(format!(
             "the response is not a saga outcome: {other:?}"
         ))),
-        Err(SessionError::Refused(refusal)) => match again(&refusal) {
-            Some(again) => Err(again),
-            None => Ok(Told::Refused(Box::new(refusal))),
+        Err(SessionError::Refused(refusal)) => match retry_hint(&refusal) {
+            Some(retry) => Err(retry),
+            None => Ok(SagaReply::Refused(Box::new(refusal))),
         },
         Err(error @ (SessionError::Closed | SessionError::TooLarge { .. })) => {
-            Ok(Told::Odd(error.to_string()))
+            Ok(SagaReply::Unexpected(error.to_string()))
         }
         Err(error) => Err((error.to_string(), std::time::Duration::ZERO)),
     }
 }
 
-fn of_wire(xid: Xid, saga: v1::SagaOutcome) -> Told {
+fn of_wire(xid: Xid, saga: v1::SagaOutcome) -> SagaReply {
     if saga.xid != xid.as_u64() {
         let other = saga.xid;
-        return Told::Odd(format!("the response refers to transaction {other:016x}"));
+        return SagaReply::Unexpected(format!("the response refers to transaction {other:016x}"));
     }
     if saga.decision() == Decision::RollBack {
-        return Told::RolledBack(RolledBack::of_reason(xid, saga.reason, PhaseTwo::Running));
+        return SagaReply::RolledBack(RolledBack::of_reason(xid, saga.reason, PhaseTwo::Running));
     }
     let results = saga.results.into_iter();
-    Told::Done(results.map(|output| (output.step, output.result)).collect())
+    SagaReply::Done(results.map(|output| (output.step, output.result)).collect())
 }

@@ -30,7 +30,7 @@ fn is_begin((_, ask): &Frame) -> bool {
 }
 
 #[tokio::test]
-async fn a_transaction_is_two_messages_and_one_round_trip() {
+async fn begin_and_commit_need_two_messages_and_one_round_trip() {
     // It says nothing about begins, so `begin` cannot have waited for anything.
     let fake = Fake::start_with(silent()).await;
     let client = client(&fake).await;
@@ -131,7 +131,7 @@ async fn unlogged_begins_are_sent_again_in_order_before_all_else() {
 }
 
 #[tokio::test]
-async fn begins_while_disconnected_go_out_once() {
+async fn begins_queued_while_disconnected_are_sent_once() {
     let fake = Fake::start_with(silent()).await;
     let client = client(&fake).await;
     fake.break_connections();
@@ -182,7 +182,7 @@ async fn a_refused_begin_fails_the_next_call_with_its_reason() {
 }
 
 #[tokio::test]
-async fn without_a_coordinator_begin_says_so_and_works_once_it_runs() {
+async fn begin_fails_without_a_coordinator_and_succeeds_once_it_is_up() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -214,7 +214,7 @@ async fn without_a_coordinator_begin_says_so_and_works_once_it_runs() {
 }
 
 #[tokio::test]
-async fn wrong_configuration_is_refused_at_once() {
+async fn invalid_address_and_names_are_refused_before_sending() {
     let error = TransactionClient::builder("nonsense://x")
         .build()
         .unwrap_err();
@@ -235,7 +235,7 @@ async fn wrong_configuration_is_refused_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_lost_or_reordered_while_connections_break() {
+async fn begins_are_not_lost_or_reordered_when_connections_break() {
     const TASKS: usize = 8;
     const BREAKS: u32 = 10;
     let fake = Fake::start().await;
@@ -290,7 +290,7 @@ async fn nothing_is_lost_or_reordered_while_connections_break() {
 }
 
 #[tokio::test]
-async fn begins_are_bounded() {
+async fn begin_fails_when_too_many_begins_are_unlogged() {
     let fake = Fake::start_with(silent()).await;
     let client = builder(fake.url())
         .begin_patience(Duration::from_millis(200))

@@ -39,7 +39,7 @@ fn commits(fake: &Fake) -> usize {
 }
 
 #[tokio::test]
-async fn a_commit_without_an_answer_is_unknown_and_can_be_asked_for() {
+async fn unanswered_commit_is_unknown_and_its_outcome_can_be_queried() {
     let (fake, client) = on_commit(OnCommit::Silent).await;
     let transaction = client.begin(options()).await.unwrap();
     let xid = transaction.xid();
@@ -50,13 +50,13 @@ async fn a_commit_without_an_answer_is_unknown_and_can_be_asked_for() {
     assert_eq!(client.outcome(xid).await.unwrap(), Outcome::Active);
     // An unknown commit must never be turned into a rollback by the guard.
     assert_eq!(fake.is_decided(xid.as_u64()), None);
-    fake.script(|script| script.answers_questions = false);
+    fake.script(|script| script.answers_outcome_queries = false);
     let error = client.outcome(xid).await.unwrap_err();
     assert!(matches!(error, Error::OutcomeUnavailable { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn a_commit_is_asked_again_when_the_connection_breaks() {
+async fn commit_is_resent_when_the_connection_breaks() {
     let (fake, client) = on_commit(OnCommit::BreaksOnce).await;
     let transaction = client.begin(options()).await.unwrap();
     let xid = transaction.xid();
@@ -71,7 +71,7 @@ async fn a_commit_is_asked_again_when_the_connection_breaks() {
 }
 
 #[tokio::test]
-async fn a_busy_coordinator_is_asked_again() {
+async fn commit_is_retried_when_the_coordinator_is_overloaded() {
     let (fake, client) = on_commit(OnCommit::OverloadedOnce).await;
     let transaction = client.begin(options()).await.unwrap();
     transaction.commit().await.unwrap();
@@ -79,7 +79,7 @@ async fn a_busy_coordinator_is_asked_again() {
 }
 
 #[tokio::test]
-async fn a_rollback_decided_elsewhere_says_why() {
+async fn commit_of_a_timed_out_transaction_reports_the_rollback_cause() {
     let (fake, client) = on_commit(OnCommit::TimedOut).await;
     let transaction = client.begin(options()).await.unwrap();
     let error = transaction.commit().await.unwrap_err();
@@ -96,7 +96,7 @@ async fn a_rollback_decided_elsewhere_says_why() {
 }
 
 #[tokio::test]
-async fn a_refused_commit_keeps_the_coordinators_words() {
+async fn refused_commit_includes_the_coordinators_message() {
     let (_fake, client) = on_commit(OnCommit::Invalid).await;
     let transaction = client.begin(options()).await.unwrap();
     let error = transaction.commit().await.unwrap_err();
@@ -108,7 +108,7 @@ async fn a_refused_commit_keeps_the_coordinators_words() {
 }
 
 #[tokio::test]
-async fn a_rollback_tells_its_reason() {
+async fn rollback_sends_its_reason_to_the_coordinator() {
     let (fake, client) = on_commit(OnCommit::Decides).await;
     let transaction = client.begin(options()).await.unwrap();
     let back = transaction.roll_back("sold out").await.unwrap();
@@ -118,7 +118,7 @@ async fn a_rollback_tells_its_reason() {
 }
 
 #[tokio::test]
-async fn questions_about_strange_transactions_have_answers() {
+async fn outcome_of_an_unknown_xid_is_not_begun_or_forgotten() {
     let (_fake, client) = on_commit(OnCommit::Decides).await;
     let transaction = client.begin(options()).await.unwrap();
     let later = Xid::from_u64(transaction.xid().as_u64() + (1 << 30)).unwrap();
@@ -178,7 +178,7 @@ async fn an_abandoned_commit_is_not_rolled_back() {
 }
 
 #[tokio::test]
-async fn a_rollback_of_what_is_committed_says_so() {
+async fn rollback_of_a_committed_transaction_reports_the_commit() {
     let (fake, client) = on_commit(OnCommit::Decides).await;
     let transaction = client.begin(options()).await.unwrap();
     let xid = transaction.xid();

@@ -14,7 +14,8 @@ use std::{
 use accede_proto::v1::{
     BeginRefused, BeginRequest, BeginResponse, BegunThrough, CommitRequest, Decision,
     GetOutcomeRequest, Lease, Outcome, Refusal, RollBackReason, RollBackRequest, SagaOutcome,
-    StartSagaRequest, Status as Standing, StepOutput, TransactionEvent, TransactionRequest,
+    StartSagaRequest, Status as TransactionStatus, StepOutput, TransactionEvent,
+    TransactionRequest,
     refusal::Code,
     roll_back_reason,
     transaction_event::Body as Event,
@@ -42,7 +43,7 @@ pub struct Script {
     pub refuses: &'static str,
     pub commit: OnCommit,
     pub renewal: OnRenewal,
-    pub answers_questions: bool,
+    pub answers_outcome_queries: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +73,7 @@ impl Default for Script {
             refuses: "",
             commit: OnCommit::Decides,
             renewal: OnRenewal::Renews,
-            answers_questions: true,
+            answers_outcome_queries: true,
         }
     }
 }
@@ -193,9 +194,9 @@ impl Fake {
     }
 
     /// Waits until the frames that came are such.
-    pub async fn until(&self, what: &str, such: impl Fn(&[Frame]) -> bool) -> Vec<Frame> {
+    pub async fn until(&self, what: &str, condition: impl Fn(&[Frame]) -> bool) -> Vec<Frame> {
         let mut state = self.state.subscribe();
-        let reached = state.wait_for(|state| such(&state.frames));
+        let reached = state.wait_for(|state| condition(&state.frames));
         match tokio::time::timeout(Duration::from_secs(10), reached).await {
             Ok(state) => state.unwrap().frames.clone(),
             Err(_) => panic!("never came: {what}; frames: {:#?}", self.frames()),
@@ -342,7 +343,7 @@ impl State {
             },
             Ask::Begin(begin) => {
                 let news = self.begin(begin.xid, &begin.name);
-                return news.is_none_or(|news| say(out, 0, news));
+                return news.is_none_or(|news| send_event(out, 0, news));
             }
             Ask::Commit(commit) => {
                 let Some(answer) = self.commit(commit.xid) else {
@@ -369,7 +370,10 @@ impl State {
             | Ask::TakeNumbers(_)
             | Ask::Announce(_)
             | Ask::WatchService(_) => None,
-            Ask::GetOutcome(ask) => self.script.answers_questions.then(|| self.tell(ask.xid)),
+            Ask::GetOutcome(ask) => self
+                .script
+                .answers_outcome_queries
+                .then(|| self.outcome_of(ask.xid)),
             Ask::StartSaga(start) => {
                 let asked = |(_, ask): &&Frame| matches!(ask, Ask::StartSaga(_));
                 // The first time the answer is lost.
@@ -384,7 +388,7 @@ impl State {
             }
             Ask::Close(_) => return false,
         };
-        answer.is_none_or(|answer| say(out, tag, answer))
+        answer.is_none_or(|answer| send_event(out, tag, answer))
     }
 
     fn lease(&self, worker: u32) -> Event {
@@ -462,8 +466,8 @@ impl State {
     fn decide(&mut self, xid: u64, decision: Decision, more: impl FnOnce(&mut Outcome)) -> Outcome {
         let outcome = self.decided.entry(xid).or_insert_with(|| {
             let status = match decision {
-                Decision::Commit => Standing::Committing,
-                _ => Standing::RollingBack,
+                Decision::Commit => TransactionStatus::Committing,
+                _ => TransactionStatus::RollingBack,
             };
             let mut outcome = Outcome {
                 xid,
@@ -477,12 +481,12 @@ impl State {
         outcome.clone()
     }
 
-    fn tell(&self, xid: u64) -> Event {
+    fn outcome_of(&self, xid: u64) -> Event {
         match self.decided.get(&xid) {
             Some(outcome) => Event::Outcome(outcome.clone()),
             None if self.begun.contains(&xid) => Event::Outcome(Outcome {
                 xid,
-                status: Standing::Active.into(),
+                status: TransactionStatus::Active.into(),
                 ..Outcome::default()
             }),
             None if self.begun.iter().any(|begun| *begun > xid) => {
@@ -493,7 +497,7 @@ impl State {
     }
 }
 
-fn say(out: &Out, tag: u64, event: Event) -> bool {
+fn send_event(out: &Out, tag: u64, event: Event) -> bool {
     let event = TransactionEvent {
         tag,
         body: Some(event),

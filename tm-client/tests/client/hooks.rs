@@ -64,7 +64,7 @@ async fn run(
 }
 
 #[tokio::test]
-async fn they_run_in_their_order_around_the_commit() {
+async fn hooks_run_in_registration_order_around_the_commit() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let log = Log::default();
@@ -123,7 +123,7 @@ async fn a_hook_may_add_hooks_and_prevent_the_commit() {
 }
 
 #[tokio::test]
-async fn after_a_rollback_only_the_end_is_told() {
+async fn rollback_runs_only_after_end_hooks() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let log = Log::default();
@@ -141,13 +141,13 @@ async fn after_a_rollback_only_the_end_is_told() {
 }
 
 #[tokio::test]
-async fn the_end_is_told_once_when_the_guard_is_dropped() {
+async fn after_end_hook_runs_once_when_the_guard_is_dropped() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
-    let (told, ended) = tokio::sync::oneshot::channel();
+    let (sender, ended) = tokio::sync::oneshot::channel();
     let transaction = client.begin(options()).await.unwrap();
     transaction
-        .scope(async { client.after_end(move |ended| told.send(ended.clone()).unwrap()) })
+        .scope(async { client.after_end(move |ended| sender.send(ended.clone()).unwrap()) })
         .await
         .unwrap();
     drop(transaction);
@@ -158,7 +158,7 @@ async fn the_end_is_told_once_when_the_guard_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_commit_that_nobody_waits_for_is_unknown() {
+async fn after_end_hook_gets_unknown_when_the_commit_future_is_dropped() {
     let fake = Fake::start_with(Script {
         commit: OnCommit::Silent,
         ..Script::default()
@@ -197,7 +197,7 @@ async fn a_hook_that_panics_changes_no_outcome() {
 }
 
 #[tokio::test]
-async fn only_who_began_the_transaction_knows_its_end() {
+async fn hooks_are_refused_outside_own_transactions_and_above_the_limit() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let error = client.after_end(|_| {}).unwrap_err();

@@ -70,7 +70,7 @@ async fn a_lost_lease_stops_begins_with_a_reason() {
 }
 
 #[tokio::test]
-async fn a_lease_that_is_over_is_replaced_and_its_begins_are_given_up() {
+async fn ended_lease_is_replaced_and_its_unlogged_begins_fail() {
     let fake = Fake::start_with(Script {
         ttl_ms: 600,
         logs_begins: false,

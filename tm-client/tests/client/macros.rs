@@ -118,7 +118,7 @@ async fn ok_commits_and_err_rolls_back() {
 }
 
 #[tokio::test]
-async fn rules_choose_the_errors() {
+async fn rollback_on_and_commit_on_select_the_errors_that_roll_back() {
     let fake = Fake::start().await;
     let shop = shop(&fake).await;
     let _ = rolls_back_when_sold_out(&shop, ShopError::SoldOut).await;
@@ -135,7 +135,7 @@ async fn rules_choose_the_errors() {
 }
 
 #[tokio::test]
-async fn methods_and_generics() {
+async fn macro_works_on_methods_and_generic_functions() {
     let fake = Fake::start().await;
     let mut shop = shop(&fake).await;
     let sold: u64 = shop.sell(3).await.unwrap().into();
@@ -152,7 +152,7 @@ async fn methods_and_generics() {
 }
 
 #[tokio::test]
-async fn what_did_not_commit_is_an_error() {
+async fn failed_commit_becomes_the_functions_error() {
     let fake = Fake::start_with(Script {
         commit: OnCommit::TimedOut,
         ..Script::default()

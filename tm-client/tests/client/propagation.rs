@@ -48,7 +48,7 @@ fn begun(fake: &Fake) -> Vec<Begin> {
 }
 
 #[tokio::test]
-async fn without_a_transaction() {
+async fn each_mode_begins_runs_or_fails_without_a_transaction() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     for begins in [Propagation::Required, Propagation::RequiresNew] {
@@ -83,7 +83,7 @@ async fn without_a_transaction() {
 }
 
 #[tokio::test]
-async fn within_a_transaction() {
+async fn each_mode_joins_suspends_or_fails_inside_a_transaction() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let outer = client.begin(options()).await.unwrap();
@@ -124,7 +124,7 @@ async fn within_a_transaction() {
 
 /// A step may be done again: nothing joins its saga's transaction, which counts as suspended.
 #[tokio::test]
-async fn within_a_step_of_a_saga() {
+async fn no_mode_joins_the_transaction_of_a_saga_step() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let saga = Xid::from_u64(0x0000_2627_ba40_0001).expect("an id");
@@ -150,7 +150,7 @@ async fn within_a_step_of_a_saga() {
 }
 
 #[tokio::test]
-async fn only_who_began_it_rolls_back() {
+async fn only_the_function_that_began_the_transaction_rolls_it_back() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let fails = async || {
@@ -203,7 +203,7 @@ async fn a_rule_may_commit_in_spite_of_an_error() {
 }
 
 #[tokio::test]
-async fn ok_is_ok_only_when_it_committed() {
+async fn run_returns_an_error_if_the_commit_fails() {
     let fake = Fake::start_with(Script {
         commit: OnCommit::TimedOut,
         ..Script::default()
@@ -241,7 +241,7 @@ async fn a_panic_rolls_back() {
 }
 
 #[tokio::test]
-async fn spawned_tasks_join_when_asked_to() {
+async fn spawn_in_transaction_passes_the_transaction_to_the_task() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let seen = client

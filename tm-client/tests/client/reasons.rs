@@ -82,7 +82,7 @@ async fn boxed(client: &TransactionClient) -> Result<u8, Box<dyn std::error::Err
 }
 
 #[tokio::test]
-async fn an_error_is_told_as_well_as_it_shows_itself() {
+async fn rollback_reason_uses_display_then_debug_then_the_type_name() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let _ = displays(&client, "bob has it").await;
@@ -100,7 +100,7 @@ async fn an_error_is_told_as_well_as_it_shows_itself() {
 }
 
 #[tokio::test]
-async fn without_the_attribute_the_caller_says_it() {
+async fn run_judging_takes_the_rollback_reason_from_the_verdict() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let run = async |verdict: fn(&Both) -> Option<String>| {
@@ -124,7 +124,7 @@ enum TripError {
 }
 
 #[global_transaction(client = client)]
-async fn forgets_to_look(client: &TransactionClient) -> Result<(), TripError> {
+async fn ignores_failed_call(client: &TransactionClient) -> Result<(), TripError> {
     doom("POST /charge returned 409 Conflict")?;
     Ok(())
 }
@@ -133,13 +133,13 @@ async fn forgets_to_look(client: &TransactionClient) -> Result<(), TripError> {
 async fn a_doomed_transaction_does_not_commit() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
-    let ended = forgets_to_look(&client).await;
+    let ended = ignores_failed_call(&client).await;
     let Err(TripError::Transaction(Error::Commit(error))) = ended else {
         panic!("{ended:?}");
     };
     assert!(matches!(error, CommitError::Doomed { .. }), "{error:?}");
-    let told = "was rolled back, not committed: POST /charge returned 409 Conflict";
-    assert!(error.to_string().ends_with(told), "{error}");
+    let expected = "was rolled back, not committed: POST /charge returned 409 Conflict";
+    assert!(error.to_string().ends_with(expected), "{error}");
     assert_eq!(last_reason(&fake), "POST /charge returned 409 Conflict");
     let doomed = error.xid().as_u64();
     assert_eq!(fake.is_decided(doomed), Some(Decision::RollBack));
@@ -149,7 +149,7 @@ async fn a_doomed_transaction_does_not_commit() {
 
 /// It runs last, when everything else is done.
 #[tokio::test]
-async fn a_hook_can_doom_it_too() {
+async fn before_commit_hook_can_doom_the_transaction() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let transaction = client.begin(Options::new("test")).await.unwrap();

@@ -16,7 +16,7 @@ fn saga(steps: &[&str]) -> Saga {
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_again_and_the_plan_is_the_same() {
+async fn same_plan_is_resent_after_a_lost_response() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let outcome = saga(&["a", "b"]).run(&client).await.unwrap();
@@ -45,7 +45,7 @@ async fn a_lost_answer_is_asked_for_again_and_the_plan_is_the_same() {
 }
 
 #[tokio::test]
-async fn a_step_that_cannot_be_done_is_named() {
+async fn rollback_names_the_failed_step() {
     let fake = Fake::start().await;
     let client = client(&fake).await;
     let error = saga(&["a", "never"]).run(&client).await.unwrap_err();

@@ -123,22 +123,22 @@ async fn only_the_innermost_context_counts<D: Driver>() -> Result<()> {
 }
 
 #[tokio::test]
-async fn diesel_shares_two_connections() -> Result<()> {
+async fn diesel_keeps_transactions_apart_on_shared_connections() -> Result<()> {
     many_transactions_share_two_connections::<XidPool>().await
 }
 
 #[tokio::test]
-async fn tokio_postgres_shares_two_connections() -> Result<()> {
+async fn tokio_postgres_keeps_transactions_apart_on_shared_connections() -> Result<()> {
     many_transactions_share_two_connections::<deadpool_postgres::Pool>().await
 }
 
 #[tokio::test]
-async fn diesel_follows_the_context() -> Result<()> {
+async fn diesel_uses_the_innermost_transaction_context() -> Result<()> {
     only_the_innermost_context_counts::<XidPool>().await
 }
 
 #[tokio::test]
-async fn tokio_postgres_follows_the_context() -> Result<()> {
+async fn tokio_postgres_uses_the_innermost_transaction_context() -> Result<()> {
     only_the_innermost_context_counts::<deadpool_postgres::Pool>().await
 }
 

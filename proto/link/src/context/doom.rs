@@ -118,7 +118,7 @@ mod tests {
     use crate::context::{TransactionContext, sync_scope};
 
     #[test]
-    fn the_first_reason_stays_as_long_as_somebody_watches() {
+    fn first_doom_reason_is_kept_while_a_watch_exists() {
         let xid = Xid::from_u64(0xd00d).expect("an id");
         let within = |reason: &str| sync_scope(Some(xid.into()), || doom(reason));
         assert!(within("nobody hears it").is_ok());
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn there_must_be_a_transaction_to_doom() {
+    fn doom_fails_without_a_joinable_transaction() {
         assert_eq!(doom("x"), Err(NoTransaction));
         let step = TransactionContext::of_step(Xid::from_u64(1).expect("an id"));
         assert_eq!(sync_scope(Some(step), || doom("x")), Err(NoTransaction));

@@ -40,7 +40,7 @@ pub struct Answer {
 
 /// As it is stored, in Protocol Buffers: a field's number never changes.
 #[derive(prost::Message)]
-struct Kept {
+struct StoredResponse {
     /// The digest of the request.
     #[prost(bytes = "vec", tag = "1")]
     request: Vec<u8>,
@@ -95,14 +95,14 @@ impl Answer {
             });
             all.collect()
         };
-        let kept = Kept {
+        let stored = StoredResponse {
             request,
             status: self.status.as_u16().into(),
             headers: list(&self.headers),
             body: self.body.clone(),
             trailers: list(&self.trailers),
         };
-        kept.encode_to_vec()
+        stored.encode_to_vec()
     }
 
     /// Decodes a stored request digest and response. Returns `None` if the bytes are invalid.
@@ -115,19 +115,19 @@ impl Answer {
             };
             headers.into_iter().filter_map(read).collect()
         };
-        let kept = Kept::decode(bytes).ok()?;
+        let stored = StoredResponse::decode(bytes).ok()?;
         let answer = Self {
-            status: StatusCode::from_u16(kept.status as u16).unwrap_or_default(),
-            headers: map(kept.headers),
+            status: StatusCode::from_u16(stored.status as u16).unwrap_or_default(),
+            headers: map(stored.headers),
             extensions: Extensions::new(),
-            body: kept.body,
-            trailers: map(kept.trailers),
+            body: stored.body,
+            trailers: map(stored.trailers),
         };
-        Some((kept.request, answer))
+        Some((stored.request, answer))
     }
 
     /// Classifies the response as a caller that uses this protocol would.
-    pub fn verdict(&self, asked: Protocol) -> Verdict {
+    pub fn verdict(&self, request_protocol: Protocol) -> Verdict {
         // Other redirects are what a form is answered with. These two ask for the request again.
         let is_refused = self.status.as_u16() >= 400
             || matches!(
@@ -135,7 +135,7 @@ impl Answer {
                 StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
             );
         let (in_headers, in_trailers) = (statuses(&self.headers), statuses(&self.trailers));
-        let in_body = self.statuses_in_body(asked);
+        let in_body = self.statuses_in_body(request_protocol);
         let is_ok = |codes: &Option<Vec<Code>>| {
             codes
                 .as_ref()
@@ -144,7 +144,7 @@ impl Answer {
         let nothing_failed =
             !is_refused && [&in_headers, &in_trailers, &in_body].into_iter().all(is_ok);
         // Browsers do not see trailers.
-        let seen = match asked {
+        let seen = match request_protocol {
             Protocol::Http if nothing_failed => return Verdict::Success,
             Protocol::Http if is_refused => return Verdict::Failure,
             Protocol::Http => return Verdict::Unclear,
@@ -162,9 +162,9 @@ impl Answer {
         }
     }
 
-    fn statuses_in_body(&self, asked: Protocol) -> Option<Vec<Code>> {
+    fn statuses_in_body(&self, request_protocol: Protocol) -> Option<Vec<Code>> {
         match Protocol::of(&self.headers) {
-            Protocol::Http => asked.statuses_in(&self.body),
+            Protocol::Http => request_protocol.statuses_in(&self.body),
             own => own.statuses_in(&self.body),
         }
     }
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_every_caller_takes_for_a_failure_is_passed_on_after_a_rollback() {
+    fn verdict_is_unclear_unless_http_and_grpc_statuses_are_unambiguous() {
         use Verdict::{Failure, Success, Unclear};
         for (kind, status, statuses, expected) in [
             ("text/html", 201, ["", ""], Success),
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_in_the_body_is_read() {
+    fn grpc_web_and_connect_statuses_are_read_from_the_body() {
         use Verdict::{Failure, Success, Unclear};
         use base64::{Engine as _, prelude::BASE64_STANDARD};
         let message = frame(0, "grpc-status:9");
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stored_answers_stay_readable() {
+    async fn stored_response_format_stays_readable() {
         let stored =
             b"\x0a\x01r\x10\xc9\x01\x1a\x06\x0a\x01a\x12\x01b\x22\x02{}\x2a\x06\x0a\x01c\x12\x01d";
         let (request, answer) = Answer::from_kept(stored).expect("readable");

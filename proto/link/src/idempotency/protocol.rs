@@ -58,7 +58,7 @@ impl Protocol {
     /// Builds an error response from the layer itself in this protocol's format.
     pub fn refusal(self, codes: (StatusCode, Code), text: String) -> Response<Body> {
         let is_grpc = matches!(self, Self::Grpc | Self::GrpcWeb | Self::GrpcWebText);
-        let mut response = crate::propagate::plain_answer(codes, text, is_grpc, Body::new);
+        let mut response = crate::propagate::plain_response(codes, text, is_grpc, Body::new);
         if is_grpc {
             let kind = HeaderValue::from_static(self.content_type());
             response.headers_mut().insert(CONTENT_TYPE, kind);

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn transaction_headers_round_trip() {
         let context = TransactionContext::new(ID.parse().expect("an XID"))
             .with_remaining(Duration::from_secs(9));
         let mut map = headers(&[("tx_xid", b"0000000000000001"), (XID_HEADER, b"stale")]);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn seatas_name_is_understood() {
+    fn seata_xid_header_is_accepted() {
         let xid = read(&headers(&[("tx_xid", ID.as_bytes())])).expect("valid");
         assert_eq!(
             xid.map(|context| context.xid().to_string()),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_says_what_is_wrong() {
+    fn invalid_header_error_names_the_problem() {
         let cases: [(&[Pair<'_>], &str); 7] = [
             (&[(XID_HEADER, b"")], "16 hex digits"),
             (

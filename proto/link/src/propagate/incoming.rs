@@ -105,11 +105,11 @@ impl<S: NamedService> NamedService for IncomingXid<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S, Sent, Answered> Service<Request<Sent>> for IncomingXid<S>
+impl<S, ReqBody, ResBody> Service<Request<ReqBody>> for IncomingXid<S>
 where
-    S: Service<Request<Sent>, Response = Response<Answered>>,
+    S: Service<Request<ReqBody>, Response = Response<ResBody>>,
 {
-    type Response = Response<IncomingBody<Answered>>;
+    type Response = Response<IncomingBody<ResBody>>;
     type Error = S::Error;
     type Future = IncomingFuture<S::Future>;
 
@@ -117,7 +117,7 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<Sent>) -> Self::Future {
+    fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
         let grpc = is_grpc(request.headers());
         let state = match Admitted::read(request.method(), request.headers(), self.strict) {
             Ok(admitted) => State::Run {
@@ -162,11 +162,11 @@ where
         let grpc = *this.grpc;
         let (response, admitted) = match this.state.project() {
             StateProject::Run { future, admitted } => (ready!(future.poll(cx))?, admitted),
-            StateProject::Refuse { refusal } => return Poll::Ready(Ok(refusal.answer(grpc))),
+            StateProject::Refuse { refusal } => return Poll::Ready(Ok(refusal.to_response(grpc))),
         };
         let doomed = admitted.doomed();
         let mut response = match &doomed {
-            Some(refusal) if is_success(&response, grpc) => refusal.answer(grpc),
+            Some(refusal) if is_success(&response, grpc) => refusal.to_response(grpc),
             _ => response.map(|body| IncomingBody::handler(body, admitted.context)),
         };
         if doomed.is_some() {

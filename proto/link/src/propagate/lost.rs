@@ -10,7 +10,7 @@ use tokio::task;
 use crate::context::{in_scope, is_open_here};
 
 /// Places that are warned of, each once: enough for a program's calls, and few if its paths hold ids.
-const MAX_PLACES: usize = 64;
+const MAX_ROUTES: usize = 64;
 
 static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
@@ -49,15 +49,15 @@ impl Origin {
 
 /// Warns once of each place.
 pub(super) fn warn(method: &Method, path: &str, xid: Option<Xid>) {
-    let place = format!("{method} {path}");
+    let route = format!("{method} {path}");
     let mut warned = WARNED.lock();
-    if warned.len() >= MAX_PLACES || !warned.insert(place.clone()) {
+    if warned.len() >= MAX_ROUTES || !warned.insert(route.clone()) {
         return;
     }
     drop(warned);
     tracing::warn!(
         xid = xid.map(tracing::field::display),
-        "{place} is called without a transaction, because none is active in the calling task: \
+        "{route} is called without a transaction, because none is active in the calling task: \
          its writes persist even if the rest is rolled back. Start the task with \
          `spawn_in_transaction` instead of `tokio::spawn`. If the call is meant to be outside \
          the transaction, wrap it in `context::suspend`"

@@ -41,7 +41,7 @@ pub use body::IncomingBody;
 pub use headers::{DEADLINE_HEADER, InvalidHeader, ROLLBACK_ONLY_HEADER, read, remove, write};
 pub use incoming::{IncomingFuture, IncomingXid, IncomingXidLayer, StrictIncomingXidLayer};
 pub use outgoing::{OutgoingXid, OutgoingXidLayer};
-pub(crate) use refusal::plain_answer;
+pub(crate) use refusal::plain_response;
 #[cfg(feature = "reqwest")]
 pub use reqwest_client::{OutgoingXidMiddleware, StrictOutgoingXidMiddleware};
 pub use strict_outgoing::{StrictOutgoingFuture, StrictOutgoingXid, StrictOutgoingXidLayer};

@@ -42,13 +42,13 @@ impl Refusal {
     }
 
     /// The answer, in the way that the caller understands.
-    pub(super) fn answer<B>(&self, grpc: bool) -> Response<IncomingBody<B>> {
-        plain_answer(self.codes(), self.to_string(), grpc, IncomingBody::refusal)
+    pub(super) fn to_response<B>(&self, grpc: bool) -> Response<IncomingBody<B>> {
+        plain_response(self.codes(), self.to_string(), grpc, IncomingBody::refusal)
     }
 }
 
 /// An answer of a layer itself, in the protocol of its request.
-pub(crate) fn plain_answer<B: Default>(
+pub(crate) fn plain_response<B: Default>(
     (status, code): (StatusCode, Code),
     text: String,
     grpc: bool,

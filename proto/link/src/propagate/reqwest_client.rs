@@ -72,7 +72,7 @@ impl Middleware for StrictOutgoingXidMiddleware {
             .handle(request, extensions, next)
             .await?;
         if let Some(call) = call {
-            call.answered(answer.status(), answer.headers());
+            call.check_response(answer.status(), answer.headers());
         }
         Ok(answer)
     }

@@ -71,9 +71,9 @@ pub struct StrictOutgoingXid<S> {
     rule: Rule,
 }
 
-impl<S, Sent, Answered> Service<Request<Sent>> for StrictOutgoingXid<S>
+impl<S, ReqBody, ResBody> Service<Request<ReqBody>> for StrictOutgoingXid<S>
 where
-    S: Service<Request<Sent>, Response = Response<Answered>>,
+    S: Service<Request<ReqBody>, Response = Response<ResBody>>,
 {
     type Response = S::Response;
     type Error = S::Error;
@@ -83,7 +83,7 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<Sent>) -> Self::Future {
+    fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
         let path = request.uri().path();
         let call = self.rule.call(request.method(), path, request.headers());
         StrictOutgoingFuture {
@@ -113,7 +113,7 @@ where
         let this = self.project();
         let answer = ready!(this.answer.poll(cx));
         if let (Some(call), Ok(answer)) = (this.call.take(), &answer) {
-            call.answered(answer.status(), answer.headers());
+            call.check_response(answer.status(), answer.headers());
         }
         Poll::Ready(answer)
     }
@@ -157,7 +157,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn answered(self, status: StatusCode, headers: &HeaderMap) {
+    pub(super) fn check_response(self, status: StatusCode, headers: &HeaderMap) {
         let failed = status.is_client_error() || status.is_server_error();
         let is_allowed =
             self.rule.allowed.contains(&status) && !headers.contains_key(ROLLBACK_ONLY_HEADER);

@@ -95,13 +95,13 @@ impl Members {
 
     /// Goes on to the leader that the current member has named, else to the next member. A leader
     /// that was itself only named cannot name another one. Returns whether it goes to a leader.
-    pub(super) fn turn(&mut self, named: Option<&str>) -> bool {
+    pub(super) fn next_member(&mut self, named: Option<&str>) -> bool {
         let left = self.current().to_owned();
         let named = named.filter(|_| self.leader.is_none());
-        self.leader = named.and_then(|leader| self.told(leader).pop());
+        self.leader = named.and_then(|leader| self.advertised(leader).pop());
         if self.leader.is_none() {
-            let mut places = (1..=self.len()).map(|step| (self.at + step) % self.len());
-            self.at = places.find(|at| self.all[*at] != left).unwrap_or(self.at);
+            let mut indexes = (1..=self.len()).map(|step| (self.at + step) % self.len());
+            self.at = indexes.find(|at| self.all[*at] != left).unwrap_or(self.at);
         }
         self.leader.is_some()
     }
@@ -109,27 +109,27 @@ impl Members {
     /// Adds the members that the leader has named. Those that it does not name may only be down.
     pub(super) fn learn(&mut self, list: &str) {
         let current = self.current().to_owned();
-        let mut told = self.told(list);
-        told.extend(self.all.drain(self.given..));
-        for address in [current.clone()].into_iter().chain(told) {
-            let has_room = self.len() < self.given + limits::MEMBERS_LEARNED;
-            if has_room && self.place(&address).is_none() {
+        let mut advertised = self.advertised(list);
+        advertised.extend(self.all.drain(self.given..));
+        for address in [current.clone()].into_iter().chain(advertised) {
+            let has_capacity = self.len() < self.given + limits::MEMBERS_LEARNED;
+            if has_capacity && self.index_of(&address).is_none() {
                 self.all.push(address);
             }
         }
-        (self.at, self.leader) = (self.place(&current).unwrap_or(0), None);
+        (self.at, self.leader) = (self.index_of(&current).unwrap_or(0), None);
     }
 
-    fn place(&self, address: &str) -> Option<usize> {
+    fn index_of(&self, address: &str) -> Option<usize> {
         self.all.iter().position(|known| known == address)
     }
 
     /// Nobody talks a client out of TLS.
-    fn told(&self, list: &str) -> Vec<String> {
+    fn advertised(&self, list: &str) -> Vec<String> {
         let has_tls = |address: &str| address.starts_with("https:");
-        let mut told = normalize_addresses(list).unwrap_or_default();
-        told.retain(|address| has_tls(address) == has_tls(self.current()));
-        told
+        let mut advertised = normalize_addresses(list).unwrap_or_default();
+        advertised.retain(|address| has_tls(address) == has_tls(self.current()));
+        advertised
     }
 }
 
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_named_leader_is_tried_out_of_turn_and_members_are_remembered() {
+    fn leader_hint_is_tried_first_and_advertised_members_are_remembered() {
         let given = ["https://a:1, https://b:1".to_owned()];
         let mut members = Members::new(&given).unwrap();
         for (named, next) in [
@@ -147,18 +147,18 @@ mod tests {
             ("http://c:1", "https://a:1"),
             ("https://c:1", "https://c:1"),
         ] {
-            members.turn(Some(named));
+            members.next_member(Some(named));
             assert_eq!(members.current(), next);
         }
         members.learn("https://a:1,https://c:1,https://d:1");
         for next in ["d", "a", "b", "c"] {
-            members.turn(None);
+            members.next_member(None);
             assert_eq!(members.current(), format!("https://{next}:1"));
         }
     }
 
     #[test]
-    fn addresses_are_completed_or_refused_with_a_reason() {
+    fn addresses_are_normalized_or_refused_with_a_reason() {
         assert_eq!(
             normalize_address("127.0.0.1:7700").expect("completed"),
             "http://127.0.0.1:7700"

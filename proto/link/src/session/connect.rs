@@ -29,7 +29,7 @@ use super::{
 use crate::clock;
 
 /// While there is no connection, the log is reminded of it this often.
-const REMINDER: Duration = Duration::from_secs(60);
+const LOG_REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Runner<F: Frames> {
     shared: Arc<Shared<F>>,
@@ -44,7 +44,7 @@ pub(super) struct Runner<F: Frames> {
     opened_at: Option<Instant>,
     failures: u32,
     /// Attempts in a row that met another cluster.
-    strangers: usize,
+    other_cluster_attempts: usize,
     since: Instant,
     logged: Vec<Discriminant<ConnectProblem>>,
     logged_at: Instant,
@@ -73,7 +73,7 @@ impl<F: Frames> Runner<F> {
             generation: 0,
             opened_at: None,
             failures: 0,
-            strangers: 0,
+            other_cluster_attempts: 0,
             since: now,
             logged: Vec::new(),
             logged_at: now,
@@ -110,7 +110,7 @@ impl<F: Frames> Runner<F> {
             if matches!(problem, ConnectProblem::OpenedAnew { .. }) {
                 continue;
             }
-            if self.turn(&problem, lived.is_some()) {
+            if self.next_member(&problem, lived.is_some()) {
                 continue;
             }
             self.report(&problem, lived.is_some());
@@ -126,29 +126,32 @@ impl<F: Frames> Runner<F> {
 
     /// Goes on to another member, also after a connection that has died: its member may have died
     /// with it. True if a follower has named the leader, so that nothing has failed yet.
-    fn turn(&mut self, problem: &ConnectProblem, was_open: bool) -> bool {
-        let is_sent_on = match problem {
+    fn next_member(&mut self, problem: &ConnectProblem, was_open: bool) -> bool {
+        let is_redirected = match problem {
             ConnectProblem::Refused { refusal, .. } => {
                 !was_open && refusal.code() == Code::NotLeader
             }
             _ => false,
         };
-        let leader = self.headers.answered(header::LEADER).filter(|_| is_sent_on);
-        self.members.turn(leader)
+        let leader = self
+            .headers
+            .response_header(header::LEADER)
+            .filter(|_| is_redirected);
+        self.members.next_member(leader)
     }
 
     /// One address of another cluster may be a mistake while the right coordinator is down. If all
     /// of them are, the role knows whether anything keeps it.
     fn leave_cluster_if_gone(&mut self, problem: &ConnectProblem) {
         if !matches!(problem, ConnectProblem::OtherCluster { .. }) {
-            self.strangers = 0;
+            self.other_cluster_attempts = 0;
             return;
         }
-        self.strangers += 1;
-        if self.strangers < self.members.len() {
+        self.other_cluster_attempts += 1;
+        if self.other_cluster_attempts < self.members.len() {
             return;
         }
-        self.strangers = 0;
+        self.other_cluster_attempts = 0;
         if self.role.leaves_cluster(problem) {
             tracing::warn!(
                 service = F::SERVICE,
@@ -182,7 +185,7 @@ impl<F: Frames> Runner<F> {
             since: self.since,
         });
         let kind = discriminant(problem);
-        let reminder = now.saturating_duration_since(self.logged_at) >= REMINDER;
+        let reminder = now.saturating_duration_since(self.logged_at) >= LOG_REMINDER_INTERVAL;
         if self.logged.contains(&kind) && !reminder {
             tracing::debug!(service = F::SERVICE, %problem, "still not connected");
             return;
@@ -191,11 +194,11 @@ impl<F: Frames> Runner<F> {
             self.logged.push(kind);
         }
         self.logged_at = now;
-        let needs_a_person = matches!(
+        let needs_operator = matches!(
             problem,
             ConnectProblem::OtherCluster { .. } | ConnectProblem::NotAccepted { .. }
         );
-        if needs_a_person {
+        if needs_operator {
             tracing::error!(service = F::SERVICE, %problem, "cannot work with this coordinator");
         } else if was_open {
             tracing::warn!(
@@ -263,9 +266,9 @@ impl<F: Frames> Runner<F> {
                 ),
             })?
             .map_err(|status| not_opened(address, &status))?;
-        let (cluster, again) = self.judge_opening(address, tag, first)?;
+        let (cluster, again) = self.check_opening(address, tag, first)?;
         self.cluster = Some(cluster);
-        if let Some(list) = self.headers.answered(header::MEMBERS) {
+        if let Some(list) = self.headers.response_header(header::MEMBERS) {
             self.members.learn(list);
         }
         // Only now may the queue flow: the role's frames are first in it.
@@ -274,32 +277,35 @@ impl<F: Frames> Runner<F> {
         Ok(events)
     }
 
-    fn judge_opening(
+    fn check_opening(
         &mut self,
         address: &str,
         tag: u64,
         first: Option<F::Event>,
     ) -> Result<(ClusterId, Vec<F::Ask>), ConnectProblem> {
-        let garbage = |reason: &str| ConnectProblem::NotACoordinator {
+        let not_a_coordinator = |reason: &str| ConnectProblem::NotACoordinator {
             address: address.to_owned(),
             reason: reason.to_owned(),
         };
-        let event = first.ok_or_else(|| garbage("it closed the stream without a response"))?;
-        let (answered, body) = F::event(event);
-        if answered != tag && answered != 0 {
-            return Err(garbage(
+        let event =
+            first.ok_or_else(|| not_a_coordinator("it closed the stream without a response"))?;
+        let (response_tag, body) = F::event(event);
+        if response_tag != tag && response_tag != 0 {
+            return Err(not_a_coordinator(
                 "its first event responds to a request that was not sent",
             ));
         }
-        let body = body.ok_or_else(|| garbage("its first event is empty or of an unknown kind"))?;
+        let body = body
+            .ok_or_else(|| not_a_coordinator("its first event is empty or of an unknown kind"))?;
         let body = match F::refusal(body) {
             Ok(refusal) => return Err(self.opening_refused(address, refusal)),
             Err(body) => body,
         };
-        let theirs = F::cluster_id(&body)
-            .ok_or_else(|| garbage("its first event is not a response to the opening frame"))?;
+        let theirs = F::cluster_id(&body).ok_or_else(|| {
+            not_a_coordinator("its first event is not a response to the opening frame")
+        })?;
         let theirs = ClusterId::from_wire(theirs).ok_or_else(|| {
-            garbage(&format!(
+            not_a_coordinator(&format!(
                 "its cluster id has {} bytes instead of 16",
                 theirs.len()
             ))
@@ -380,7 +386,7 @@ impl<F: Frames> Runner<F> {
                         };
                     }
                 };
-                if let Next::Elsewhere(refusal) = self.hand_out(event) {
+                if let Next::TryAnotherMember(refusal) = self.dispatch(event) {
                     return ConnectProblem::Refused {
                         address: address.to_owned(),
                         refusal: Box::new(refusal),
@@ -394,7 +400,7 @@ impl<F: Frames> Runner<F> {
         }
     }
 
-    fn hand_out(&self, event: F::Event) -> Next {
+    fn dispatch(&self, event: F::Event) -> Next {
         match F::event(event) {
             (tag, Some(body)) if tag != 0 => self.shared.answer(&*self.role, tag, body),
             (0, Some(body)) => {

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_shows_nowhere_and_leaves_the_machine_only_by_tls() {
+    fn token_is_never_printed_and_needs_tls_off_loopback() {
         let credentials = Credentials::default().token("secret\r\n");
         let header = Dialer::new("[::1]:7700", &credentials)
             .unwrap()

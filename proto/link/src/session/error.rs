@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_id_reads_like_a_uuid() {
+    fn cluster_id_is_displayed_as_a_uuid() {
         let id = ClusterId::from_wire(&[0xab; 16]).expect("16 bytes");
         assert_eq!(id.to_string(), "abababab-abab-abab-abab-abababababab");
         assert_eq!(ClusterId::from_wire(id.as_bytes()), Some(id));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_name_the_thing_and_what_to_do() {
+    fn session_errors_name_the_cause_and_the_remedy() {
         let not_sent = SessionError::NotSent {
             waited: Duration::from_secs(3),
             problem: Some(ConnectProblem::Unreachable {

@@ -176,12 +176,12 @@ pub struct Outbound<R> {
 #[derive(Default)]
 pub(super) struct Headers {
     pub(super) authorization: Option<AsciiMetadataValue>,
-    pub(super) answered: OnceLock<MetadataMap>,
+    pub(super) response_metadata: OnceLock<MetadataMap>,
 }
 
 impl Headers {
-    pub(super) fn answered(&self, name: &str) -> Option<&str> {
-        self.answered.get()?.get(name)?.to_str().ok()
+    pub(super) fn response_header(&self, name: &str) -> Option<&str> {
+        self.response_metadata.get()?.get(name)?.to_str().ok()
     }
 }
 
@@ -205,8 +205,8 @@ impl<R> Outbound<R> {
         if let Some(value) = headers.authorization.clone() {
             request.metadata_mut().insert("authorization", value);
         }
-        let (answered, events, _) = call(request).await?.into_parts();
-        headers.answered.get_or_init(|| answered);
+        let (response_metadata, events, _) = call(request).await?.into_parts();
+        headers.response_metadata.get_or_init(|| response_metadata);
         Ok(events)
     }
 }

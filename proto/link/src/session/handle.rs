@@ -15,7 +15,7 @@ use super::{
 use crate::clock;
 
 /// How long a closing session waits for the coordinator to end its side.
-const FAREWELL: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The addresses and limits of a session.
 #[derive(Clone, Default)]
@@ -131,9 +131,9 @@ impl<F: Frames> Session<F> {
             options.cluster,
         );
         let ended = CancellationToken::new();
-        let tell = ended.clone().drop_guard();
+        let ended_guard = ended.clone().drop_guard();
         tokio::spawn(async move {
-            let _tell = tell;
+            let _ended_guard = ended_guard;
             runner.run().await;
         });
         let guard = shared.cancel.clone().drop_guard();
@@ -190,7 +190,7 @@ impl<F: Frames> Session<F> {
     /// # Errors
     /// [`SessionError::Closed`].
     pub async fn send_slot(&self) -> Result<SendSlot<'_, F>, SessionError> {
-        let permit = self.inner.shared.room.acquire().await;
+        let permit = self.inner.shared.plain_permits.acquire().await;
         Ok(SendSlot {
             permit: permit.map_err(|_| SessionError::Closed)?,
             session: self,
@@ -203,12 +203,12 @@ impl<F: Frames> Session<F> {
     /// [`SessionError::Busy`] if no slot is free, and [`SessionError::Closed`].
     pub fn try_send_slot(&self) -> Result<SendSlot<'_, F>, SessionError> {
         let shared = &self.inner.shared;
-        match shared.room.try_acquire() {
+        match shared.plain_permits.try_acquire() {
             Ok(permit) => Ok(SendSlot {
                 permit,
                 session: self,
             }),
-            Err(_) if shared.room.is_closed() => Err(SessionError::Closed),
+            Err(_) if shared.plain_permits.is_closed() => Err(SessionError::Closed),
             Err(_) => Err(SessionError::Busy {
                 open: shared.limits.queued_frames,
             }),
@@ -243,17 +243,17 @@ impl<F: Frames> Session<F> {
         shared.start_closing();
         let drained = async {
             loop {
-                let told = shared.drained.notified();
+                let notified = shared.drained.notified();
                 if shared.is_drained() {
                     return;
                 }
-                told.await;
+                notified.await;
             }
         };
         let drained = timeout(limit, drained).await.is_ok();
         if drained && shared.finish() {
-            let farewell = timeout(FAREWELL.min(limit), self.inner.ended.cancelled()).await;
-            if farewell.is_err() {
+            let closed = timeout(CLOSE_TIMEOUT.min(limit), self.inner.ended.cancelled()).await;
+            if closed.is_err() {
                 tracing::debug!(
                     service = F::SERVICE,
                     "the coordinator did not end the stream in time"
@@ -319,7 +319,7 @@ impl<F: Frames> OpenCall<F> {
                 open: self.shared.limits.open_calls,
             };
         };
-        if self.shared.give_up(tag) {
+        if self.shared.abandon(tag) {
             SessionError::Unknown {
                 reason: format!("no response within {patience:?}"),
             }
@@ -335,7 +335,7 @@ impl<F: Frames> OpenCall<F> {
 impl<F: Frames> Drop for OpenCall<F> {
     fn drop(&mut self) {
         if let Some(tag) = self.tag {
-            self.shared.give_up(tag);
+            self.shared.abandon(tag);
         }
     }
 }

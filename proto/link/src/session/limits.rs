@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hints_are_followed_up_to_a_bound() {
+    fn delivery_retry_delay_follows_the_hint_up_to_a_cap() {
         assert_eq!(delivery_pause(0), DELIVERY_RETRY);
         assert_eq!(delivery_pause(7), Duration::from_millis(7));
         assert_eq!(delivery_pause(u32::MAX), DELIVERY_RETRY_LONGEST);

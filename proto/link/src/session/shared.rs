@@ -22,7 +22,7 @@ pub(super) struct Shared<F: Frames> {
     pub(super) limits: SessionLimits,
     pub(super) calls: Arc<Semaphore>,
     pub(super) deliveries: Arc<Semaphore>,
-    pub(super) room: Arc<Semaphore>,
+    pub(super) plain_permits: Arc<Semaphore>,
     pub(super) status: watch::Sender<SessionStatus>,
     /// Ends the session's task at once.
     pub(super) cancel: CancellationToken,
@@ -57,7 +57,7 @@ enum Queued<F: Frames> {
     Plain {
         body: F::Ask,
         /// It holds one permit of `room`; frames that a role sends again do not.
-        holds_room: bool,
+        holds_permit: bool,
     },
     /// The body lies in the table.
     Open(u64),
@@ -71,7 +71,7 @@ struct Open<F: Frames> {
     /// How often it may have reached a coordinator that leads.
     written: u32,
     /// The coordinator said that it was certainly not carried out.
-    untouched: bool,
+    not_executed: bool,
 }
 
 enum Kind<F: Frames> {
@@ -89,7 +89,7 @@ enum Kind<F: Frames> {
 pub(super) enum Next {
     Continue,
     /// This coordinator does not lead or is shutting down: try another.
-    Elsewhere(Refusal),
+    TryAnotherMember(Refusal),
 }
 
 /// What the writer finds.
@@ -106,7 +106,7 @@ impl<F: Frames> Shared<F> {
             limits,
             calls: Arc::new(Semaphore::new(limits.open_calls)),
             deliveries: Arc::new(Semaphore::new(limits.open_deliveries)),
-            room: Arc::new(Semaphore::new(limits.queued_frames)),
+            plain_permits: Arc::new(Semaphore::new(limits.queued_frames)),
             status,
             cancel: CancellationToken::new(),
             reopen: watch::Sender::new(0),
@@ -162,7 +162,7 @@ impl<F: Frames> Shared<F> {
             kind,
             queued: true,
             written: 0,
-            untouched: false,
+            not_executed: false,
         };
         state.open.insert(tag, open);
         state.push(Queued::Open(tag));
@@ -178,31 +178,31 @@ impl<F: Frames> Shared<F> {
         state.plain += 1;
         state.push(Queued::Plain {
             body,
-            holds_room: true,
+            holds_permit: true,
         });
         Ok(())
     }
 
     /// Gives a call up; tells whether it may have reached the coordinator.
-    pub(super) fn give_up(&self, tag: u64) -> bool {
+    pub(super) fn abandon(&self, tag: u64) -> bool {
         let mut state = self.state.lock();
         let written = state.open.remove(&tag).is_some_and(|open| open.written > 0);
-        self.tell_if_drained(&state);
+        self.notify_if_drained(&state);
         written
     }
 
     pub(super) fn discard_plain(&self) {
         let mut state = self.state.lock();
-        let mut room = 0;
+        let mut freed = 0;
         state.queue.retain(|queued| match queued {
             Queued::Open(_) => true,
-            Queued::Plain { holds_room, .. } => {
-                room += usize::from(*holds_room);
+            Queued::Plain { holds_permit, .. } => {
+                freed += usize::from(*holds_permit);
                 false
             }
         });
         state.plain = 0;
-        self.room.add_permits(room);
+        self.plain_permits.add_permits(freed);
     }
 
     /// The opening answer came: `first` goes out first, then in the order of their
@@ -227,7 +227,7 @@ impl<F: Frames> Shared<F> {
         for body in first.into_iter().rev() {
             queue.push_front(Queued::Plain {
                 body,
-                holds_room: false,
+                holds_permit: false,
             });
         }
         state.live = Some(Live {
@@ -245,15 +245,15 @@ impl<F: Frames> Shared<F> {
             return Taken::Gone;
         }
         let mut frames = Vec::with_capacity(state.queue.len().min(limits::WRITE_CHUNK));
-        let (mut plain, mut room) = (0, 0);
+        let (mut plain, mut freed) = (0, 0);
         while frames.len() < limits::WRITE_CHUNK {
             let Some(queued) = state.queue.pop_front() else {
                 break;
             };
             match queued {
-                Queued::Plain { body, holds_room } => {
+                Queued::Plain { body, holds_permit } => {
                     plain += 1;
-                    room += usize::from(holds_room);
+                    freed += usize::from(holds_permit);
                     frames.push(F::request(0, body));
                 }
                 Queued::Open(tag) => {
@@ -261,18 +261,18 @@ impl<F: Frames> Shared<F> {
                     if let Some(open) = state.open.get_mut(&tag) {
                         open.queued = false;
                         open.written += 1;
-                        open.untouched = false;
+                        open.not_executed = false;
                         frames.push(F::request(tag, open.body.clone()));
                     }
                 }
             }
         }
         state.plain -= plain;
-        self.room.add_permits(room);
+        self.plain_permits.add_permits(freed);
         if !frames.is_empty() {
             return Taken::Frames(frames);
         }
-        self.tell_if_drained(&state);
+        self.notify_if_drained(&state);
         if state.finishing {
             Taken::Gone
         } else {
@@ -293,7 +293,7 @@ impl<F: Frames> Shared<F> {
                 // Certainly not carried out: any request may be sent again elsewhere.
                 Code::NotLeader | Code::ShuttingDown => {
                     self.keep_for_later(tag);
-                    return Next::Elsewhere(refusal.clone());
+                    return Next::TryAnotherMember(refusal.clone());
                 }
                 Code::Overloaded | Code::UnknownOutcome => self.retry_delivery(tag, refusal),
                 _ => false,
@@ -332,7 +332,7 @@ impl<F: Frames> Shared<F> {
     fn remove(&self, tag: u64) -> Option<Open<F>> {
         let mut state = self.state.lock();
         let open = state.open.remove(&tag);
-        self.tell_if_drained(&state);
+        self.notify_if_drained(&state);
         open
     }
 
@@ -340,7 +340,7 @@ impl<F: Frames> Shared<F> {
         if let Some(open) = self.state.lock().open.get_mut(&tag) {
             // An earlier leader may have carried it out.
             open.written = open.written.saturating_sub(1);
-            open.untouched = true;
+            open.not_executed = true;
         }
     }
 
@@ -412,7 +412,7 @@ impl<F: Frames> Shared<F> {
     pub(super) fn start_closing(&self) {
         let mut state = self.state.lock();
         state.closing = true;
-        self.tell_if_drained(&state);
+        self.notify_if_drained(&state);
     }
 
     /// The writer ends its stream, which tells the coordinator that no more comes.
@@ -443,7 +443,7 @@ impl<F: Frames> Shared<F> {
         drop(state);
         self.calls.close();
         self.deliveries.close();
-        self.room.close();
+        self.plain_permits.close();
         for open in open.into_values() {
             if let Kind::Call { waiter, .. } = open.kind {
                 let error = if open.written > 0 {
@@ -459,7 +459,7 @@ impl<F: Frames> Shared<F> {
         self.drained.notify_waiters();
     }
 
-    fn tell_if_drained(&self, state: &State<F>) {
+    fn notify_if_drained(&self, state: &State<F>) {
         if state.closing && state.open.is_empty() && state.queue.is_empty() {
             self.drained.notify_waiters();
         }
@@ -470,7 +470,7 @@ impl<F: Frames> Open<F> {
     /// It may have been carried out and has no id that makes a repeat harmless.
     fn must_not_repeat(&self) -> bool {
         let once = matches!(self.kind, Kind::Call { idempotent, .. } if !idempotent);
-        once && !self.queued && !self.untouched
+        once && !self.queued && !self.not_executed
     }
 }
 

@@ -26,7 +26,7 @@ async fn post(client: impl Service<Request<()>, Error = Infallible>, path: &str)
 }
 
 #[tokio::test]
-async fn a_client_that_was_cloned_inside_is_warned_of_in_a_spawned_task() {
+async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
     log::listen();
     let xid = Xid::from_u64(0x1057).unwrap();
     let open = DoomWatch::new(xid);
@@ -63,7 +63,7 @@ async fn a_client_that_was_cloned_inside_is_warned_of_in_a_spawned_task() {
 }
 
 #[tokio::test]
-async fn a_strict_client_warns_of_every_task_that_works_for_none() {
+async fn strict_client_warns_about_writes_from_tasks_without_a_scope() {
     log::listen();
     let strict = StrictOutgoingXidLayer::default().layer(client());
     let xid = Xid::from_u64(0x1058).unwrap();

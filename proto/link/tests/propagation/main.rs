@@ -34,7 +34,7 @@ use tower::{Layer, Service, ServiceBuilder, ServiceExt};
 /// Answers with the transaction that the handler runs in.
 struct Mirror;
 
-fn seen() -> u64 {
+fn current_xid_bits() -> u64 {
     current_xid().map_or(0, Xid::as_u64)
 }
 
@@ -54,7 +54,7 @@ impl Transactions for Mirror {
             move |_| {
                 left -= 1;
                 let event = TransactionEvent {
-                    tag: seen(),
+                    tag: current_xid_bits(),
                     body: None,
                 };
                 std::task::Poll::Ready((left >= 0).then_some(Ok(event)))
@@ -89,7 +89,7 @@ impl Transactions for Mirror {
         _: Request<GetOutcomeRequest>,
     ) -> Result<Response<Outcome>, Status> {
         Ok(Response::new(Outcome {
-            xid: seen(),
+            xid: current_xid_bits(),
             ..Outcome::default()
         }))
     }
@@ -122,7 +122,7 @@ fn xid() -> Xid {
 }
 
 #[tokio::test]
-async fn tonic_to_tonic() {
+async fn xid_and_deadline_propagate_from_tonic_to_tonic() {
     let channel = tonic_mirror().await;
     let mut client = TransactionsClient::new(OutgoingXid::new(channel));
     let outside = client.get_outcome(GetOutcomeRequest::default()).await;
@@ -145,7 +145,7 @@ async fn tonic_to_tonic() {
 }
 
 #[tokio::test]
-async fn a_streamed_answer_is_made_inside_the_transaction() {
+async fn streaming_response_is_produced_inside_the_transaction() {
     let channel = ServiceBuilder::new()
         .layer(OutgoingXidLayer)
         .service(tonic_mirror().await);
@@ -182,7 +182,7 @@ fn axum_mirror() -> axum::Router {
 }
 
 #[tokio::test]
-async fn axum_reads_and_refuses() {
+async fn axum_layer_reads_valid_xid_headers_and_refuses_invalid_ones() {
     let ask = async |pairs: &[(&str, &str)]| {
         let mut request = http::Request::get("/");
         for (name, value) in pairs {
@@ -212,7 +212,7 @@ async fn axum_reads_and_refuses() {
 }
 
 #[tokio::test]
-async fn any_tower_client_carries_it() {
+async fn outgoing_layer_adds_the_xid_header_on_any_tower_client() {
     let answer = tower::service_fn(|request: http::Request<()>| async move {
         let header = request.headers().get("x-accede-xid").cloned();
         Ok::<_, std::convert::Infallible>(header)
@@ -228,7 +228,7 @@ async fn any_tower_client_carries_it() {
 
 #[cfg(feature = "reqwest")]
 #[tokio::test]
-async fn reqwest_to_axum() {
+async fn xid_propagates_from_reqwest_to_axum() {
     let (listener, address) = listen().await;
     tokio::spawn(async move { axum::serve(listener, axum_mirror()).await });
     let client = reqwest_middleware::ClientBuilder::new(reqwest::Client::new())

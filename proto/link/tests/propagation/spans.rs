@@ -14,7 +14,7 @@ use tracing::Instrument as _;
 use super::log;
 
 #[tokio::test]
-async fn every_line_has_the_xid_once() {
+async fn log_lines_in_a_transaction_contain_the_xid_once() {
     log::listen();
     let xid = Xid::from_u64(0x5a5a).unwrap();
     let handler = tower::service_fn(|_: Request<()>| {

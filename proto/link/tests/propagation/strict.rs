@@ -43,7 +43,7 @@ async fn ask(app: &Router, method: Method, path: &str) -> (StatusCode, String) {
 }
 
 #[tokio::test]
-async fn a_strict_router_takes_writes_in_transactions_only() {
+async fn strict_router_refuses_writes_without_a_transaction() {
     let done = || async { "done" };
     let whole = Router::new()
         .route("/", get(done).post(done))
@@ -70,7 +70,7 @@ async fn a_strict_router_takes_writes_in_transactions_only() {
 }
 
 #[tokio::test]
-async fn a_strict_tonic_service_stands_beside_others() {
+async fn strict_tonic_service_refuses_calls_without_a_transaction() {
     let (listener, address) = listen().await;
     tokio::spawn(
         Server::builder()
@@ -167,7 +167,7 @@ async fn only_the_transaction_of_the_call_is_doomed() {
 }
 
 #[tokio::test]
-async fn who_only_takes_part_answers_with_an_error() {
+async fn doomed_http_participant_replaces_success_with_an_error() {
     let careless = || async {
         call(Method::POST, "/409").await;
         "booked"
@@ -213,7 +213,7 @@ impl<S: Service<Request<B>>, B> Service<Request<B>> for Dooming<S> {
 }
 
 #[tokio::test]
-async fn a_tonic_service_that_only_takes_part_aborts() {
+async fn doomed_tonic_participant_responds_with_aborted() {
     let (listener, address) = listen().await;
     tokio::spawn(
         Server::builder()
@@ -231,7 +231,7 @@ async fn a_tonic_service_that_only_takes_part_aborts() {
 
 #[cfg(feature = "reqwest")]
 #[tokio::test]
-async fn reqwest_sees_a_forgotten_status() {
+async fn strict_reqwest_middleware_dooms_on_an_unchecked_error_status() {
     use accede_link::propagate::StrictOutgoingXidMiddleware;
 
     let (listener, address) = listen().await;

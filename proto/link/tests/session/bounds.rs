@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_call_ends_at_its_deadline_and_the_late_answer_is_ignored() {
+async fn call_times_out_and_its_late_response_is_ignored() {
     let (_coordinator, session, mut connection, _) = opened(quick(), Recorder::default()).await;
     let error = session
         .call(register(1), Call::idempotent(Duration::from_millis(50)))
@@ -80,7 +80,7 @@ async fn open_calls_deliveries_and_frames_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_holds_the_senders_back_and_loses_nothing() {
+async fn slow_reader_applies_backpressure_without_losing_frames() {
     let limits = SessionLimits {
         queued_frames: 64,
         ..quick()

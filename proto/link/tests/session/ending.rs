@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn closing_waits_for_what_is_open_and_takes_nothing_new() {
+async fn close_waits_for_pending_requests_and_refuses_new_calls() {
     let (_coordinator, session, mut connection, _) = opened(quick(), Recorder::default()).await;
     let slot = session.delivery_slot().await.expect("open");
     let open = call(&session, 1, Call::once(SOON));
@@ -35,7 +35,7 @@ async fn closing_waits_for_what_is_open_and_takes_nothing_new() {
 }
 
 #[tokio::test]
-async fn closing_without_patience_leaves_open_calls_unknown() {
+async fn close_timeout_ends_pending_calls_with_an_unknown_outcome() {
     let (_coordinator, session, mut connection, _) = opened(quick(), Recorder::default()).await;
     let open = call(&session, 1, Call::idempotent(SOON));
     connection.next().await;
@@ -56,7 +56,7 @@ async fn dropping_the_last_handle_ends_the_session() {
 }
 
 #[tokio::test]
-async fn a_peer_that_falls_silent_is_noticed() {
+async fn keepalive_detects_a_silent_peer() {
     let mut coordinator = Coordinator::start().await;
     let wire = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = wire.local_addr().expect("bound").to_string();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn starts_before_the_coordinator_and_connects_when_it_comes() {
+async fn session_started_before_the_coordinator_connects_once_it_is_up() {
     let parked = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = parked.local_addr().expect("bound");
     drop(parked);
@@ -53,7 +53,7 @@ async fn starts_before_the_coordinator_and_connects_when_it_comes() {
 }
 
 #[tokio::test]
-async fn garbage_instead_of_an_opening_answer_is_refused_and_tried_again() {
+async fn invalid_opening_response_causes_a_reconnect() {
     let mut coordinator = Coordinator::start().await;
     let role = Arc::new(Recorder::default());
     let session = connect(&[coordinator.url()], &role, quick());
@@ -86,7 +86,7 @@ async fn garbage_instead_of_an_opening_answer_is_refused_and_tried_again() {
 }
 
 #[tokio::test]
-async fn something_that_is_no_grpc_server_is_named() {
+async fn non_grpc_server_is_reported_as_a_connect_problem() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let noise = tokio::spawn(async move {
@@ -113,7 +113,7 @@ async fn something_that_is_no_grpc_server_is_named() {
 }
 
 #[tokio::test]
-async fn another_cluster_is_refused_by_name() {
+async fn other_cluster_is_refused_with_both_cluster_ids() {
     let mut coordinator = Coordinator::start().await;
     let role = Arc::new(Recorder::default());
     let options = SessionOptions {
@@ -164,7 +164,7 @@ async fn another_cluster_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_session_joins_another_cluster_when_nothing_keeps_it() {
+async fn session_switches_cluster_only_if_its_role_agrees_and_all_addresses_changed() {
     let (mut one, mut two) = (Coordinator::start().await, Coordinator::start().await);
     let role = Arc::new(Recorder::default());
     let options = SessionOptions {
@@ -204,7 +204,7 @@ async fn a_session_joins_another_cluster_when_nothing_keeps_it() {
 }
 
 #[tokio::test]
-async fn follows_a_coordinator_that_does_not_lead() {
+async fn session_moves_to_the_next_member_after_not_leader() {
     let mut follower = Coordinator::start().await;
     let mut leader = Coordinator::start().await;
     let role = Arc::new(Recorder::default());
@@ -230,7 +230,7 @@ async fn follows_a_coordinator_that_does_not_lead() {
 }
 
 #[tokio::test]
-async fn the_role_may_not_accept_the_answer() {
+async fn opening_response_rejected_by_the_role_shows_in_the_status() {
     let mut coordinator = Coordinator::start().await;
     let role = Arc::new(Recorder {
         rejects: Some("the database belongs elsewhere".into()),
@@ -245,7 +245,7 @@ async fn the_role_may_not_accept_the_answer() {
 }
 
 #[tokio::test]
-async fn a_session_can_be_opened_anew() {
+async fn reopened_session_resends_idempotent_calls() {
     let (mut coordinator, session, mut connection, _) = opened(quick(), Recorder::default()).await;
     let open = call(&session, 1, Call::idempotent(SOON));
     let request = connection.next().await;
@@ -258,7 +258,7 @@ async fn a_session_can_be_opened_anew() {
 }
 
 #[tokio::test]
-async fn bad_options_are_refused_at_once() {
+async fn session_start_refuses_missing_or_invalid_addresses() {
     let start = |addresses: Vec<String>| {
         let options = SessionOptions {
             addresses,

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn answers_find_their_calls_in_any_order() {
+async fn responses_are_matched_to_calls_in_any_order() {
     let (_coordinator, session, mut connection, _) = opened(quick(), Recorder::default()).await;
     let calls: Vec<_> = (1..=3)
         .map(|xid| call(&session, xid, Call::once(SOON)))
@@ -25,7 +25,7 @@ async fn answers_find_their_calls_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_broken_connection_leaves_calls_unknown_or_sends_them_again() {
+async fn broken_connection_resends_idempotent_calls_and_leaves_others_unknown() {
     let (mut coordinator, session, mut connection, role) =
         opened(quick(), Recorder::default()).await;
     let once = call(&session, 1, Call::once(SOON));
@@ -57,7 +57,7 @@ async fn a_broken_connection_leaves_calls_unknown_or_sends_them_again() {
 }
 
 #[tokio::test]
-async fn after_a_reconnect_all_goes_out_in_order() {
+async fn reconnect_sends_role_frames_then_deliveries_then_new_calls() {
     let role = Recorder {
         discard: true,
         ..Recorder::default()
@@ -118,7 +118,7 @@ async fn many_frames_keep_their_order() {
 }
 
 #[tokio::test]
-async fn refusals_and_news_reach_the_right_ears() {
+async fn refusals_and_notifications_reach_the_caller_or_the_role() {
     let (_coordinator, session, mut connection, role) = opened(quick(), Recorder::default()).await;
     connection.answer(0, granted(77)).await;
     let refused = call(&session, 1, Call::idempotent(SOON));
@@ -162,7 +162,7 @@ async fn refusals_and_news_reach_the_right_ears() {
 /// Cuts the connection at random moments: every delivery arrives in the end, and
 /// always in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deliveries_survive_random_cuts() {
+async fn deliveries_arrive_in_order_despite_random_disconnects() {
     const COUNT: u64 = 400;
     let seed: u64 = rand::random();
     let mut random = seed;
@@ -217,7 +217,7 @@ async fn deliveries_survive_random_cuts() {
 }
 
 #[tokio::test]
-async fn what_one_leader_may_have_done_stays_unknown_when_the_next_one_has_not() {
+async fn call_sent_to_a_lost_leader_stays_unknown_after_a_not_leader_refusal() {
     let (mut coordinator, session, mut first, _) = opened(quick(), Recorder::default()).await;
     let asked = call(&session, 1, Call::idempotent(Duration::from_secs(2)));
     first.next().await;

@@ -37,7 +37,7 @@ impl<R: Rules> Session<R> {
         let Some(header) = Header::read(&io.from_client)? else {
             return Ok(false);
         };
-        let verdict = self.judge(header)?;
+        let verdict = self.decide(header)?;
         match verdict {
             Verdict::Pass | Verdict::Drop => {
                 self.client_rest = Rest {
@@ -54,7 +54,7 @@ impl<R: Rules> Session<R> {
         Ok(matches!(verdict, Verdict::Pass | Verdict::Drop))
     }
 
-    fn judge(&mut self, header: Header) -> Result<Verdict, ErrorResponse> {
+    fn decide(&mut self, header: Header) -> Result<Verdict, ErrorResponse> {
         let tag = header.tag;
         if self.login.is_some() {
             if !matches!(tag, PASSWORD | TERMINATE) {
@@ -164,7 +164,7 @@ impl<R: Rules> Session<R> {
             {
                 return Ok(self.refuse(tag, refusal));
             }
-            Statement::HiddenEnd(error) if self.must_see_the_end() => {
+            Statement::HiddenEnd(error) if self.must_intercept_commit() => {
                 return Ok(self.refuse(tag, error));
             }
             Statement::Work
@@ -291,7 +291,7 @@ impl<R: Rules> Session<R> {
 
     /// Whether a commit that the proxy cannot step into is refused. A client that has only emptied
     /// `accede.xid` on the server may end that transaction in any way, and then does not wait.
-    fn must_see_the_end(&self) -> bool {
+    fn must_intercept_commit(&self) -> bool {
         let target = self
             .transaction
             .target

@@ -41,16 +41,16 @@ impl<R> Session<R> {
             DATA_ROW | COMMAND_COMPLETE | PORTAL_SUSPENDED | ERROR_RESPONSE
         );
         let is_uncertain = transaction.is_wrapped || !transaction.doubts.is_empty();
-        let room = match transaction.has_changes {
+        let max_bytes = match transaction.has_changes {
             true => limits::HELD_BYTES,
             false => limits::BUFFERED_BYTES,
         };
         let size = HEADER_BYTES + length;
-        if tag == COPY_IN_RESPONSE || self.held.bytes.len() + size > room {
+        if tag == COPY_IN_RESPONSE || self.held.bytes.len() + size > max_bytes {
             self.release_held();
         }
         if self.held.is_empty() {
-            if !is_result || !is_uncertain || size > room {
+            if !is_result || !is_uncertain || size > max_bytes {
                 self.transaction.has_released |= is_result && self.transaction.is_wrapped;
                 return &mut self.io.to_client;
             }

@@ -88,9 +88,9 @@ impl<R: Rules> Session<R> {
 
     /// Notes the capture's announcement, if the notice is that.
     fn is_first_change(&mut self, notice: &[u8]) -> bool {
-        let is_it = field(notice, b'C') == Some(codes::FIRST_CHANGE);
-        self.transaction.has_changes |= is_it;
-        is_it
+        let is_announcement = field(notice, b'C') == Some(codes::FIRST_CHANGE);
+        self.transaction.has_changes |= is_announcement;
+        is_announcement
     }
 
     fn handle(&mut self, tag: u8, body: &[u8]) -> Result<(), ErrorResponse> {

@@ -78,7 +78,7 @@ impl Group {
     }
 
     /// The offsets that a partition has.
-    async fn kept(&self, partition: i32) -> Result<Range<i64>, Error> {
+    async fn retained(&self, partition: i32) -> Result<Range<i64>, Error> {
         let ends = self.ask(move |consumer, topic| {
             consumer.fetch_watermarks(topic, partition, limits::REQUEST)
         });
@@ -124,14 +124,14 @@ impl Receiver for Group {
                 .insert((self.topic.clone(), partition), Offset::Offset(offset + 1));
             // The markers of Kafka's transactions leave holes, too.
             let expected = self.position.as_ref().and_then(|read| read.next(partition));
-            let mut kept = None;
+            let mut retained = None;
             if expected.is_some_and(|next| next < offset) && !compared.contains(&partition) {
                 compared.push(partition);
-                kept = Some(self.kept(partition).await?);
+                retained = Some(self.retained(partition).await?);
             }
             let is_new = self.position.as_mut().is_none_or(|position| {
-                if let Some(kept) = kept {
-                    position.compare(partition, kept.start.min(offset)..kept.end, offset);
+                if let Some(retained) = retained {
+                    position.compare(partition, retained.start.min(offset)..retained.end, offset);
                 }
                 position.advance(
                     partition,
@@ -168,12 +168,12 @@ impl Receiver for Group {
         let source = format!("{cluster}/{}", self.topic);
         let mut position = Position::new(source, &self.name, stored);
         for (partition, committed) in partitions {
-            let kept = self.kept(partition).await?;
-            let otherwise = match committed {
+            let retained = self.retained(partition).await?;
+            let default_offset = match committed {
                 Offset::Offset(offset) => offset,
-                _ => kept.start,
+                _ => retained.start,
             };
-            position.compare(partition, kept, otherwise);
+            position.compare(partition, retained, default_offset);
         }
         self.position = Some(position);
         Ok(())

@@ -10,12 +10,12 @@ pub(super) struct Position {
     /// The id of the cluster, and the topic. Offsets mean nothing elsewhere.
     source: String,
     subscription: String,
-    partitions: BTreeMap<i32, Read>,
+    partitions: BTreeMap<i32, PartitionPosition>,
     has_skipped: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Read {
+struct PartitionPosition {
     /// The offset of the next record.
     next: i64,
     /// The newest timestamp before it. A newer record at a lower offset is of a topic that was created again.
@@ -29,7 +29,7 @@ impl Position {
             let mut numbers = word.split(':');
             let partition = numbers.next()?.parse().ok()?;
             let (next, newest_ms) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
-            Some((partition, Read { next, newest_ms }))
+            Some((partition, PartitionPosition { next, newest_ms }))
         };
         let words = stored.and_then(|stored| stored.strip_prefix(&source)?.strip_prefix(' '));
         Self {
@@ -50,15 +50,15 @@ impl Position {
     }
 
     /// Compares with the offsets that Kafka has. `otherwise`: where an unknown partition is read from.
-    pub(super) fn compare(&mut self, partition: i32, kept: Range<i64>, otherwise: i64) {
-        let fresh = Read {
-            next: otherwise,
+    pub(super) fn compare(&mut self, partition: i32, retained: Range<i64>, default_offset: i64) {
+        let fresh = PartitionPosition {
+            next: default_offset,
             newest_ms: i64::MIN,
         };
         let read = self.partitions.entry(partition).or_insert(fresh);
         let (subscription, source) = (&self.subscription, &self.source);
-        if read.next < kept.start {
-            let (first, last) = (read.next, kept.start - 1);
+        if read.next < retained.start {
+            let (first, last) = (read.next, retained.start - 1);
             tracing::error!(
                 subscription,
                 source,
@@ -68,19 +68,19 @@ impl Position {
                 "Kafka has deleted records before this subscription read them, so their messages are \
                  lost; raise the topic's retention"
             );
-            read.next = kept.start;
-        } else if read.next > kept.end {
+            read.next = retained.start;
+        } else if read.next > retained.end {
             tracing::warn!(
                 subscription,
                 source,
                 partition,
                 read = read.next,
-                end = kept.end,
+                end = retained.end,
                 "a partition has fewer records than this subscription has read: the topic was created \
                  again, or Kafka has lost records"
             );
-            *read = Read {
-                next: kept.start,
+            *read = PartitionPosition {
+                next: retained.start,
                 ..fresh
             };
         }
@@ -106,7 +106,7 @@ impl Position {
         let newest_ms = known.map_or(time_ms, |read| read.newest_ms.max(time_ms));
         self.partitions.insert(
             partition,
-            Read {
+            PartitionPosition {
                 next: offset + 1,
                 newest_ms,
             },
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_position_counts_only_for_the_records_that_it_was_made_from() {
+    fn stored_position_skips_only_handled_records_of_the_same_topic() {
         assert_eq!(of("c/t").to_string(), STORED);
         assert!(!of("c/t").advance(0, 4, 1000));
         assert!(of("c/t").advance(0, 5, 10), "behind it");

@@ -77,7 +77,7 @@ struct Shop {
     pool: PgPool,
     stock: Arc<Stock>,
     /// Where no coordinator answers: these messages need none.
-    nobody: TcpListener,
+    silent_coordinator: TcpListener,
 }
 
 impl Shop {
@@ -98,7 +98,7 @@ impl Shop {
             url,
             pool,
             stock: Arc::default(),
-            nobody: TcpListener::bind("127.0.0.1:0").await?,
+            silent_coordinator: TcpListener::bind("127.0.0.1:0").await?,
         })
     }
 
@@ -108,7 +108,7 @@ impl Shop {
             ..AgentLimits::default()
         };
         let agent = RmAgent::builder("shop")
-            .coordinator(format!("http://{}", self.nobody.local_addr()?))
+            .coordinator(format!("http://{}", self.silent_coordinator.local_addr()?))
             .limits(limits);
         let agent = agent
             .postgres("db", &self.url)
@@ -154,8 +154,8 @@ impl Shop {
     }
 
     /// Messages take effect once and in order: with two agents, handlers that fail, and a broker that is killed.
-    async fn keeps_its_promises(&self, server: &mut Server) -> Result<()> {
-        self.what_was_not_acknowledged_comes_first().await?;
+    async fn check_delivery_guarantees(&self, server: &mut Server) -> Result<()> {
+        self.check_unacknowledged_redelivered_first().await?;
         self.stock.refuses_ann.store(true, Ordering::SeqCst);
         let (first, _second) = (self.agent().await?, self.agent().await?);
         self.place(1..=10).await?;
@@ -189,7 +189,7 @@ impl Shop {
         .await
     }
 
-    async fn what_was_not_acknowledged_comes_first(&self) -> Result<()> {
+    async fn check_unacknowledged_redelivered_first(&self) -> Result<()> {
         let sent = [1, 2, 3].map(|number| note("order.noted", number, 1));
         let (mut sender, mut acknowledged) = (self.broker.sender().await?, 0);
         for (count, acknowledges) in [(1, false), (2, true), (3, true)] {
@@ -217,7 +217,7 @@ impl Shop {
     }
 
     /// What the broker says to messages of these topics and sizes, sent together.
-    async fn answers(&self, messages: &[(&str, usize)]) -> Result<Vec<&str>> {
+    async fn send_results(&self, messages: &[(&str, usize)]) -> Result<Vec<&str>> {
         let messages: Vec<_> = (10..)
             .zip(messages)
             .map(|(id, (topic, bytes))| note(topic, id, *bytes))
@@ -253,7 +253,7 @@ async fn dead_server() -> Result<String> {
 }
 
 #[test]
-fn an_address_that_cannot_work_is_refused_with_the_remedy() {
+fn invalid_broker_url_is_refused_with_a_remedy() {
     for (url, remedy) in [
         ("redis://a:6379,b:6379", "leads to the primary"),
         ("kafka://ann:pw@a:9092", "sasl.username"),

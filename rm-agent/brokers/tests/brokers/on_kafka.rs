@@ -11,20 +11,20 @@ use super::*;
 type Admin = AdminClient<DefaultClientContext>;
 
 #[tokio::test]
-async fn promises_are_kept_and_topics_that_lose_are_refused() -> Result<()> {
+async fn delivers_once_in_order_and_refuses_lossy_topics() -> Result<()> {
     let mut server = Server::new("kafka").await?;
     let list = format!("kafka://{},{}", dead_server().await?, server.address());
     let shop = Shop::new(&list).await?;
     shop.is_refused("does not exist").await?;
     let admin = admin(&server)?;
     let topic = |name| NewTopic::new(name, 3, TopicReplication::Fixed(1));
-    let forced = |name| topic(name).set("flush.messages", "1");
+    let flushed = |name| topic(name).set("flush.messages", "1");
     let topics = [
         topic(TOPIC),
-        forced("order.noted"),
-        forced("small").set("max.message.bytes", "2000"),
-        forced("last").set("cleanup.policy", "compact"),
-        forced("unclean").set("unclean.leader.election.enable", "true"),
+        flushed("order.noted"),
+        flushed("small").set("max.message.bytes", "2000"),
+        flushed("last").set("cleanup.policy", "compact"),
+        flushed("unclean").set("unclean.leader.election.enable", "true"),
     ];
     admin.create_topics(&topics, &AdminOptions::new()).await?;
     shop.is_refused("one machine's memory").await?;
@@ -41,10 +41,10 @@ async fn promises_are_kept_and_topics_that_lose_are_refused() -> Result<()> {
         ("no name", 1),
     ];
     assert_eq!(
-        shop.answers(&odd).await?,
+        shop.send_results(&odd).await?,
         ["never", "ok", "later", "later", "later", "later"]
     );
-    shop.keeps_its_promises(&mut server).await?;
+    shop.check_delivery_guarantees(&mut server).await?;
     let admin = self::admin(&server)?;
     expired_offsets_replay_nothing(&shop, &admin).await?;
     records_that_were_deleted_unread_are_logged(&shop, &admin).await

@@ -27,7 +27,7 @@ async fn start() -> Result<(Server, Shop, Context)> {
 }
 
 #[tokio::test]
-async fn promises_are_kept_and_streams_that_lose_are_refused() -> Result<()> {
+async fn delivers_once_in_order_and_refuses_lossy_streams() -> Result<()> {
     let (mut server, shop, nats) = start().await?;
     shop.is_refused("has no stream").await?;
     for (config, part) in [
@@ -80,15 +80,15 @@ async fn promises_are_kept_and_streams_that_lose_are_refused() -> Result<()> {
         ("other", 1),
     ];
     assert_eq!(
-        shop.answers(&odd).await?,
+        shop.send_results(&odd).await?,
         ["never", "ok", "never", "never", "later"]
     );
-    shop.keeps_its_promises(&mut server).await
+    shop.check_delivery_guarantees(&mut server).await
 }
 
 /// After a loss of power, its files are as they were two minutes before.
 #[tokio::test]
-async fn what_it_confirmed_and_lost_is_sent_again_before_anything_later() -> Result<()> {
+async fn confirmed_messages_lost_by_the_broker_are_resent_before_later_ones() -> Result<()> {
     let (mut server, shop, nats) = start().await?;
     nats.create_stream(stream()).await?;
     let older = server.data().with_extension("older");

@@ -4,7 +4,7 @@ use lapin::Connection;
 use super::*;
 
 #[tokio::test]
-async fn promises_are_kept_and_queues_that_lose_are_refused() -> Result<()> {
+async fn delivers_once_in_order_and_refuses_lossy_queues() -> Result<()> {
     let mut server = Server::new("rabbitmq").await?;
     let url = format!("amqp://{}", server.address());
     let list = format!("amqp://{},{}/", dead_server().await?, server.address());
@@ -25,12 +25,15 @@ async fn promises_are_kept_and_queues_that_lose_are_refused() -> Result<()> {
         .await?;
     drop(shop.broker.receiver("heard", "hears").await?);
     let mixed = [("heard", 1), ("nobody", 1)].repeat(50);
-    assert_eq!(shop.answers(&mixed).await?, ["ok", "unheard"].repeat(50));
-    shop.keeps_its_promises(&mut server).await
+    assert_eq!(
+        shop.send_results(&mixed).await?,
+        ["ok", "unheard"].repeat(50)
+    );
+    shop.check_delivery_guarantees(&mut server).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_overtakes_what_a_receiver_had_in_hand_when_it_left() -> Result<()> {
+async fn unacknowledged_messages_of_a_closed_receiver_are_redelivered_first() -> Result<()> {
     let server = Server::new("rabbitmq").await?;
     let broker = Broker::new(&format!("amqp://{}", server.address()))?;
     let mut leaving = until(async || Ok(broker.receiver(TOPIC, "notes").await?)).await?;

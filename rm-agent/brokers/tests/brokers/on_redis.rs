@@ -1,6 +1,6 @@
 use super::*;
 
-pub(super) async fn say(url: &str, words: &str) -> Result<()> {
+pub(super) async fn run_command(url: &str, words: &str) -> Result<()> {
     let mut command = redis::Cmd::new();
     command.arg(words.split(' ').collect::<Vec<_>>());
     let client = redis::Client::open(url)?;
@@ -15,22 +15,22 @@ pub(super) async fn say(url: &str, words: &str) -> Result<()> {
 async fn start() -> Result<(Server, Shop, String)> {
     let server = Server::new("redis").await?;
     let url = format!("redis://{}", server.address());
-    say(&url, "SET text 1").await?;
+    run_command(&url, "SET text 1").await?;
     Ok((server, Shop::new(&url).await?, url))
 }
 
 #[tokio::test]
-async fn promises_are_kept() -> Result<()> {
+async fn delivers_once_in_order_despite_failures() -> Result<()> {
     let (mut server, shop, _) = start().await?;
     assert_eq!(
-        shop.answers(&[("text", 1), ("any name", 0)]).await?,
+        shop.send_results(&[("text", 1), ("any name", 0)]).await?,
         ["later", "ok"]
     );
-    shop.keeps_its_promises(&mut server).await
+    shop.check_delivery_guarantees(&mut server).await
 }
 
 #[tokio::test]
-async fn a_server_that_loses_is_refused() -> Result<()> {
+async fn server_with_lossy_or_unusable_settings_is_refused() -> Result<()> {
     let (_server, shop, url) = start().await?;
     for (change, part) in [
         ("SET order.placed 1", "not a stream"),
@@ -38,19 +38,19 @@ async fn a_server_that_loses_is_refused() -> Result<()> {
         ("CONFIG SET appendonly no", "appendonly yes"),
         ("CONFIG SET requirepass secret", "this URL"),
     ] {
-        say(&url, change).await?;
+        run_command(&url, change).await?;
         shop.is_refused(part).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_user_with_few_rights_is_told_which_to_grant() -> Result<()> {
+async fn missing_permission_error_lists_the_required_grants() -> Result<()> {
     let (server, _, url) = start().await?;
-    say(&url, "ACL SETUSER app on >p+w@d ~order.* +@all -@dangerous").await?;
+    run_command(&url, "ACL SETUSER app on >p+w@d ~order.* +@all -@dangerous").await?;
     let shop = Shop::new(&format!("redis://app:p+w@d@{}", server.address())).await?;
     shop.is_refused("grant +info").await?;
-    say(
+    run_command(
         &url,
         "ACL SETUSER app -@all +info +xadd +xread +xgroup +xinfo",
     )
@@ -83,20 +83,20 @@ async fn messages_are_sent_again_when_a_replica_without_them_takes_over() -> Res
         .await?;
     until(async || has_entries(4).await).await?;
     // As after a failover: the server drops its data for the other's, and later leads again.
-    say(&of_replica, "CONFIG SET repl-diskless-sync-delay 0").await?;
-    say(
+    run_command(&of_replica, "CONFIG SET repl-diskless-sync-delay 0").await?;
+    run_command(
         &url,
         &format!("REPLICAOF {}", replica.address().replace(':', " ")),
     )
     .await?;
     until(async || has_entries(0).await).await?;
-    say(&url, "REPLICAOF NO ONE").await?;
+    run_command(&url, "REPLICAOF NO ONE").await?;
     until(async || has_entries(4).await).await?;
     shop.until("SELECT min(version) = 1 FROM heard").await
 }
 
 #[tokio::test]
-async fn what_others_wrote_is_handled_or_parked() -> Result<()> {
+async fn entries_of_other_producers_are_handled_or_parked() -> Result<()> {
     let (_server, shop, url) = start().await?;
     for fields in [
         "some thing",
@@ -104,7 +104,7 @@ async fn what_others_wrote_is_handled_or_parked() -> Result<()> {
         "ce_source /accede ce_accedeheaders { data 1",
         "ce_partitionkey ann data 1",
     ] {
-        say(&url, &format!("XADD order.placed * {fields}")).await?;
+        run_command(&url, &format!("XADD order.placed * {fields}")).await?;
     }
     let _agent = shop.agent().await?;
     shop.until("SELECT count(*) = 3 FROM accede_parked WHERE due IS NULL")

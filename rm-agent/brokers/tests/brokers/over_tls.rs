@@ -49,9 +49,9 @@ async fn server(kind: &'static str) -> Result<Option<Server>> {
         .env("SSL_CERT_FILE", folder.path().join("ca.pem"))
         .output()
         .await?;
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    ensure!(said.contains("ok. 1 passed"), "{said}");
+    let printed = [output.stdout, output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    ensure!(printed.contains("ok. 1 passed"), "{printed}");
     Ok(None)
 }
 
@@ -77,7 +77,7 @@ async fn redis() -> Result<()> {
     };
     let url = format!("rediss://{}", server.address());
     until(async || Ok(Broker::new(&url)?.sender().await?)).await?;
-    on_redis::say(&url, "CONFIG SET appendonly no").await?;
+    on_redis::run_command(&url, "CONFIG SET appendonly no").await?;
     Shop::new(&url).await?.is_refused("durable=true").await?;
     ensure!(Broker::new(&format!("{url}?durable=yes")).is_err());
     delivers(&format!("{url}?durable=true")).await

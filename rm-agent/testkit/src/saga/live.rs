@@ -10,10 +10,10 @@ use super::{
     plan,
     script::Script,
 };
-use crate::{play::persist, report::Rule};
+use crate::{play::retry_until_done, report::Rule};
 
 /// A saga that is under way.
-pub(super) struct Live {
+pub(super) struct RunningSaga {
     pub(super) script: Script,
     pub(super) xid: Xid,
     /// Orders for steps so far.
@@ -43,17 +43,17 @@ pub(super) enum Progress {
     /// It was taken back.
     Compensated,
     /// It was taken back before it did anything.
-    Barred,
+    CompensatedBeforeRun,
 }
 
 /// An order that is to be carried out.
 #[derive(Clone)]
-pub(super) struct Due {
+pub(super) struct DueOrder {
     pub(super) saga: usize,
     pub(super) order: Order,
 }
 
-impl Due {
+impl DueOrder {
     pub(super) fn runs(&self) -> bool {
         self.order.action == Action::Run
     }
@@ -74,13 +74,17 @@ impl Due {
 }
 
 /// Until it is carried out.
-pub(super) async fn attempts(participant: &Participant, due: &Due) -> Result<Ended, Rule> {
-    let ended = persist(|| participant.carry_out(&due.order)).await;
+pub(super) async fn attempts(participant: &Participant, due: &DueOrder) -> Result<Ended, Rule> {
+    let ended = retry_until_done(|| participant.execute(&due.order)).await;
     ended.map_err(|reason| Rule::Finishes(format!("{}: {reason}", due.call())))
 }
 
 /// A step that is ordered to be done: its place in the plan, if all it should get is there.
-pub(super) fn started(live: &Live, plan: &[StepPlan], due: &Due) -> Result<usize, Rule> {
+pub(super) fn started(
+    live: &RunningSaga,
+    plan: &[StepPlan],
+    due: &DueOrder,
+) -> Result<usize, Rule> {
     let wrong = |what: String| Rule::Order(format!("{}: {what}", due.call()));
     let order = due.order.step.as_deref();
     let order = order.ok_or_else(|| wrong("the order names no step".to_owned()))?;
@@ -107,7 +111,7 @@ pub(super) fn started(live: &Live, plan: &[StepPlan], due: &Due) -> Result<usize
 }
 
 /// For people.
-pub(super) fn told(ended: &Ended) -> String {
+pub(super) fn describe(ended: &Ended) -> String {
     match ended {
         Ended::Ran(result) if result.is_empty() => "done".to_owned(),
         Ended::Ran(result) => format!("done, returned {}", String::from_utf8_lossy(result)),

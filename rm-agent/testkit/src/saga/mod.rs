@@ -1,7 +1,7 @@
 //! Tests saga steps under injected faults.
 
 mod live;
-mod look;
+mod observation;
 mod participant;
 mod plan;
 mod play;
@@ -17,17 +17,17 @@ use accede_tm_client::Saga;
 pub use self::participant::StepAnswer;
 use self::{
     participant::{Ended, Participant},
-    play::Player,
+    play::CaseRunner,
 };
 use crate::{
     TestKit,
-    play::persist,
+    play::retry_until_done,
     report::{Broken, Report, Rule},
     trial::Trial,
 };
 
 /// Sagas in one case at most.
-const MOST_SAGAS: u64 = 2;
+const MAX_SAGAS: u64 = 2;
 
 /// The saga steps under test, indexed by action name or URL.
 #[derive(Debug, Default)]
@@ -88,8 +88,8 @@ impl Trial<Steps> {
     /// The first rule that is violated.
     pub async fn run(self, plan: impl Fn(u64) -> Saga) -> Result<Report, Broken> {
         let read = |number| plan::read(&plan(number), &self.subject);
-        let plans: Result<Plans, String> = (0..MOST_SAGAS).map(read).collect();
-        let plans = plans.map_err(|why| before_all(Rule::Test(why)))?;
+        let plans: Result<Plans, String> = (0..MAX_SAGAS).map(read).collect();
+        let plans = plans.map_err(|why| baseline_failure(Rule::Test(why)))?;
         let mut expected = Expected::new();
         for (number, plan) in (0..).zip(&plans) {
             let all = (0..plan.len()).map(|step| (number, step)).collect();
@@ -109,24 +109,28 @@ impl Trial<Steps> {
         expected: &mut Expected,
         report: &mut Report,
     ) -> Result<(), Broken> {
-        let mut player = Player::new(self, plans, seed);
-        let played = player.play().await;
-        let (looks, story) = (player.looks, player.story);
+        let mut runner = CaseRunner::new(self, plans, seed);
+        let played = runner.play().await;
+        let (observations, story) = (runner.observations, runner.story);
         let broken = |rule| Broken {
             rule,
             seed,
             story: story.clone(),
         };
         // What was seen first that should not be, whatever came of it.
-        for look in looks {
-            let expected = self.expected(plans, expected, look.done).await?;
-            if expected != look.seen {
-                return Err(broken(look.kind.rule(look.call, expected, look.seen)));
+        for observation in observations {
+            let expected = self.expected(plans, expected, observation.done).await?;
+            if expected != observation.seen {
+                return Err(broken(observation.kind.rule(
+                    observation.call,
+                    expected,
+                    observation.seen,
+                )));
             }
         }
         let decisions = played.map_err(broken)?;
         report.cases += 1;
-        report.compensated += player.compensated;
+        report.compensated += runner.compensated;
         for decision in decisions {
             match decision {
                 Decision::Commit => report.committed += 1,
@@ -145,14 +149,17 @@ impl Trial<Steps> {
         if let Some(left) = known.get(&done) {
             return Ok(left.clone());
         }
-        let left = self.undisturbed(plans, &done).await.map_err(before_all)?;
+        let left = self
+            .without_faults(plans, &done)
+            .await
+            .map_err(baseline_failure)?;
         known.insert(done, left.clone());
         Ok(left)
     }
 
     /// What these steps leave, done one after the other.
-    async fn undisturbed(&self, plans: &Plans, done: &[(u64, usize)]) -> Result<String, Rule> {
-        self.begin_anew().await?;
+    async fn without_faults(&self, plans: &Plans, done: &[(u64, usize)]) -> Result<String, Rule> {
+        self.reset_data().await?;
         let mut open = Vec::new();
         let mut is_whole = true;
         for (number, plan) in (0..).zip(plans) {
@@ -169,11 +176,11 @@ impl Trial<Steps> {
             self.do_steps(xid, &steps).await?;
         }
         let seen = match is_whole {
-            true => self.look_at_end().await?,
-            false => self.look().await?,
+            true => self.observe_final_state().await?,
+            false => self.observe_state().await?,
         };
         for xid in open {
-            self.leave(xid);
+            self.abandon(xid);
         }
         Ok(seen)
     }
@@ -182,13 +189,13 @@ impl Trial<Steps> {
         let mut due = Vec::new();
         for &step in steps {
             due.extend(self.coordinator.orders(xid));
-            let is_it = |order: &Order| order.step.as_ref().is_some_and(|s| *s.name == *step);
-            let Some(at) = due.iter().position(is_it) else {
+            let is_for_step = |order: &Order| order.step.as_ref().is_some_and(|s| *s.name == *step);
+            let Some(at) = due.iter().position(is_for_step) else {
                 return Err(Rule::Order(format!("step {step:?} received no order")));
             };
             let order = due.swap_remove(at);
-            let who = &self.subject.participants[&*order.resource];
-            let ended = persist(|| who.carry_out(&order)).await;
+            let participant = &self.subject.participants[&*order.resource];
+            let ended = retry_until_done(|| participant.execute(&order)).await;
             let result = match ended {
                 Ok(Ended::Ran(result)) => Payload::from(&result[..]),
                 Ok(Ended::Refused(why)) | Err(why) => {
@@ -204,7 +211,7 @@ impl Trial<Steps> {
     }
 
     /// What is left of a saga is nobody's concern any more.
-    fn leave(&self, xid: Xid) {
+    fn abandon(&self, xid: Xid) {
         self.coordinator.decide(xid, Decision::RollBack);
         loop {
             let orders = self.coordinator.orders(xid);
@@ -219,7 +226,7 @@ impl Trial<Steps> {
 }
 
 /// Something is wrong with what is not disturbed.
-fn before_all(rule: Rule) -> Broken {
+fn baseline_failure(rule: Rule) -> Broken {
     Broken {
         rule,
         seed: 0,

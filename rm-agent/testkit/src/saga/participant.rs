@@ -87,19 +87,19 @@ pub(super) enum Ended {
 }
 
 /// Services have few moments at which they can die.
-const MOST_POLLS_OF_SERVICES: usize = 4;
+const MAX_CALLBACK_POLLS: usize = 4;
 
 impl Participant {
     /// After how many polls one dies that was to die after so many of an agent's.
     pub(super) fn polls(&self, polls: usize) -> usize {
         match self {
             Self::Agent(_) => polls,
-            Self::Callback(_) => 1 + polls % MOST_POLLS_OF_SERVICES,
+            Self::Callback(_) => 1 + polls % MAX_CALLBACK_POLLS,
         }
     }
 
     /// Carries an order out.
-    pub(super) async fn carry_out(&self, order: &Order) -> Result<Ended, Trouble> {
+    pub(super) async fn execute(&self, order: &Order) -> Result<Ended, Trouble> {
         let Some(step) = order.step.as_deref() else {
             return Err(Trouble::Stuck("the order names no step".to_owned()));
         };
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_as_the_coordinator_reads_them() {
+    fn callback_responses_are_interpreted_as_by_the_coordinator() {
         let ran = |text: &str| Ok(Ended::Ran(text.as_bytes().to_vec()));
         assert_eq!(read(StepAnswer::done(&5), true), ran("5"));
         assert_eq!(read(StepAnswer::nothing(), true), ran(""));

@@ -8,10 +8,10 @@ use futures_util::future::join;
 
 use super::{
     Plans, Steps,
-    live::{Branch, Due, Live, Progress, attempts, started, told},
-    look::{Kind, Look},
+    live::{Branch, DueOrder, Progress, RunningSaga, attempts, describe, started},
+    observation::{Kind, Observation},
     participant::{Ended, Participant},
-    script::{Chance, Delivery, Script, Trouble},
+    script::{Delivery, Disruption, EventGenerator, Script},
 };
 use crate::{
     report::{Call, Rule},
@@ -19,41 +19,41 @@ use crate::{
 };
 
 /// In a hundred: a call of before comes again, or late.
-const REPEATS: u32 = 25;
+const REPEAT_PERCENT: u32 = 25;
 /// In a hundred: two orders are carried out side by side.
-const SIDE_BY_SIDE: u32 = 25;
+const CONCURRENT_PERCENT: u32 = 25;
 /// In a hundred: the coordinator dies and comes back.
-const RESTARTS: u32 = 4;
+const RESTART_PERCENT: u32 = 4;
 /// In a hundred: when all is over, a call comes once more.
-const ECHOES: u32 = 50;
+const FINAL_REPEAT_PERCENT: u32 = 50;
 
 /// A case that is played.
-pub(super) struct Player<'a> {
+pub(super) struct CaseRunner<'a> {
     trial: &'a Trial<Steps>,
     plans: &'a Plans,
-    chance: Chance,
-    sagas: Vec<Live>,
-    due: Vec<Due>,
+    generator: EventGenerator,
+    sagas: Vec<RunningSaga>,
+    due: Vec<DueOrder>,
     /// A call is under way, so that nothing is certain.
     in_flight: bool,
     /// What was seen last, if it is still so unless something is wrong.
     seen: Option<String>,
-    pub(super) looks: Vec<Look>,
+    pub(super) observations: Vec<Observation>,
     pub(super) story: Vec<String>,
     pub(super) compensated: u64,
 }
 
-impl<'a> Player<'a> {
+impl<'a> CaseRunner<'a> {
     pub(super) fn new(trial: &'a Trial<Steps>, plans: &'a Plans, seed: u64) -> Self {
         Self {
             trial,
             plans,
-            chance: Chance::new(seed),
+            generator: EventGenerator::new(seed),
             sagas: Vec::new(),
             due: Vec::new(),
             in_flight: false,
             seen: None,
-            looks: Vec::new(),
+            observations: Vec::new(),
             story: Vec::new(),
             compensated: 0,
         }
@@ -61,10 +61,10 @@ impl<'a> Player<'a> {
 
     /// Plays it from the start to its end; how the transactions ended.
     pub(super) async fn play(&mut self) -> Result<Vec<Decision>, Rule> {
-        self.trial.begin_anew().await?;
-        self.seen = Some(self.trial.look().await?);
+        self.trial.reset_data().await?;
+        self.seen = Some(self.trial.observe_state().await?);
         let longest = self.plans.iter().map(Vec::len).max().unwrap_or_default();
-        for script in self.chance.scripts(longest) {
+        for script in self.generator.scripts(longest) {
             self.start(script)?;
         }
         loop {
@@ -75,26 +75,26 @@ impl<'a> Player<'a> {
                     false => break,
                 }
             }
-            let due = self.due.remove(self.chance.one_of(self.due.len()));
-            let beside = self.chance.percent(SIDE_BY_SIDE);
+            let due = self.due.remove(self.generator.pick_index(self.due.len()));
+            let is_concurrent = self.generator.percent(CONCURRENT_PERCENT);
             let other = self.due.iter().position(|other| other.runs());
-            match other.filter(|_| beside && due.runs()) {
+            match other.filter(|_| is_concurrent && due.runs()) {
                 Some(other) => {
                     let other = self.due.remove(other);
-                    self.side_by_side(&due, &other).await?;
+                    self.execute_concurrently(&due, &other).await?;
                 }
-                None => self.carry_out(due).await?,
+                None => self.execute(due).await?,
             }
-            if self.chance.percent(REPEATS) {
+            if self.generator.percent(REPEAT_PERCENT) {
                 self.repeat_one().await?;
             }
-            if self.chance.percent(RESTARTS) {
+            if self.generator.percent(RESTART_PERCENT) {
                 self.story.push("the coordinator dies and restarts".into());
                 self.trial.coordinator.restart();
             }
         }
-        self.echo().await?;
-        let seen = self.trial.look_at_end().await?;
+        self.repeat_at_end().await?;
+        let seen = self.trial.observe_final_state().await?;
         self.note(Kind::End, "the end".to_owned(), seen);
         let decisions = self.sagas.iter().map(|live| self.decision(live));
         decisions
@@ -102,7 +102,7 @@ impl<'a> Player<'a> {
             .collect()
     }
 
-    fn decision(&self, live: &Live) -> Option<Decision> {
+    fn decision(&self, live: &RunningSaga) -> Option<Decision> {
         self.trial.coordinator.decision(live.xid)
     }
 
@@ -111,7 +111,7 @@ impl<'a> Player<'a> {
         let xid = coordinator.begin();
         let plan = self.plans[script.number as usize].clone();
         coordinator.start_saga(xid, plan).map_err(Rule::Test)?;
-        self.sagas.push(Live {
+        self.sagas.push(RunningSaga {
             script,
             xid,
             ordered: 0,
@@ -126,7 +126,7 @@ impl<'a> Player<'a> {
         let open = self.sagas.iter().find(|l| !coordinator.has_ended(l.xid));
         match open {
             None => Ok(false),
-            Some(live) if coordinator.pass_time(live.xid) => Ok(true),
+            Some(live) if coordinator.advance_time(live.xid) => Ok(true),
             Some(_) => Err(Rule::Ends),
         }
     }
@@ -135,13 +135,13 @@ impl<'a> Player<'a> {
     fn collect(&mut self) -> Result<(), Rule> {
         for saga in 0..self.sagas.len() {
             for order in self.trial.coordinator.orders(self.sagas[saga].xid) {
-                self.take(Due { saga, order })?;
+                self.take(DueOrder { saga, order })?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, due: Due) -> Result<(), Rule> {
+    fn take(&mut self, due: DueOrder) -> Result<(), Rule> {
         let live = &mut self.sagas[due.saga];
         let plan = &self.plans[live.script.number as usize];
         let branch = due.order.branch.0;
@@ -173,23 +173,23 @@ impl<'a> Player<'a> {
         Ok(())
     }
 
-    fn participant(&self, due: &Due) -> &'a Participant {
+    fn participant(&self, due: &DueOrder) -> &'a Participant {
         let known = &self.trial.subject.participants;
         &known[&*due.order.resource]
     }
 
-    async fn carry_out(&mut self, due: Due) -> Result<(), Rule> {
+    async fn execute(&mut self, due: DueOrder) -> Result<(), Rule> {
         let live = &mut self.sagas[due.saga];
         if due.runs() && self.trial.coordinator.decision(live.xid).is_none() {
             let nth = live.ordered;
             live.ordered += 1;
-            if let Some((at, trouble)) = live.script.trouble
+            if let Some((at, disruption)) = live.script.disruption
                 && at == nth
             {
-                return self.make_trouble(due, trouble).await;
+                return self.disrupt(due, disruption).await;
             }
         }
-        for delivery in self.chance.deliveries(due.runs()) {
+        for delivery in self.generator.deliveries(due.runs()) {
             self.deliver(&due, delivery).await?;
             if let Delivery::TimesOut(_) = delivery {
                 // It is ordered again, or given up.
@@ -200,16 +200,17 @@ impl<'a> Player<'a> {
     }
 
     /// Until it is done, and the coordinator has heard of it.
-    async fn finish_one(&mut self, due: &Due) -> Result<(), Rule> {
-        let ended = self.persist(due).await?;
-        self.story.push(format!("{}: {}", due.call(), told(&ended)));
-        self.tell(due, &ended);
-        self.hear(due, ended).await
+    async fn finish_one(&mut self, due: &DueOrder) -> Result<(), Rule> {
+        let ended = self.retry_until_done(due).await?;
+        self.story
+            .push(format!("{}: {}", due.call(), describe(&ended)));
+        self.report_to_coordinator(due, &ended);
+        self.record_result(due, ended).await
     }
 
-    async fn side_by_side(&mut self, one: &Due, other: &Due) -> Result<(), Rule> {
-        self.touch(one);
-        self.touch(other);
+    async fn execute_concurrently(&mut self, one: &DueOrder, other: &DueOrder) -> Result<(), Rule> {
+        self.mark_started(one);
+        self.mark_started(other);
         let (first, second) = join(
             attempts(self.participant(one), one),
             attempts(self.participant(other), other),
@@ -220,22 +221,22 @@ impl<'a> Player<'a> {
         // Both have ended, so that one look serves both.
         self.in_flight = true;
         let first = first?;
-        self.tell(one, &first);
-        self.hear(one, first).await?;
+        self.report_to_coordinator(one, &first);
+        self.record_result(one, first).await?;
         self.in_flight = false;
         let second = second?;
-        self.tell(other, &second);
-        self.hear(other, second).await
+        self.report_to_coordinator(other, &second);
+        self.record_result(other, second).await
     }
 
-    async fn persist(&mut self, due: &Due) -> Result<Ended, Rule> {
-        self.touch(due);
+    async fn retry_until_done(&mut self, due: &DueOrder) -> Result<Ended, Rule> {
+        self.mark_started(due);
         attempts(self.participant(due), due).await
     }
 
-    async fn deliver(&mut self, due: &Due, delivery: Delivery) -> Result<(), Rule> {
+    async fn deliver(&mut self, due: &DueOrder, delivery: Delivery) -> Result<(), Rule> {
         let participant = self.participant(due);
-        self.touch(due);
+        self.mark_started(due);
         let call = due.call();
         match delivery {
             Delivery::Dies(polls) | Delivery::TimesOut(polls) => {
@@ -244,74 +245,76 @@ impl<'a> Player<'a> {
                 let end = if times_out { ", and time passes" } else { "" };
                 let text = format!("{call}: its participant dies after poll {polls}{end}");
                 self.story.push(text);
-                let ended = polled(polls, participant.carry_out(&due.order)).await;
-                self.hear_if_any(due, ended).await?;
+                let ended = polled(polls, participant.execute(&due.order)).await;
+                self.record_result_if_any(due, ended).await?;
                 if times_out {
                     self.collect()?;
-                    self.trial.coordinator.pass_time(self.sagas[due.saga].xid);
+                    self.trial
+                        .coordinator
+                        .advance_time(self.sagas[due.saga].xid);
                 }
             }
             Delivery::Lost => {
                 self.story.push(format!("{call}: the response is lost"));
-                let ended = participant.carry_out(&due.order).await;
-                self.hear_if_any(due, Some(ended)).await?;
+                let ended = participant.execute(&due.order).await;
+                self.record_result_if_any(due, Some(ended)).await?;
             }
             Delivery::Twice => {
                 self.story
                     .push(format!("{call}: delivered twice concurrently"));
                 let (one, other) = join(
-                    participant.carry_out(&due.order),
-                    participant.carry_out(&due.order),
+                    participant.execute(&due.order),
+                    participant.execute(&due.order),
                 )
                 .await;
-                self.hear_if_any(due, Some(one)).await?;
-                self.hear_if_any(due, Some(other)).await?;
+                self.record_result_if_any(due, Some(one)).await?;
+                self.record_result_if_any(due, Some(other)).await?;
             }
         }
         Ok(())
     }
 
-    async fn make_trouble(&mut self, due: Due, trouble: Trouble) -> Result<(), Rule> {
+    async fn disrupt(&mut self, due: DueOrder, disruption: Disruption) -> Result<(), Rule> {
         let (trial, call) = (self.trial, due.call());
         let xid = self.sagas[due.saga].xid;
         let roll_back = || {
             trial.coordinator.decide(xid, Decision::RollBack);
         };
-        match trouble {
-            Trouble::Refused => {
+        match disruption {
+            Disruption::Refused => {
                 self.story.push(format!("{call}: refused"));
                 let why = Ended::Refused("requested by the test kit".to_owned());
-                self.tell(&due, &why);
+                self.report_to_coordinator(&due, &why);
             }
-            Trouble::RolledBack => {
+            Disruption::RolledBack => {
                 self.story.push(format!("{call}: a rollback arrives first"));
                 roll_back();
             }
-            Trouble::Unheard => {
+            Disruption::ResponseOvertaken => {
                 let text = format!("{call}: a rollback arrives before its response");
                 self.story.push(text);
-                let ended = self.persist(&due).await?;
+                let ended = self.retry_until_done(&due).await?;
                 roll_back();
-                self.hear(&due, ended).await?;
+                self.record_result(&due, ended).await?;
             }
-            Trouble::Overtaken(polls) => {
+            Disruption::Overtaken(polls) => {
                 let participant = self.participant(&due);
                 let polls = participant.polls(polls);
                 let text = format!("{call}: a rollback arrives at poll {polls}");
                 self.story.push(text);
-                self.touch(&due);
-                let mut work = Box::pin(participant.carry_out(&due.order));
+                self.mark_started(&due);
+                let mut work = Box::pin(participant.execute(&due.order));
                 let ended = polled(polls, work.as_mut()).await;
                 roll_back();
                 if ended.is_some() {
-                    return self.hear_if_any(&due, ended).await;
+                    return self.record_result_if_any(&due, ended).await;
                 }
                 // The compensations and the rest of the step, side by side.
                 self.in_flight = true;
                 let (compensated, _) = join(self.finish(due.saga), work).await;
                 self.in_flight = false;
                 compensated?;
-                self.look(Kind::TooLate, call).await?;
+                self.observe_state(Kind::TooLate, call).await?;
             }
         }
         Ok(())
@@ -325,7 +328,7 @@ impl<'a> Player<'a> {
                 return Ok(());
             };
             let due = self.due.remove(at);
-            Box::pin(self.carry_out(due)).await?;
+            Box::pin(self.execute(due)).await?;
         }
     }
 
@@ -338,7 +341,7 @@ impl<'a> Player<'a> {
                 let order = match (&branch.progress, &branch.back) {
                     (Progress::Unknown, _) => continue,
                     (Progress::Untouched, _) if !decided => continue,
-                    (Progress::Compensated | Progress::Barred, Some(back)) => {
+                    (Progress::Compensated | Progress::CompensatedBeforeRun, Some(back)) => {
                         known.push((saga, back.clone()));
                         branch.run.clone()
                     }
@@ -350,12 +353,12 @@ impl<'a> Player<'a> {
         if known.is_empty() {
             return Ok(());
         }
-        let (saga, order) = known.swap_remove(self.chance.one_of(known.len()));
-        self.again(Due { saga, order }).await
+        let (saga, order) = known.swap_remove(self.generator.pick_index(known.len()));
+        self.again(DueOrder { saga, order }).await
     }
 
     /// When all is over, what came before comes once more.
-    async fn echo(&mut self) -> Result<(), Rule> {
+    async fn repeat_at_end(&mut self) -> Result<(), Rule> {
         let mut known = Vec::new();
         for (saga, live) in self.sagas.iter().enumerate() {
             for branch in live.branches.values() {
@@ -369,42 +372,42 @@ impl<'a> Player<'a> {
             }
         }
         for (saga, order) in known {
-            if self.chance.percent(ECHOES) {
-                self.again(Due { saga, order }).await?;
+            if self.generator.percent(FINAL_REPEAT_PERCENT) {
+                self.again(DueOrder { saga, order }).await?;
             }
         }
         Ok(())
     }
 
-    async fn again(&mut self, due: Due) -> Result<(), Rule> {
+    async fn again(&mut self, due: DueOrder) -> Result<(), Rule> {
         self.story.push(format!("{}: delivered again", due.call()));
         if !due.runs() || self.branch(&due).progress == Progress::Untouched {
-            self.touch(&due);
+            self.mark_started(&due);
         }
-        let ended = self.participant(&due).carry_out(&due.order).await;
-        self.hear_if_any(&due, Some(ended)).await
+        let ended = self.participant(&due).execute(&due.order).await;
+        self.record_result_if_any(&due, Some(ended)).await
     }
 
     /// An answer that the coordinator does not get.
-    async fn hear_if_any(
+    async fn record_result_if_any(
         &mut self,
-        due: &Due,
+        due: &DueOrder,
         ended: Option<Result<Ended, Failure>>,
     ) -> Result<(), Rule> {
         match ended {
-            Some(Ok(ended)) => self.hear(due, ended).await,
+            Some(Ok(ended)) => self.record_result(due, ended).await,
             Some(Err(_)) | None => Ok(()),
         }
     }
 
-    fn branch(&mut self, due: &Due) -> &mut Branch {
+    fn branch(&mut self, due: &DueOrder) -> &mut Branch {
         let branches = &mut self.sagas[due.saga].branches;
         let known = branches.get_mut(&due.order.branch.0);
         known.expect("what was ordered was taken down")
     }
 
     /// It is begun: from here on it may have an effect.
-    fn touch(&mut self, due: &Due) {
+    fn mark_started(&mut self, due: &DueOrder) {
         let runs = due.runs();
         let progress = &mut self.branch(due).progress;
         match (&progress, runs) {
@@ -416,7 +419,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    fn tell(&mut self, due: &Due, ended: &Ended) {
+    fn report_to_coordinator(&mut self, due: &DueOrder, ended: &Ended) {
         let outcome = match ended {
             Ended::Ran(result) => Outcome::Ran(Payload::from(&result[..])),
             Ended::Refused(reason) => Outcome::Refused(Problem {
@@ -432,7 +435,7 @@ impl<'a> Player<'a> {
     }
 
     /// What came of a call, and what it should have come to.
-    async fn hear(&mut self, due: &Due, ended: Ended) -> Result<(), Rule> {
+    async fn record_result(&mut self, due: &DueOrder, ended: Ended) -> Result<(), Rule> {
         let branch = self.branch(due);
         let before = mem::replace(&mut branch.progress, Progress::Unknown);
         let (progress, kind) = match (ended, before) {
@@ -445,8 +448,8 @@ impl<'a> Player<'a> {
             (again @ (Ended::Ran(_) | Ended::Refused(_)), Progress::Done(first)) => {
                 return Err(Rule::Repeated(Call {
                     call: format!("{} gets a different response", due.call()),
-                    expected: told(&Ended::Ran(first)),
-                    found: told(&again),
+                    expected: describe(&Ended::Ran(first)),
+                    found: describe(&again),
                 }));
             }
             (Ended::Refused(_), Progress::Untouched | Progress::Unknown) => {
@@ -454,26 +457,28 @@ impl<'a> Player<'a> {
             }
             (
                 Ended::Ran(_) | Ended::Refused(_),
-                over @ (Progress::Compensated | Progress::Barred),
+                over @ (Progress::Compensated | Progress::CompensatedBeforeRun),
             ) => (over, Kind::TooLate),
             (Ended::Compensated, Progress::Done(_) | Progress::Unknown) => {
                 self.compensated += 1;
                 (Progress::Compensated, Kind::Compensated)
             }
-            (Ended::Compensated, Progress::Untouched) => (Progress::Barred, Kind::NeverDone),
+            (Ended::Compensated, Progress::Untouched) => {
+                (Progress::CompensatedBeforeRun, Kind::NeverDone)
+            }
             (Ended::Compensated, over) => (over, Kind::Repeated),
         };
         self.branch(due).progress = progress;
-        self.look(kind, due.call()).await
+        self.observe_state(kind, due.call()).await
     }
 
-    async fn look(&mut self, kind: Kind, call: String) -> Result<(), Rule> {
+    async fn observe_state(&mut self, kind: Kind, call: String) -> Result<(), Rule> {
         let mut branches = self.sagas.iter().flat_map(|live| live.branches.values());
         if self.in_flight || branches.any(|branch| branch.progress == Progress::Unknown) {
             self.seen = None;
             return Ok(());
         }
-        let seen = self.trial.look().await?;
+        let seen = self.trial.observe_state().await?;
         match &self.seen {
             Some(before) if kind.is_idle() && *before != seen => {
                 Err(kind.rule(call, before.clone(), seen))
@@ -496,7 +501,7 @@ impl<'a> Player<'a> {
             }
         }
         done.sort_unstable();
-        self.looks.push(Look {
+        self.observations.push(Observation {
             kind,
             call,
             done,

@@ -2,17 +2,17 @@
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use crate::script::MOST_POLLS;
+use crate::script::MAX_POLLS;
 
 /// How a saga is kept from its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum Disruption {
     /// The step cannot be done: nobody has begun it.
     Refused,
     /// It is rolled back before the step is begun.
     RolledBack,
     /// It is rolled back when the step is done, which nobody has heard.
-    Unheard,
+    ResponseOvertaken,
     /// It is rolled back while the step is under way, at this moment: the compensation overtakes
     /// the step or meets it.
     Overtaken(usize),
@@ -24,7 +24,7 @@ pub(super) struct Script {
     /// Which plan it has.
     pub(super) number: u64,
     /// What happens when a step is ordered, as so many were before it.
-    pub(super) trouble: Option<(u32, Trouble)>,
+    pub(super) disruption: Option<(u32, Disruption)>,
 }
 
 /// How an order comes before it is answered.
@@ -41,9 +41,9 @@ pub(super) enum Delivery {
 }
 
 /// Draws what happens.
-pub(super) struct Chance(StdRng);
+pub(super) struct EventGenerator(StdRng);
 
-impl Chance {
+impl EventGenerator {
     pub(super) fn new(seed: u64) -> Self {
         Self(StdRng::seed_from_u64(seed))
     }
@@ -56,21 +56,21 @@ impl Chance {
 
     fn script(&mut self, number: u64, longest: usize) -> Script {
         let at = self.0.random_range(0..longest.max(1)) as u32;
-        let trouble = match self.0.random_range(0..10) {
+        let disruption = match self.0.random_range(0..10) {
             0..=3 => None,
-            4 | 5 => Some(Trouble::Refused),
-            6 => Some(Trouble::RolledBack),
-            7 => Some(Trouble::Unheard),
-            _ => Some(Trouble::Overtaken(self.polls())),
+            4 | 5 => Some(Disruption::Refused),
+            6 => Some(Disruption::RolledBack),
+            7 => Some(Disruption::ResponseOvertaken),
+            _ => Some(Disruption::Overtaken(self.polls())),
         };
         Script {
             number,
-            trouble: trouble.map(|trouble| (at, trouble)),
+            disruption: disruption.map(|disruption| (at, disruption)),
         }
     }
 
     fn polls(&mut self) -> usize {
-        self.0.random_range(1..=MOST_POLLS)
+        self.0.random_range(1..=MAX_POLLS)
     }
 
     /// What happens to an order before it is answered.
@@ -86,7 +86,7 @@ impl Chance {
     }
 
     /// One of so many.
-    pub(super) fn one_of(&mut self, count: usize) -> usize {
+    pub(super) fn pick_index(&mut self, count: usize) -> usize {
         self.0.random_range(0..count.max(1))
     }
 
@@ -101,24 +101,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_tells_the_same_story_again() {
+    fn same_seed_generates_the_same_events() {
         let draw = |seed| {
-            let mut chance = Chance::new(seed);
-            let scripts = chance.scripts(3);
-            (scripts, chance.deliveries(true), chance.percent(50))
+            let mut generator = EventGenerator::new(seed);
+            let scripts = generator.scripts(3);
+            (scripts, generator.deliveries(true), generator.percent(50))
         };
         for seed in 0..50 {
             assert_eq!(draw(seed), draw(seed));
         }
-        let troubles: Vec<_> = (0..200)
-            .flat_map(|seed| Chance::new(seed).scripts(3))
-            .map(|script| script.trouble.map(|(_, trouble)| trouble))
+        let disruptions: Vec<_> = (0..200)
+            .flat_map(|seed| EventGenerator::new(seed).scripts(3))
+            .map(|script| script.disruption.map(|(_, disruption)| disruption))
             .collect();
-        assert!(troubles.contains(&None));
-        assert!(troubles.contains(&Some(Trouble::Refused)));
-        assert!(troubles.contains(&Some(Trouble::RolledBack)));
-        assert!(troubles.contains(&Some(Trouble::Unheard)));
-        let overtaken = |trouble: &Option<_>| matches!(trouble, Some(Trouble::Overtaken(_)));
-        assert!(troubles.iter().any(overtaken));
+        assert!(disruptions.contains(&None));
+        assert!(disruptions.contains(&Some(Disruption::Refused)));
+        assert!(disruptions.contains(&Some(Disruption::RolledBack)));
+        assert!(disruptions.contains(&Some(Disruption::ResponseOvertaken)));
+        let overtaken =
+            |disruption: &Option<_>| matches!(disruption, Some(Disruption::Overtaken(_)));
+        assert!(disruptions.iter().any(overtaken));
     }
 }

@@ -15,15 +15,15 @@ enum Fault {
     /// Sends a letter each time it is asked to.
     Repeats,
     /// Says something else when it is asked again.
-    AnswersOtherwise,
+    ChangesResponse,
     /// Refuses what it has done already.
     RefusesRepeats,
     /// Takes back letters that were never sent.
-    TakesBackBlindly,
+    CompensatesUnsent,
     /// Does not note that a letter must not be sent any more.
     SendsLate,
     /// Says that a letter is taken back before it is.
-    TakesBackLater,
+    CompensatesLate,
 }
 
 /// A service that sends letters, and knows which step sent which.
@@ -36,16 +36,16 @@ struct Letters {
 #[derive(Default)]
 struct State {
     /// What became of each step: letters that it sent.
-    steps: BTreeMap<(String, u32), Step1>,
+    steps: BTreeMap<(String, u32), StepState>,
     /// By box.
     sent: BTreeMap<String, i64>,
     answers: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step1 {
+enum StepState {
     Sent,
-    TakenBack,
+    Compensated,
 }
 
 impl Letters {
@@ -53,7 +53,7 @@ impl Letters {
         tokio::task::yield_now().await;
         let answer = match call.direction {
             Direction::Run => self.send(&call),
-            Direction::Compensate => self.take_back(&call),
+            Direction::Compensate => self.compensate(&call),
         };
         tokio::task::yield_now().await;
         answer
@@ -66,45 +66,45 @@ impl Letters {
         let before = state.steps.get(&key).copied();
         let first = match before {
             None => true,
-            Some(Step1::TakenBack) if self.fault == Fault::SendsLate => true,
-            Some(Step1::TakenBack) => return StepAnswer::refused("it was taken back"),
-            Some(Step1::Sent) if self.fault == Fault::RefusesRepeats => {
+            Some(StepState::Compensated) if self.fault == Fault::SendsLate => true,
+            Some(StepState::Compensated) => return StepAnswer::refused("it was taken back"),
+            Some(StepState::Sent) if self.fault == Fault::RefusesRepeats => {
                 return StepAnswer::refused("it is sent already");
             }
-            Some(Step1::Sent) => self.fault == Fault::Repeats,
+            Some(StepState::Sent) => self.fault == Fault::Repeats,
         };
         if first {
             *state.sent.entry(call.step.clone()).or_default() += 1;
-            state.steps.insert(key, Step1::Sent);
+            state.steps.insert(key, StepState::Sent);
         }
         state.answers += 1;
         match self.fault {
-            Fault::AnswersOtherwise => StepAnswer::done(&state.answers),
+            Fault::ChangesResponse => StepAnswer::done(&state.answers),
             _ => StepAnswer::done(&call.results.len()),
         }
     }
 
-    fn take_back(&self, call: &StepCall) -> StepAnswer {
-        if self.fault == Fault::TakesBackLater {
+    fn compensate(&self, call: &StepCall) -> StepAnswer {
+        if self.fault == Fault::CompensatesLate {
             let (letters, call) = (self.clone(), call.clone());
             tokio::spawn(async move {
                 for _ in 0..20 {
                     tokio::task::yield_now().await;
                 }
-                letters.take_back_now(&call);
+                letters.compensate_now(&call);
             });
         } else {
-            self.take_back_now(call);
+            self.compensate_now(call);
         }
         StepAnswer::nothing()
     }
 
-    fn take_back_now(&self, call: &StepCall) {
+    fn compensate_now(&self, call: &StepCall) {
         let mut state = self.state.lock().expect("nobody panicked");
         let key = (call.xid.clone(), call.branch);
-        let before = state.steps.insert(key, Step1::TakenBack);
-        let was_sent = before == Some(Step1::Sent)
-            || (before.is_none() && self.fault == Fault::TakesBackBlindly);
+        let before = state.steps.insert(key, StepState::Compensated);
+        let was_sent = before == Some(StepState::Sent)
+            || (before.is_none() && self.fault == Fault::CompensatesUnsent);
         if was_sent {
             *state.sent.entry(call.step.clone()).or_default() -= 1;
         }
@@ -114,7 +114,7 @@ impl Letters {
 const URL: &str = "http://127.0.0.1:8080/steps/letter";
 
 /// One letter, then two side by side, then one more.
-fn four(_: u64) -> Saga {
+fn diamond_saga(_: u64) -> Saga {
     let saga = Saga::builder("letters")
         .step(Step::callback("a", URL))
         .step(Step::callback("b", URL).after("a"))
@@ -124,7 +124,7 @@ fn four(_: u64) -> Saga {
     saga.expect("sound")
 }
 
-async fn played(fault: Fault) -> Result<Report, Broken> {
+async fn run_trial(fault: Fault) -> Result<Report, Broken> {
     let letters = Letters {
         fault,
         state: Arc::default(),
@@ -146,19 +146,19 @@ async fn played(fault: Fault) -> Result<Report, Broken> {
                 .collect();
             async move { Ok(sent.join(" ")) }
         })
-        .run(four)
+        .run(diamond_saga)
         .await
 }
 
-async fn found(fault: Fault) -> Broken {
-    let broken = played(fault).await.expect_err("the fault is found");
+async fn violation(fault: Fault) -> Broken {
+    let broken = run_trial(fault).await.expect_err("the fault is found");
     assert!(broken.seed > 0, "{broken}");
     broken
 }
 
 #[tokio::test]
-async fn a_service_that_keeps_order_passes() {
-    let report = played(Fault::None).await;
+async fn correct_callback_service_passes() {
+    let report = run_trial(Fault::None).await;
     let report = report.unwrap_or_else(|broken| panic!("{broken}"));
     assert_eq!(report.cases, 200);
     assert!(
@@ -169,8 +169,8 @@ async fn a_service_that_keeps_order_passes() {
 }
 
 #[tokio::test]
-async fn what_is_done_at_each_repeat_is_found() {
-    let broken = found(Fault::Repeats).await;
+async fn non_idempotent_step_is_detected() {
+    let broken = violation(Fault::Repeats).await;
     let of_repeat = matches!(
         broken.rule,
         Rule::Repeated(_) | Rule::SameAsUndisturbed { .. }
@@ -179,9 +179,9 @@ async fn what_is_done_at_each_repeat_is_found() {
 }
 
 #[tokio::test]
-async fn another_answer_to_a_repeat_is_found() {
-    for fault in [Fault::AnswersOtherwise, Fault::RefusesRepeats] {
-        let broken = found(fault).await;
+async fn different_response_to_a_duplicate_call_is_detected() {
+    for fault in [Fault::ChangesResponse, Fault::RefusesRepeats] {
+        let broken = violation(fault).await;
         match &broken.rule {
             Rule::Repeated(call) => assert!(call.call.ends_with("gets a different response")),
             // The first answer was never heard.
@@ -192,8 +192,8 @@ async fn another_answer_to_a_repeat_is_found() {
 }
 
 #[tokio::test]
-async fn taking_back_what_never_was_is_found() {
-    let broken = found(Fault::TakesBackBlindly).await;
+async fn effect_of_compensating_a_step_that_never_ran_is_detected() {
+    let broken = violation(Fault::CompensatesUnsent).await;
     assert!(matches!(broken.rule, Rule::NeverDone(_)), "{broken}");
     let text = broken.to_string();
     assert!(
@@ -203,20 +203,23 @@ async fn taking_back_what_never_was_is_found() {
 }
 
 #[tokio::test]
-async fn a_step_after_its_compensation_is_found() {
-    let broken = found(Fault::SendsLate).await;
+async fn step_that_runs_after_its_compensation_is_detected() {
+    let broken = violation(Fault::SendsLate).await;
     assert!(matches!(broken.rule, Rule::TooLate(_)), "{broken}");
 }
 
 #[tokio::test]
-async fn what_is_not_taken_back_when_it_says_so_is_found() {
+async fn compensation_that_responds_before_it_finishes_is_detected() {
     // Else an earlier step's compensation would overtake it.
-    let broken = found(Fault::TakesBackLater).await;
+    let broken = violation(Fault::CompensatesLate).await;
     assert!(matches!(broken.rule, Rule::Compensated(_)), "{broken}");
 }
 
 #[tokio::test]
-async fn the_seed_tells_the_same_again() {
-    let (one, other) = (found(Fault::SendsLate).await, found(Fault::SendsLate).await);
+async fn same_seed_reports_the_same_violation() {
+    let (one, other) = (
+        violation(Fault::SendsLate).await,
+        violation(Fault::SendsLate).await,
+    );
     assert_eq!(one, other);
 }

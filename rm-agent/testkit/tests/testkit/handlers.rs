@@ -160,7 +160,7 @@ fn amounts(number: u64) -> Amount {
     }
 }
 
-async fn found(fault: Fault) -> Broken {
+async fn violation(fault: Fault) -> Broken {
     let broken = trial(fault).await.run(amounts).await;
     let broken = broken.expect_err("the fault is found");
     assert!(broken.seed > 0, "{broken}");
@@ -171,7 +171,7 @@ async fn found(fault: Fault) -> Broken {
 }
 
 #[tokio::test]
-async fn handlers_that_keep_their_promises_pass() {
+async fn correct_tcc_handlers_pass() {
     let report = trial(Fault::None).await.run(amounts).await;
     let report = report.unwrap_or_else(|broken| panic!("{broken}"));
     assert_eq!(report.cases, 200);
@@ -182,7 +182,7 @@ async fn handlers_that_keep_their_promises_pass() {
 }
 
 #[tokio::test]
-async fn two_on_one_account_do_not_disturb_each_other() {
+async fn two_transactions_on_the_same_account_pass() {
     let same = |_| Amount {
         account: 1,
         amount: 30,
@@ -192,8 +192,8 @@ async fn two_on_one_account_do_not_disturb_each_other() {
 }
 
 #[tokio::test]
-async fn a_cancel_that_forgets_is_found() {
-    let broken = found(Fault::CancelForgets).await;
+async fn incomplete_cancel_is_detected() {
+    let broken = violation(Fault::CancelForgets).await;
     let Rule::SameAsUndisturbed { expected, found } = broken.rule else {
         panic!("{broken}");
     };
@@ -205,9 +205,9 @@ async fn a_cancel_that_forgets_is_found() {
 }
 
 #[tokio::test]
-async fn what_takes_effect_outside_of_the_local_transaction_is_found() {
+async fn write_outside_the_local_transaction_is_detected() {
     for fault in [Fault::ConfirmCountsOutside, Fault::TryOutside] {
-        let broken = found(fault).await;
+        let broken = violation(fault).await;
         let Rule::SameAsUndisturbed { .. } = broken.rule else {
             panic!("{broken}");
         };
@@ -215,8 +215,8 @@ async fn what_takes_effect_outside_of_the_local_transaction_is_found() {
 }
 
 #[tokio::test]
-async fn a_confirm_that_refuses_is_found() {
-    let broken = found(Fault::ConfirmRefuses).await;
+async fn permanently_failing_confirm_is_detected() {
+    let broken = violation(Fault::ConfirmRefuses).await;
     let Rule::Finishes(reason) = broken.rule else {
         panic!("{broken}");
     };
@@ -224,7 +224,7 @@ async fn a_confirm_that_refuses_is_found() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_all_the_time_breaks_the_invariant() {
+async fn consistently_wrong_handler_is_detected_only_by_the_invariant() {
     // The kit cannot know that it is wrong.
     let trial_of = async |fault| trial(fault).await.cases(30);
     trial_of(Fault::ConfirmTwice)
@@ -249,7 +249,7 @@ async fn what_is_wrong_all_the_time_breaks_the_invariant() {
 }
 
 #[tokio::test]
-async fn a_test_that_does_not_work_says_so() {
+async fn misconfigured_trial_is_reported_and_refused_try_rolls_back() {
     let kit = TestKit::without_database();
     let action = Tcc::new(Counter {
         ledger: Arc::default(),
@@ -366,7 +366,7 @@ async fn promise(careless: bool) -> Result<Report, Broken> {
 }
 
 #[tokio::test]
-async fn participants_of_3pc_are_tried_out_too() {
+async fn correct_3pc_participant_passes_and_incomplete_abort_is_detected() {
     let report = promise(false).await;
     let report = report.unwrap_or_else(|broken| panic!("{broken}"));
     assert!(
@@ -467,7 +467,7 @@ async fn count(careless: bool) -> Result<Report, Broken> {
 }
 
 #[tokio::test]
-async fn without_fences_what_is_repeated_must_be_idempotent() {
+async fn non_idempotent_unfenced_confirm_is_detected() {
     let report = count(false).await;
     report.unwrap_or_else(|broken| panic!("{broken}"));
     let broken = count(true).await.expect_err("a confirm counted again");

@@ -7,7 +7,7 @@ use accede_tm_client::{Options, TransactionClient};
 type Result = std::result::Result<(), Box<dyn std::error::Error>>;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_goes_from_one_coordinator_to_the_next() -> Result {
+async fn database_can_be_reused_with_a_new_local_coordinator() -> Result {
     let home = tempfile::tempdir()?;
     let database = format!("sqlite://{}?mode=rwc", home.path().join("db").display());
     schema::create(&database).await?;

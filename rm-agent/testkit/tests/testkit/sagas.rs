@@ -10,7 +10,7 @@ use accede_testkit::{Broken, Report, Rule, TestKit};
 use accede_tm_client::{Saga, Step};
 use serde_json::json;
 
-use travel::{Booking, Fault, everywhere, postgres};
+use travel::{Booking, Fault, on_each_database, postgres};
 
 fn flight(number: u64) -> Step {
     // Not the same number of seats twice.
@@ -20,7 +20,7 @@ fn flight(number: u64) -> Step {
 }
 
 /// One after the other.
-fn line(number: u64) -> Saga {
+fn sequential_saga(number: u64) -> Saga {
     let saga = Saga::builder("trip")
         .step(flight(number))
         .step(Step::new("hotel", "hotel.book"))
@@ -30,7 +30,7 @@ fn line(number: u64) -> Saga {
 }
 
 /// The flight and the car at once, the hotel when both are there.
-fn side_by_side(number: u64) -> Saga {
+fn concurrent_saga(number: u64) -> Saga {
     let saga = Saga::builder("trip")
         .step(flight(number))
         .step(Step::new("car", "car.rent").at_once().retry_forward())
@@ -43,7 +43,7 @@ fn side_by_side(number: u64) -> Saga {
     saga.expect("sound")
 }
 
-fn held(database: &str, played: Result<Report, Broken>) -> Report {
+fn assert_passed(database: &str, played: Result<Report, Broken>) -> Report {
     let report = played.unwrap_or_else(|broken| panic!("{database}: {broken}"));
     assert!(
         report.committed > 20 && report.rolled_back > 20,
@@ -54,10 +54,10 @@ fn held(database: &str, played: Result<Report, Broken>) -> Report {
 }
 
 /// What is found on each database.
-async fn found(fault: Fault) -> Vec<Broken> {
+async fn violation(fault: Fault) -> Vec<Broken> {
     let mut all = Vec::new();
-    for (database, trial) in everywhere(fault).await {
-        let Err(broken) = trial.run(line).await else {
+    for (database, trial) in on_each_database(fault).await {
+        let Err(broken) = trial.run(sequential_saga).await else {
             panic!("{database}: {fault:?} is not found");
         };
         let text = format!("{database}: {broken}");
@@ -70,16 +70,16 @@ async fn found(fault: Fault) -> Vec<Broken> {
 }
 
 #[tokio::test]
-async fn steps_one_after_the_other_pass() {
-    for (database, trial) in everywhere(Fault::None).await {
-        let report = held(database, trial.run(line).await);
+async fn correct_sequential_steps_pass() {
+    for (database, trial) in on_each_database(Fault::None).await {
+        let report = assert_passed(database, trial.run(sequential_saga).await);
         assert_eq!(report.cases, 200, "{database}");
     }
 }
 
 #[tokio::test]
-async fn steps_side_by_side_pass() {
-    for (database, trial) in everywhere(Fault::None).await {
+async fn correct_concurrent_steps_pass() {
+    for (database, trial) in on_each_database(Fault::None).await {
         // What is taken is given back or used: a flight's seats are beds, too.
         let trial = trial.cases(100).invariant(|seen| {
             let numbers = seen.split(|c: char| !c.is_ascii_digit());
@@ -88,13 +88,13 @@ async fn steps_side_by_side_pass() {
             same.then_some(())
                 .ok_or_else(|| format!("seats and beds: {seen}"))
         });
-        held(database, trial.run(side_by_side).await);
+        assert_passed(database, trial.run(concurrent_saga).await);
     }
 }
 
 #[tokio::test]
-async fn a_compensation_that_forgets_is_found() {
-    for broken in found(Fault::Forgets).await {
+async fn incomplete_compensation_is_detected() {
+    for broken in violation(Fault::Forgets).await {
         let Rule::Compensated(call) = &broken.rule else {
             panic!("{broken}");
         };
@@ -104,9 +104,9 @@ async fn a_compensation_that_forgets_is_found() {
 }
 
 #[tokio::test]
-async fn what_takes_effect_outside_of_the_local_transaction_is_found() {
+async fn write_outside_the_local_transaction_is_detected() {
     // What a dead handler had sent may take effect while a later call is looked at.
-    for broken in found(Fault::BooksOutside).await {
+    for broken in violation(Fault::BooksOutside).await {
         assert!(
             matches!(
                 broken.rule,
@@ -115,7 +115,7 @@ async fn what_takes_effect_outside_of_the_local_transaction_is_found() {
             "{broken}"
         );
     }
-    for broken in found(Fault::CancelsOutside).await {
+    for broken in violation(Fault::CancelsOutside).await {
         assert!(
             matches!(broken.rule, Rule::Compensated(_) | Rule::TooLate(_)),
             "{broken}"
@@ -124,8 +124,8 @@ async fn what_takes_effect_outside_of_the_local_transaction_is_found() {
 }
 
 #[tokio::test]
-async fn a_compensation_that_refuses_is_found() {
-    for broken in found(Fault::Refuses).await {
+async fn permanently_failing_compensation_is_detected() {
+    for broken in violation(Fault::Refuses).await {
         let Rule::Finishes(reason) = &broken.rule else {
             panic!("{broken}");
         };
@@ -135,8 +135,8 @@ async fn a_compensation_that_refuses_is_found() {
 }
 
 #[tokio::test]
-async fn a_step_that_remembers_instead_of_asking_is_found() {
-    for broken in found(Fault::Remembers).await {
+async fn step_that_uses_process_state_instead_of_results_is_detected() {
+    for broken in violation(Fault::Remembers).await {
         assert!(
             matches!(broken.rule, Rule::SameAsUndisturbed { .. }),
             "{broken}"
@@ -145,7 +145,7 @@ async fn a_step_that_remembers_instead_of_asking_is_found() {
 }
 
 #[tokio::test]
-async fn a_plan_that_cannot_be_done_is_found_before_anything_is_disturbed() {
+async fn invalid_plan_is_detected_before_faults_are_injected() {
     // The hotel asks for the flight's result, and does not wait for it.
     let saga = |number| {
         let saga = Saga::builder("trip")

@@ -39,7 +39,7 @@ macro_rules! on_each_database {
         }
 
         #[tokio::test(flavor = "multi_thread")]
-        async fn a_connection_commits_each_statement_in_the_transaction_of_the_moment() -> Result {
+        async fn connection_commits_each_statement_in_the_current_global_transaction() -> Result {
             let (pool, service, _home) = start().await?;
             let mut connection = service.pool.acquire().await?;
             query(ADD).execute(&mut *connection).await?;
@@ -146,7 +146,7 @@ async fn takes_transaction(tx: &mut PgTransaction<'_>) -> sqlx::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_capture_foreign_functions_and_copy_are_undone() -> Result {
+async fn capture_undoes_copy_and_writes_through_raw_sqlx_connections() -> Result {
     let url = accede_test_servers::postgres::database().await;
     let pool = PgPool::connect(&url).await?;
     raw_sql(TABLE).execute(&pool).await?;
@@ -193,7 +193,7 @@ async fn with_the_capture_foreign_functions_and_copy_are_undone() -> Result {
 }
 
 #[tokio::test]
-async fn the_plain_pool_is_warned_of_inside_a_global_transaction() -> Result {
+async fn plain_pool_logs_a_warning_inside_a_global_transaction() -> Result {
     let log = tempfile::NamedTempFile::new()?;
     let subscriber = tracing_subscriber::fmt()
         .with_writer(log.reopen()?)

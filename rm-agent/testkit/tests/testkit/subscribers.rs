@@ -64,13 +64,13 @@ async fn play(subscriber: fn(&Arc<Points>) -> Subscriber) -> Result<Report, Brok
 }
 
 #[tokio::test]
-async fn a_sound_subscriber_passes() {
+async fn correct_subscriber_passes() {
     let report = play(Points::sound_subscriber).await.expect("all holds");
     assert!(report.committed > report.cases);
 }
 
 #[tokio::test]
-async fn work_beside_the_transaction_is_found() {
+async fn subscriber_write_outside_its_transaction_is_detected() {
     let broken = play(Points::careless_subscriber).await.expect_err("found");
     assert!(
         matches!(broken.rule, Rule::SameAsUndisturbed { .. }),

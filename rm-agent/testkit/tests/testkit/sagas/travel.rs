@@ -25,7 +25,7 @@ pub(crate) struct Booking {
 }
 
 /// Steps on every database, each with its database's name.
-pub(crate) async fn everywhere(fault: Fault) -> Vec<(&'static str, Trial<Steps>)> {
+pub(crate) async fn on_each_database(fault: Fault) -> Vec<(&'static str, Trial<Steps>)> {
     let mut trials = vec![
         ("PostgreSQL", postgres::trial(fault).await),
         ("MariaDB", mariadb::trial(fault).await),

@@ -21,7 +21,7 @@ pub(super) enum Kind {
 
 /// What was seen when nothing was under way.
 #[derive(Clone, Debug)]
-pub(super) struct Look {
+pub(super) struct Observation {
     pub(super) kind: Kind,
     pub(super) call: String,
     /// The steps that are done and not compensated, by the numbers of their sagas and their places

@@ -18,74 +18,97 @@ fn terms(worker: u16, floor_ms: u64, ceiling_ms: u64) -> LeaseTerms {
 
 #[test]
 fn without_a_lease_there_are_no_ids() {
-    let mut maker = XidMaker::default();
-    assert_eq!(maker.make(clock::now()), Err(NoXid::NoLease));
-    assert_eq!(maker.worker(), None);
+    let mut generator = XidGenerator::default();
+    assert_eq!(generator.generate(clock::now()), Err(NoXid::NoLease));
+    assert_eq!(generator.worker(), None);
 }
 
 #[test]
 fn ids_start_at_the_floor_and_follow_time() {
     let start = clock::now();
-    let mut maker = XidMaker::default();
-    maker.grant(terms(5, 1000, 9000), start);
-    let first = maker.make(start).expect("leased").parts();
+    let mut generator = XidGenerator::default();
+    generator.grant(terms(5, 1000, 9000), start);
+    let first = generator.generate(start).expect("leased").parts();
     assert_eq!((first.time_ms, first.sequence, first.worker), (1000, 0, 5));
-    let second = maker.make(start).expect("leased").parts();
+    let second = generator.generate(start).expect("leased").parts();
     assert_eq!((second.time_ms, second.sequence), (1000, 1));
     let later = start + Duration::from_millis(40);
-    assert_eq!(maker.make(later).expect("leased").parts().time_ms, 1040);
+    assert_eq!(
+        generator.generate(later).expect("leased").parts().time_ms,
+        1040
+    );
     // A renewal keeps the count.
-    maker.grant(terms(5, 1000, 20_000), later);
-    assert_eq!(maker.make(later).expect("leased").parts().sequence, 1);
+    generator.grant(terms(5, 1000, 20_000), later);
+    assert_eq!(
+        generator.generate(later).expect("leased").parts().sequence,
+        1
+    );
 }
 
 #[test]
-fn a_full_millisecond_borrows_the_next_and_the_range_ends() {
+fn ids_overflow_into_the_next_millisecond_until_the_range_is_exhausted() {
     let start = clock::now();
-    let mut maker = XidMaker::default();
-    maker.grant(terms(0, 10, 12), start);
-    let made: Vec<_> = std::iter::from_fn(|| maker.make(start).ok()).collect();
+    let mut generator = XidGenerator::default();
+    generator.grant(terms(0, 10, 12), start);
+    let made: Vec<_> = std::iter::from_fn(|| generator.generate(start).ok()).collect();
     assert_eq!(made.len(), 2 * 512);
     assert_eq!(made[511].parts().time_ms, 10);
     assert_eq!(made[512].parts().time_ms, 11);
-    assert_eq!(maker.make(start), Err(NoXid::RangeUsedUp));
-    maker.grant(terms(0, 10, 13), start);
-    assert_eq!(maker.make(start).expect("more room").parts().time_ms, 12);
+    assert_eq!(generator.generate(start), Err(NoXid::RangeUsedUp));
+    generator.grant(terms(0, 10, 13), start);
+    assert_eq!(
+        generator
+            .generate(start)
+            .expect("more room")
+            .parts()
+            .time_ms,
+        12
+    );
 }
 
 #[test]
-fn a_lease_ends_when_its_time_is_over() {
+fn no_id_is_generated_after_the_lease_expires() {
     let start = clock::now();
-    let mut maker = XidMaker::default();
-    maker.grant(terms(1, 10, 1_000_000), start);
+    let mut generator = XidGenerator::default();
+    generator.grant(terms(1, 10, 1_000_000), start);
     let end = start + Duration::from_secs(10);
-    assert!(maker.make(end - Duration::from_millis(1)).is_ok());
-    assert_eq!(maker.make(end), Err(NoXid::LeaseEnded));
-    assert_eq!(maker.worker(), Some(1), "the coordinator may still know it");
-    maker.end();
-    assert_eq!(maker.worker(), None);
+    assert!(generator.generate(end - Duration::from_millis(1)).is_ok());
+    assert_eq!(generator.generate(end), Err(NoXid::LeaseEnded));
+    assert_eq!(
+        generator.worker(),
+        Some(1),
+        "the coordinator may still know it"
+    );
+    generator.end();
+    assert_eq!(generator.worker(), None);
 }
 
 #[test]
 fn a_fast_clock_does_not_use_the_range_up() {
     let start = clock::now();
-    let mut maker = XidMaker::default();
-    maker.grant(terms(1, 10, 20), start);
+    let mut generator = XidGenerator::default();
+    generator.grant(terms(1, 10, 20), start);
     let later = start + Duration::from_secs(9);
-    assert_eq!(maker.make(later).expect("leased").parts().time_ms, 19);
-    assert!(maker.make(later).is_ok());
+    assert_eq!(
+        generator.generate(later).expect("leased").parts().time_ms,
+        19
+    );
+    assert!(generator.generate(later).is_ok());
 }
 
 #[test]
 fn the_zero_id_is_never_made() {
     let start = clock::now();
-    let mut maker = XidMaker::default();
-    maker.grant(terms(0, 0, 5), start);
-    assert_eq!(maker.make(start).expect("leased").parts().time_ms, 1);
+    let mut generator = XidGenerator::default();
+    generator.grant(terms(0, 0, 5), start);
+    assert_eq!(
+        generator.generate(start).expect("leased").parts().time_ms,
+        1
+    );
 }
 
 #[test]
-fn senseless_leases_are_refused() {
+fn invalid_lease_terms_are_refused() {
     let good = v1::Lease {
         worker: 8191,
         floor_ms: 5,
@@ -170,7 +193,7 @@ proptest! {
     fn ids_are_unique(steps in steps()) {
         let start = clock::now();
         let mut now = start;
-        let mut maker = XidMaker::default();
+        let mut generator = XidGenerator::default();
         let mut lease: Option<(LeaseTerms, Instant)> = None;
         let mut ceilings: HashMap<u16, u64> = HashMap::new();
         let mut highest: HashMap<u16, Xid> = HashMap::new();
@@ -179,24 +202,24 @@ proptest! {
             match step {
                 Step::Clock(ms) => now = start + Duration::from_millis(ms),
                 Step::End => {
-                    maker.end();
+                    generator.end();
                     lease = None;
                 }
                 Step::Renew(more) => if let Some((old, _)) = lease {
                     let renewed = LeaseTerms { ceiling_ms: old.ceiling_ms + more, ..old };
-                    maker.grant(renewed, now);
+                    generator.grant(renewed, now);
                     ceilings.insert(renewed.worker, renewed.ceiling_ms);
                     lease = Some((renewed, now));
                 },
                 Step::NewLease { worker, gap, width } => {
                     let floor = ceilings.get(&worker).copied().unwrap_or(0) + gap;
                     let granted = terms(worker, floor, floor + width);
-                    maker.grant(granted, now);
+                    generator.grant(granted, now);
                     ceilings.insert(worker, granted.ceiling_ms);
                     lease = Some((granted, now));
                 }
                 Step::Make(count) => for _ in 0..count {
-                    match (maker.make(now), lease) {
+                    match (generator.generate(now), lease) {
                         (Ok(xid), Some((terms, sent))) => {
                             prop_assert!(now < sent + terms.ttl);
                             let parts = xid.parts();

@@ -19,27 +19,27 @@ use crate::{
 
 /// What came of asking.
 #[derive(Debug)]
-pub(crate) enum Told {
+pub(crate) enum Reply {
     /// The coordinator's word.
     Outcome(Outcome),
     /// It will not do this, a repeat does not help.
     Refused(v1::Refusal),
     /// Patience ended; the reason of the last attempt.
-    Silence(String),
+    NoResponse(String),
 }
 
 /// Why a request has no good answer.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub(crate) enum RequestError {
     Refused(Box<v1::Refusal>),
-    Silence(String),
+    NoResponse(String),
 }
 
-impl Failed {
+impl RequestError {
     pub(crate) fn refusal(&self) -> Option<&v1::Refusal> {
         match self {
             Self::Refused(refusal) => Some(refusal),
-            Self::Silence(_) => None,
+            Self::NoResponse(_) => None,
         }
     }
 
@@ -50,7 +50,7 @@ impl Failed {
                 doing,
                 refusal: Refusal::from_wire(*refusal),
             },
-            Self::Silence(reason) => Error::Unanswered { doing, reason },
+            Self::NoResponse(reason) => Error::Unanswered { doing, reason },
         }
     }
 }
@@ -62,21 +62,21 @@ impl Inner {
         body: transaction_request::Body,
         patience: Duration,
         read: impl Fn(transaction_event::Body) -> Option<T>,
-    ) -> Result<T, Failed> {
-        let told = self.repeat(body, clock::now() + patience, |answer| match answer {
+    ) -> Result<T, RequestError> {
+        let reply = self.repeat(body, clock::now() + patience, |answer| match answer {
             Ok(event) => Ok(read(event).ok_or_else(|| {
-                Failed::Silence("the response does not match the request".to_owned())
+                RequestError::NoResponse("the response does not match the request".to_owned())
             })),
-            Err(SessionError::Refused(refusal)) => match again(&refusal) {
-                Some(again) => Err(again),
-                None => Ok(Err(Failed::Refused(refusal.into()))),
+            Err(SessionError::Refused(refusal)) => match retry_hint(&refusal) {
+                Some(retry) => Err(retry),
+                None => Ok(Err(RequestError::Refused(refusal.into()))),
             },
             Err(error @ (SessionError::Closed | SessionError::TooLarge { .. })) => {
-                Ok(Err(Failed::Silence(error.to_string())))
+                Ok(Err(RequestError::NoResponse(error.to_string())))
             }
             Err(error) => Err((error.to_string(), Duration::ZERO)),
         });
-        told.await.map_err(Failed::Silence)?
+        reply.await.map_err(RequestError::NoResponse)?
     }
 
     /// Sends a request that may be repeated. `wants_decision`: an answer that says
@@ -87,10 +87,10 @@ impl Inner {
         body: transaction_request::Body,
         patience: Duration,
         wants_decision: bool,
-    ) -> Told {
+    ) -> Reply {
         let until = clock::now() + patience;
-        let told = self.repeat(body, until, |answer| read(xid, answer, wants_decision));
-        told.await.unwrap_or_else(Told::Silence)
+        let reply = self.repeat(body, until, |answer| read(xid, answer, wants_decision));
+        reply.await.unwrap_or_else(Reply::NoResponse)
     }
 
     /// Sends a request until `read` makes something of an answer, or time is up: then the reason
@@ -99,15 +99,15 @@ impl Inner {
         &self,
         body: transaction_request::Body,
         until: Instant,
-        read: impl Fn(Result<transaction_event::Body, SessionError>) -> Result<T, Again>,
+        read: impl Fn(Result<transaction_event::Body, SessionError>) -> Result<T, RetryHint>,
     ) -> Result<T, String> {
         let mut pause = RETRY_PAUSE;
         loop {
             let left = until.saturating_duration_since(clock::now());
             let call = self.session.call(body.clone(), Call::idempotent(left));
             let (reason, hint) = match read(call.await) {
-                Ok(told) => return Ok(told),
-                Err(again) => again,
+                Ok(reply) => return Ok(reply),
+                Err(retry) => retry,
             };
             let next = pause.max(hint).min(RETRY_PAUSE_LONGEST);
             if closes_before(until, next) {
@@ -121,10 +121,10 @@ impl Inner {
     pub(crate) async fn ask_outcome(&self, xid: Xid) -> Result<Outcome, Error> {
         let body =
             transaction_request::Body::GetOutcome(v1::GetOutcomeRequest { xid: xid.as_u64() });
-        let reason = match self.ask(xid, body, self.patience.outcome, false).await {
-            Told::Outcome(outcome) => return Ok(outcome),
-            Told::Refused(refusal) => refusal.message,
-            Told::Silence(reason) => reason,
+        let reason = match self.ask(xid, body, self.timeouts.outcome, false).await {
+            Reply::Outcome(outcome) => return Ok(outcome),
+            Reply::Refused(refusal) => refusal.message,
+            Reply::NoResponse(reason) => reason,
         };
         Err(Error::OutcomeUnavailable { xid, reason })
     }
@@ -135,46 +135,46 @@ fn closes_before(until: Instant, pause: Duration) -> bool {
 }
 
 /// Ask again: why, and after which time at the earliest.
-pub(crate) type Again = (String, Duration);
+pub(crate) type RetryHint = (String, Duration);
 
 fn read(
     xid: Xid,
     answer: Result<transaction_event::Body, SessionError>,
     wants_decision: bool,
-) -> Result<Told, Again> {
+) -> Result<Reply, RetryHint> {
     let refusal = match answer {
         Ok(transaction_event::Body::Outcome(answer)) => {
             return match outcome::from_wire(xid, answer) {
                 Ok(Outcome::Active) if wants_decision => {
                     Err(("the coordinator has not decided yet".into(), Duration::ZERO))
                 }
-                Ok(outcome) => Ok(Told::Outcome(outcome)),
-                Err(problem) => Ok(Told::Silence(problem)),
+                Ok(outcome) => Ok(Reply::Outcome(outcome)),
+                Err(problem) => Ok(Reply::NoResponse(problem)),
             };
         }
         Ok(other) => {
-            return Ok(Told::Silence(format!(
+            return Ok(Reply::NoResponse(format!(
                 "the response is not an outcome: {other:?}"
             )));
         }
         Err(SessionError::Refused(refusal)) => refusal,
         Err(error @ (SessionError::Closed | SessionError::TooLarge { .. })) => {
-            return Ok(Told::Silence(error.to_string()));
+            return Ok(Reply::NoResponse(error.to_string()));
         }
         Err(error) => return Err((error.to_string(), Duration::ZERO)),
     };
     match refusal.code() {
-        Code::NotBegun => Ok(Told::Outcome(Outcome::NotBegun)),
-        Code::Forgotten => Ok(Told::Outcome(Outcome::Forgotten)),
-        _ => match again(&refusal) {
-            Some(again) => Err(again),
-            None => Ok(Told::Refused(refusal)),
+        Code::NotBegun => Ok(Reply::Outcome(Outcome::NotBegun)),
+        Code::Forgotten => Ok(Reply::Outcome(Outcome::Forgotten)),
+        _ => match retry_hint(&refusal) {
+            Some(retry) => Err(retry),
+            None => Ok(Reply::Refused(refusal)),
         },
     }
 }
 
 /// Whether a refusal passes.
-pub(crate) fn again(refusal: &v1::Refusal) -> Option<Again> {
+pub(crate) fn retry_hint(refusal: &v1::Refusal) -> Option<RetryHint> {
     match refusal.code() {
         Code::Overloaded
         | Code::LimitReached
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn each_answer_has_its_meaning() {
+    fn responses_map_to_a_retry_an_outcome_or_a_refusal() {
         let xid = Xid::from_u64(9).expect("an id");
         let read = |answer| super::read(xid, answer, true);
         for code in [
@@ -212,33 +212,36 @@ mod tests {
             Code::ShuttingDown,
             Code::UnknownOutcome,
         ] {
-            let again = read(refused(code)).expect_err("ask again");
-            assert_eq!(again, ("m".into(), Duration::from_millis(70)));
+            let retry = read(refused(code)).expect_err("ask again");
+            assert_eq!(retry, ("m".into(), Duration::from_millis(70)));
         }
         let unknown = SessionError::Unknown { reason: "r".into() };
         assert!(read(Err(unknown)).is_err(), "ask again");
         assert!(matches!(
             read(refused(Code::NotBegun)),
-            Ok(Told::Outcome(Outcome::NotBegun))
+            Ok(Reply::Outcome(Outcome::NotBegun))
         ));
         assert!(matches!(
             read(refused(Code::Forgotten)),
-            Ok(Told::Outcome(Outcome::Forgotten))
+            Ok(Reply::Outcome(Outcome::Forgotten))
         ));
-        assert!(matches!(read(refused(Code::Invalid)), Ok(Told::Refused(_))));
+        assert!(matches!(
+            read(refused(Code::Invalid)),
+            Ok(Reply::Refused(_))
+        ));
         assert!(matches!(
             read(Err(SessionError::Closed)),
-            Ok(Told::Silence(_))
+            Ok(Reply::NoResponse(_))
         ));
         let odd = transaction_event::Body::BegunThrough(v1::BegunThrough { xid: 1 });
-        let Ok(Told::Silence(reason)) = read(Ok(odd)) else {
+        let Ok(Reply::NoResponse(reason)) = read(Ok(odd)) else {
             panic!("no outcome");
         };
         assert!(reason.contains("not an outcome"), "{reason}");
     }
 
     #[test]
-    fn an_open_transaction_is_an_answer_only_to_a_question() {
+    fn active_outcome_is_retried_only_if_a_decision_is_wanted() {
         let xid = Xid::from_u64(9).expect("an id");
         let open = || {
             Ok(transaction_event::Body::Outcome(v1::Outcome {
@@ -250,7 +253,7 @@ mod tests {
         assert!(read(xid, open(), true).is_err());
         assert!(matches!(
             read(xid, open(), false),
-            Ok(Told::Outcome(Outcome::Active))
+            Ok(Reply::Outcome(Outcome::Active))
         ));
     }
 }

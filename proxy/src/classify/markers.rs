@@ -8,7 +8,7 @@ use super::{is_word, name_of};
 const REMOTE: &[&str] = &["dblink", "dblink_exec", "dblink_open", "dblink_send_query"];
 
 #[derive(Default)]
-pub(super) struct Signs<'a> {
+pub(super) struct Markers<'a> {
     /// The last tokens, the newest first.
     previous: [Option<Token<'a>>; 4],
     /// Something that it uses, whose effect would outlast a rollback.
@@ -27,7 +27,7 @@ pub(super) struct Signs<'a> {
     pub(super) has_list: bool,
 }
 
-impl<'a> Signs<'a> {
+impl<'a> Markers<'a> {
     pub(super) fn push(&mut self, token: Token<'a>, mode: Mode) {
         match token {
             Token::Word(word) => self.word(word),
@@ -51,7 +51,7 @@ impl<'a> Signs<'a> {
         else {
             return;
         };
-        let mut inner = Signs::default();
+        let mut inner = Markers::default();
         scan(body, |token| {
             let starts = inner.follows(0, &["begin", "then", "else", "loop"])
                 || matches!(inner.previous[0], Some(Token::End | Token::Other(";")));

@@ -62,7 +62,7 @@ pub enum NoXid {
 /// or runs wild cannot make one twice, because every id is above the last one
 /// and below the ceiling, and no other holder of the worker number gets the range.
 #[derive(Debug, Default)]
-pub(crate) struct XidMaker {
+pub(crate) struct XidGenerator {
     lease: Option<Lease>,
     /// Time part and sequence of the newest id of this worker.
     last: Option<(u64, u16)>,
@@ -77,7 +77,7 @@ struct Lease {
     base_at: Instant,
 }
 
-impl XidMaker {
+impl XidGenerator {
     /// A lease was granted or renewed; the request for it was sent at `sent`.
     pub(crate) fn grant(&mut self, terms: LeaseTerms, sent: Instant) {
         let (base_ms, base_at) = match &self.lease {
@@ -123,7 +123,7 @@ impl XidMaker {
     }
 
     /// Makes the next id.
-    pub(crate) fn make(&mut self, now: Instant) -> Result<Xid, NoXid> {
+    pub(crate) fn generate(&mut self, now: Instant) -> Result<Xid, NoXid> {
         let lease = self.lease.as_ref().ok_or(NoXid::NoLease)?;
         if now >= lease.ends {
             return Err(NoXid::LeaseEnded);
