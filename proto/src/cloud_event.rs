@@ -11,10 +11,10 @@ use uuid::Uuid;
 use crate::v1::MessageDelivery;
 
 const SOURCE: &str = "/accede";
-/// The attribute with all of the sender's headers. As headers of their own, some would be commands to
-/// a server: `Host`, or `Nats-Rollup`.
+/// The attribute that holds all the sender's headers. Sent as separate headers, some would act as
+/// commands to a server, such as `Host` or `Nats-Rollup`.
 const SENDERS_HEADERS: &str = "accedeheaders";
-/// Those of the sender's headers that other software looks for under their own names.
+/// The sender's headers that are also sent separately, because other software looks for them.
 const FORWARDED_HEADERS: [&str; 3] = ["content-type", "traceparent", "tracestate"];
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 /// The end of the year 9999, after which RFC 3339 has no dates.
@@ -98,7 +98,7 @@ impl Binding {
             })
         };
         let source = attribute("source").unwrap_or_default();
-        // The ids of CloudEvents are unique within their source only.
+        // CloudEvents ids are unique only within their source.
         let named =
             |name: &str| Uuid::new_v5(&Uuid::NAMESPACE_URL, format!("{source}#{name}").as_bytes());
         let id = match attribute("id").filter(|id| !id.is_empty()) {

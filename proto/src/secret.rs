@@ -1,7 +1,8 @@
 //! Keeps the secrets in URLs out of errors and logs.
 //!
-//! People do not encode their passwords, so these functions work on the text. A URL parser would
-//! take parts of such a password for the host, the path or the name of an option.
+//! Users often do not percent-encode their passwords, so these functions work on the raw text. A
+//! URL parser would mistake parts of such a password for the host, the path or the name of an
+//! option.
 
 /// The remedy for a URL that [`is_ambiguous`].
 pub const HOW_TO_ENCODE: &str =
@@ -49,8 +50,8 @@ pub fn is_password(name: &str) -> bool {
         .any(|word| name.ends_with(word))
 }
 
-/// Whether a password seems to go on beyond the place where a URL parser would end it. The rest would
-/// be sent to DNS or to a server as a name, and come back in errors.
+/// Whether a password seems to continue past the point where a URL parser would end it. The
+/// remainder would be sent to DNS or to a server as a name, and would appear in errors.
 #[must_use]
 pub fn is_ambiguous(url: &str) -> bool {
     let Some((_, rest)) = url.split_once("://") else {

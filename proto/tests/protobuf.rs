@@ -30,13 +30,14 @@ fn generated_code_is_current() -> Result<()> {
     check("proto", &ACCEDE, configure().bytes("."), Some("accede.bin"))?;
     let dtm = configure().bytes(".").btree_map(".").build_client(false);
     check("proto/dtm", &["dtm.proto", "kept.proto"], dtm, None)?;
-    // The shops in Java and Go take the same messages as JSON.
+    // The Java and Go versions of the shop accept the same messages as JSON.
     let json = "#[derive(serde::Serialize, serde::Deserialize)]";
     let shop = configure().message_attribute(".", json);
     check("examples/shop/api", &["shop/v1/shop.proto"], shop, None)
 }
 
-/// `reflection` names a file for the descriptors that server reflection serves.
+/// Generates a package's code and compares it with the committed code. `reflection` names the file
+/// for the descriptors that server reflection serves.
 fn check(package: &str, files: &[&str], builder: Builder, reflection: Option<&str>) -> Result<()> {
     let root = PathBuf::from_iter([env!("CARGO_MANIFEST_DIR"), "..", package]);
     let (committed, scratch) = (root.join("src/generated"), tempfile::tempdir()?);

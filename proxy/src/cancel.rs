@@ -1,4 +1,4 @@
-//! Lets a request to cancel also end a commit that waits for the coordinator.
+//! Lets a cancel request also interrupt a commit that is waiting for the coordinator.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub(crate) struct Cancels(Mutex<HashMap<Vec<u8>, Arc<Notify>>>);
 
-/// One of them.
+/// A commit that is registered in [`Cancels`] until this guard is dropped.
 pub(crate) struct Cancelable<'a> {
     cancels: &'a Cancels,
     key: Vec<u8>,

@@ -1,5 +1,5 @@
-//! Tells what a text does from the first words of its statements, and from a few words anywhere in
-//! them. It parses nothing else.
+//! Classifies SQL by the first words of each statement and by a few keywords anywhere in it,
+//! without fully parsing it.
 
 mod markers;
 mod reads;
@@ -15,7 +15,7 @@ pub(crate) use self::reads::only_reads;
 /// Enough for `ROLLBACK TRANSACTION AND NO CHAIN` and `SET SESSION accede.xid TO '…'`.
 const FIRST_TOKENS: usize = 8;
 
-/// Statements whose changes are rows, which the capture sees.
+/// Statements that change only rows, so the capture records their changes.
 const WORK: &[&str] = &[
     "select", "insert", "update", "delete", "with", "values", "table", "merge", "call", "do",
     "explain", "execute", "prepare", "declare", "fetch", "move",
@@ -73,7 +73,7 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
     }
 }
 
-/// The beginning of one statement.
+/// The first tokens of one statement, and the markers found in all of it.
 struct Start<'a> {
     tokens: [Token<'a>; FIRST_TOKENS],
     length: usize,
@@ -129,7 +129,7 @@ impl<'a> Start<'a> {
         } else if let Some(level) = self.isolation_level() {
             Statement::Isolated(level, Statement::Neutral.into())
         } else if self.is(0, &["show"]) && is_name(self.tokens[1], "accede") {
-            // The server learns the XID with the join.
+            // The server learns the XID only from the join, so this statement needs one.
             Statement::Work
         } else if self.is(0, &["lock"]) {
             Statement::Lock(self.names.clone())
@@ -157,7 +157,7 @@ impl<'a> Start<'a> {
         }
     }
 
-    /// Whether PostgreSQL refuses it inside a transaction.
+    /// Whether PostgreSQL refuses to run this statement inside a transaction.
     fn is_standalone(&self) -> bool {
         let is_shared = self.is(1, &["database", "tablespace"]) && !self.is(0, &["alter"]);
         let is_whole = is_shared || self.is(1, &["system"]) || self.markers.is_concurrent;
@@ -166,7 +166,8 @@ impl<'a> Start<'a> {
             || self.is(0, &["cluster"]) && self.length == 1
     }
 
-    /// Whether it may do nothing because of a row that it names.
+    /// Returns a search if the statement may have no effect, depending on whether certain rows
+    /// exist.
     fn search(&self) -> Option<Search> {
         let markers = &self.markers;
         let is_search = match () {
@@ -175,7 +176,7 @@ impl<'a> Start<'a> {
             () if self.is(0, &["select"]) => markers.locks,
             () => self.is(0, &["with"]) && (markers.locks || markers.writes),
         };
-        // The count of a WITH need not be that of its write.
+        // The row count of a WITH query may differ from that of the write inside it.
         is_search.then(|| Search::new(markers.has_list || self.is(0, &["with"])))
     }
 
@@ -243,7 +244,7 @@ impl<'a> Start<'a> {
             _ => "?",
         };
         Some(match (value, value.parse()) {
-            // The default may be `required`.
+            // The default value of `accede.xid` may be `required`.
             _ if self.is(1, &["local"])
                 && self.is(self.length.min(FIRST_TOKENS) - 1, &["default"]) =>
             {
@@ -267,7 +268,7 @@ fn is_word(token: Token<'_>, word: &str) -> bool {
     matches!(token, Token::Word(found) if found.eq_ignore_ascii_case(word))
 }
 
-/// A word or a quoted name, as the catalog stores it.
+/// Returns an identifier, quoted or not, as the catalog stores it.
 fn name_of(token: Token<'_>) -> Option<String> {
     match token {
         Token::Word(name) => Some(name.to_ascii_lowercase()),
@@ -283,8 +284,8 @@ fn is_name(token: Token<'_>, name: &str) -> bool {
     name_of(token).is_some_and(|found| found.eq_ignore_ascii_case(name))
 }
 
-/// A statement that changes accede.xid on the server alone. Without an XID, it may switch `required`
-/// on and off.
+/// Classifies a statement that changes `accede.xid` on the server but not in the proxy. Outside a
+/// global transaction, it may switch `required` on and off.
 fn bypasses_proxy(how: &str, value: &str, then: Statement) -> Statement {
     let advice = "send SET accede.xid = '…' on its own, or SET accede.xid = '' to leave the global \
                   transaction";
@@ -305,7 +306,8 @@ fn bypasses_proxy(how: &str, value: &str, then: Statement) -> Statement {
     }
 }
 
-/// What two statements do in one text. The proxy can step in only before and after the whole text.
+/// Classifies two statements that are sent in one text. The proxy can intervene only before and
+/// after the whole text.
 fn combine(first: Statement, second: Statement) -> Statement {
     use Statement::*;
     let outside = |refusal, then| match then {

@@ -4,7 +4,7 @@ use std::{fmt, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use crate::Mode;
 
-/// How a proxy runs.
+/// The settings of a proxy.
 #[derive(Clone)]
 pub struct Config {
     /// The database. Clients are connected to its server with its TLS settings, but log in themselves.
@@ -13,13 +13,13 @@ pub struct Config {
     pub listen: Address,
     /// Where to serve `/readyz` and `/metrics`.
     pub http_listen: Option<SocketAddr>,
-    /// How branches end.
+    /// The mode of the branches: AT or XA.
     pub mode: Mode,
     /// The PEM files of the certificate and the key that clients are shown.
     pub tls: Option<(PathBuf, PathBuf)>,
     /// Accepts clients without TLS on an address other than loopback.
     pub insecure: bool,
-    /// Further clients are refused.
+    /// Maximum number of clients. Further clients are refused.
     pub max_connections: usize,
 }
 

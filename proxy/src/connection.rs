@@ -1,4 +1,4 @@
-//! A client's connection up to its login: TLS, the startup packet, and requests to cancel.
+//! Handles a client's connection until its login: TLS, the startup packet and cancel requests.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{Shared, relay::Relay, stream::Stream};
 /// How long a client may take to send its startup packet. The server limits the rest of the login.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client that has said what it wants.
+/// A client whose startup packet has been read.
 struct StartupRequest {
     client: Stream,
     has_tls: bool,
@@ -28,7 +28,7 @@ pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
     let request = timeout(STARTUP_TIMEOUT, Box::pin(read_startup(client, &shared)));
     let request = match shared.stopping.run_until_cancelled(request).await {
         Some(Ok(Ok(request))) => request,
-        // Load balancers connect and hang up.
+        // This is normal: load balancers connect and disconnect to check health.
         Some(Ok(Err(error))) => return tracing::debug!(%error, "a client left before its login"),
         Some(Err(_)) | None => return,
     };
@@ -50,7 +50,7 @@ pub(crate) async fn serve(client: Stream, shared: Arc<Shared>) {
         }
         client.shutdown().await
     };
-    // The client may be gone.
+    // The client may have disconnected already.
     let _ = timeout(crate::relay::CLOSE_TIMEOUT, close).await;
 }
 
@@ -88,7 +88,8 @@ async fn read_startup(mut client: Stream, shared: &Shared) -> io::Result<Startup
     }
 }
 
-/// Reads no further than the packet, so that no plain text can be slipped in ahead of TLS.
+/// Reads exactly one packet, so that an attacker cannot inject plaintext ahead of the TLS
+/// handshake.
 async fn read_packet(
     client: &mut Stream,
     start: [u8; 4],
@@ -113,7 +114,8 @@ async fn dispatch(
         Startup::Cancel(key) => {
             shared.cancels.cancel(key);
             let mut server = shared.upstream.connect().await?;
-            // The client waits for the end of the connection, so as not to cancel its next statement.
+            // Wait until the server has handled the request. The client waits for this connection
+            // to close, so that the request cannot cancel its next statement.
             let forward = async {
                 server.write_all(packet).await?;
                 server.flush().await?;

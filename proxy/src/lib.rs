@@ -1,8 +1,8 @@
-//! `accede proxy`: lets a service in any language take part in global transactions, by standing
-//! between it and PostgreSQL.
+//! `accede proxy`: sits between a service and PostgreSQL, so that a service in any language can
+//! take part in global transactions.
 //!
-//! This crate has the sockets. The protocol is in `accede-proxy-wire`, and undo records, row locks and
-//! the commit rule are in `accede-rm-agent`.
+//! This crate does the network I/O. The protocol is in `accede-proxy-wire`, and undo records, row
+//! locks and the commit rule are in `accede-rm-agent`.
 
 mod cancel;
 mod classify;
@@ -34,7 +34,7 @@ use self::{cancel::Cancels, listener::Listener, monitoring::Metrics, upstream::U
 /// How long open transactions have to end once the proxy is stopping.
 pub const DRAIN: Duration = Duration::from_secs(15);
 
-/// How long the start waits for a database that does not answer.
+/// How long the startup check waits for a database that does not respond.
 const START_CHECK: Duration = Duration::from_secs(3);
 
 /// A running proxy.
@@ -42,13 +42,14 @@ const START_CHECK: Duration = Duration::from_secs(3);
 pub struct Proxy {
     shared: Arc<Shared>,
     tasks: TaskTracker,
-    /// Ends the HTTP listener, which reports on the stop and so outlasts it.
+    /// Stops the HTTP listener. It runs until the shutdown is complete, so that it can report on
+    /// it.
     stopped: CancellationToken,
     address: Address,
     http_address: Option<SocketAddr>,
 }
 
-/// What all connections use.
+/// State shared by all connections.
 struct Shared {
     agent: RmAgent,
     branches: Proxied,

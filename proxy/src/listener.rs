@@ -10,7 +10,7 @@ use crate::{
     stream::{self, Stream},
 };
 
-/// Pools open all their connections at once.
+/// The listen backlog. It is large because pools open all their connections at the same time.
 const BACKLOG: u32 = 4096;
 
 /// The pause after a failed accept, which usually means that the process has no free descriptor.
@@ -85,13 +85,13 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if let Address::Unix(path) = &self.address {
-            // The next start removes it otherwise.
+            // If this fails, the next start removes the socket file.
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// Whether it is a socket that a killed process has left behind.
+/// Whether the path is a socket that a killed process left behind.
 async fn is_abandoned(path: &Path) -> bool {
     let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())

@@ -62,7 +62,7 @@ impl Metrics {
     }
 }
 
-/// Returns the address that it has bound.
+/// Starts the HTTP listener and returns its bound address.
 pub(crate) async fn serve(
     address: SocketAddr,
     shared: &Arc<Shared>,
@@ -94,7 +94,7 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
     }
 }
 
-/// Why a branch could not commit now.
+/// Returns the reason why a branch could not commit now, if there is one.
 async fn obstacle(shared: &Shared) -> Option<String> {
     if shared.stopping.is_cancelled() {
         return Some("the proxy is stopping".to_owned());

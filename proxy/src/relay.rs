@@ -1,4 +1,4 @@
-//! Drives a session: moves its bytes, and commits its branches.
+//! Drives a session: relays its bytes and commits its branches.
 
 mod pipes;
 
@@ -19,18 +19,18 @@ use tokio::time::timeout;
 use self::pipes::Pipes;
 use crate::{Shared, classify, sqlstate, stream::Stream};
 
-/// How long the last bytes of a connection may take to leave.
+/// How long a closing connection may take to write its remaining output.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The SQL side of one connection.
+/// The SQL rules for one connection.
 struct Sql<'a> {
     shared: &'a Shared,
-    /// The client is connected to the database whose agent the proxy is.
+    /// Whether the client is connected to the database that the proxy's agent serves.
     is_own_database: bool,
 }
 
 impl Sql<'_> {
-    /// Whether the database has the capture, and branches that may be undone.
+    /// Whether the database has the capture installed, and thus AT branches that may be undone.
     fn is_captured(&self) -> bool {
         self.is_own_database && self.shared.mode == Mode::At
     }
@@ -56,7 +56,7 @@ impl Rules for Sql<'_> {
                 );
                 Statement::Invalid(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, &message))
             }
-            // There is nothing to wait for.
+            // Without the capture, there are no undoable changes to wait for.
             Statement::Outside { refusal, then } if !self.is_captured() => match *then {
                 Statement::Begin | Statement::RollbackTo => Statement::HiddenEnd(refusal),
                 _ => Statement::Irreversible(refusal),
@@ -118,7 +118,7 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Relays until either side hangs up. The server then rolls back whatever is open.
+    /// Relays until either side disconnects. The server then rolls back any open transaction.
     pub(crate) async fn run(mut self) {
         if let Err(error) = self.relay().await {
             if error.code() != codes::ADMIN_SHUTDOWN {
@@ -156,7 +156,7 @@ impl<'a> Relay<'a> {
             if std::mem::replace(&mut xid, self.session.xid()) != xid && xid.is_some() {
                 shared.branches.caught_up().await;
             }
-            // A server that refuses a login sends its error and hangs up.
+            // Do not stop during a login: a server that refuses it sends its error and disconnects.
             let can_stop = self.session.is_idle() && self.session.is_logged_in();
             tokio::select! {
                 biased;
@@ -168,7 +168,7 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Waits until there is new input, or a side has hung up.
+    /// Writes output until there is new input or one side has disconnected.
     async fn exchange(&mut self) {
         let busy = self.session.busy_branch();
         let exchange = self.pipes.exchange(&mut self.session);
@@ -180,7 +180,8 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Runs to its end even if the client leaves, so that the coordinator learns the outcome.
+    /// Checks and commits the local transaction. This completes even if the client disconnects, so
+    /// that the coordinator learns the outcome.
     async fn commit(
         &mut self,
         scope: Scope,
@@ -207,7 +208,7 @@ impl<'a> Relay<'a> {
         let mut result = self.confirm(&mut local, doubts).await;
         if commits && result.is_ok() {
             result = local.commit(self, has_changes).await;
-            // A deferred constraint fails only now.
+            // A deferred constraint is checked only at the commit.
             if let Some(error) = result.as_ref().err().and_then(sqlstate::duplicate) {
                 let doubts = vec![Doubt::Duplicate(error.clone())];
                 result = self.confirm(&mut local, doubts).await.and(result);
@@ -234,12 +235,13 @@ impl<'a> Relay<'a> {
         Ok(())
     }
 
-    /// Waits until no rollback can make the answers wrong that the session has held back.
+    /// Waits until no rollback of another transaction can invalidate the responses that the session
+    /// is holding back.
     async fn confirm(&mut self, local: &mut Local<'_>, doubts: Vec<Doubt>) -> Result<(), Error> {
         let (mut last, mut has_skipped): (Option<(Search, u64)>, _) = (None, false);
         for doubt in doubts {
             match doubt {
-                // The first call finds all of them.
+                // One call to `doubt_skipped` covers all skipped inserts.
                 Doubt::Skipped if std::mem::replace(&mut has_skipped, true) => {}
                 Doubt::Skipped => local.doubt_skipped(self).await?,
                 Doubt::Missed(search, rows) => {
@@ -279,7 +281,8 @@ impl<'a> Relay<'a> {
             if self.pipes.is_server_gone() {
                 return Err(sqlstate::server_lost());
             }
-            // The rest of its message will never come, and the proxy's own wait behind it.
+            // The rest of the client's message will never arrive, and the proxy's own messages are
+            // queued behind it.
             if self.pipes.is_client_gone() && self.session.is_inside_message() {
                 let message = "the client left in the middle of a message";
                 return Err(ErrorResponse::fatal(codes::CONNECTION_FAILURE, message));

@@ -70,7 +70,8 @@ pub(crate) fn server_lost() -> ErrorResponse {
     ErrorResponse::fatal(codes::CONNECTION_FAILURE, message)
 }
 
-/// A fatal error does not prove that a COMMIT has failed, so it counts as a lost connection.
+/// Converts a server error for the agent. A fatal error does not prove that a COMMIT failed, so it
+/// counts as a lost connection.
 pub(crate) fn from_server(error: ErrorResponse) -> sqlx::Error {
     match error.is_fatal() {
         true => sqlx::Error::Io(io::Error::other(error)),
@@ -78,7 +79,7 @@ pub(crate) fn from_server(error: ErrorResponse) -> sqlx::Error {
     }
 }
 
-/// The error that came from the client's own connection, if it did.
+/// Returns the server's original error, if this error came from the client's connection.
 fn relayed(error: &sqlx::Error) -> Option<&ErrorResponse> {
     match error {
         sqlx::Error::Io(error) => error.get_ref()?.downcast_ref(),
@@ -95,7 +96,7 @@ pub(crate) fn duplicate(error: &Error) -> Option<&ErrorResponse> {
     relayed(source).filter(|error| error.code() == codes::UNIQUE_VIOLATION)
 }
 
-/// The error for a client that has already seen the statement succeed.
+/// Builds the commit error for a client that has already received the statement's results.
 pub(crate) fn after_results_sent(error: &ErrorResponse) -> ErrorResponse {
     let message = format!(
         "the statement's results were sent before its commit failed, so the global transaction \
@@ -108,7 +109,7 @@ pub(crate) fn after_results_sent(error: &ErrorResponse) -> ErrorResponse {
     }
 }
 
-/// What the client is told about a commit that has failed.
+/// Converts the error of a failed commit into the error that the client receives.
 pub(crate) fn for_client(error: &Error) -> ErrorResponse {
     if let Error::Database { source, .. } = error
         && let Some(error) = relayed(source)
@@ -135,7 +136,7 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
     ErrorResponse::new(code, &with_proxy_advice(error.to_string()))
 }
 
-/// Replaces the Rust API in a message of the agent with the proxy's flags.
+/// Rewrites an agent's error message to name the proxy's flags instead of the Rust API.
 #[must_use]
 pub fn with_proxy_advice(message: String) -> String {
     let message = with_trigger_flag(&message).unwrap_or(message);

@@ -1,4 +1,4 @@
-//! A connection of any kind.
+//! A common type for all kinds of connections.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -9,7 +9,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for S {}
 
-/// Sends small messages immediately, and notices a peer that has vanished with a transaction open.
+/// Enables `TCP_NODELAY`, and keepalives to detect a peer that vanishes with a transaction open.
 pub(crate) fn tcp(stream: tokio::net::TcpStream) -> std::io::Result<Stream> {
     const IDLE: std::time::Duration = std::time::Duration::from_secs(60);
     stream.set_nodelay(true)?;

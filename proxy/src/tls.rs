@@ -1,4 +1,4 @@
-//! The TLS settings of both sides.
+//! The TLS configuration for connections from clients and to the server.
 
 use std::{
     path::{Path, PathBuf},
@@ -28,14 +28,14 @@ fn read(what: &str, file: &Path) -> Result<Vec<u8>, Error> {
     std::fs::read(file).map_err(|error| unusable(what, file, error))
 }
 
-// The parser's own errors are not shown, because they may quote a key.
+// Reads PEM certificates. The parser's errors are not shown, because they may quote a key.
 fn certificates(what: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(what, file)?).collect();
     let all = all.ok().filter(|all| !all.is_empty());
     all.ok_or_else(|| unusable(what, file, "it contains no certificate in PEM format"))
 }
 
-/// For clients.
+/// Builds the TLS acceptor for connections from clients.
 pub(crate) fn acceptor((certificate, key): &(PathBuf, PathBuf)) -> Result<TlsAcceptor, Error> {
     let chain = certificates("--tls-certificate", certificate)?;
     let no_key = "it contains no unencrypted private key in PEM format";
@@ -46,13 +46,13 @@ pub(crate) fn acceptor((certificate, key): &(PathBuf, PathBuf)) -> Result<TlsAcc
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
     let mismatch = |error| format!("it does not match --tls-certificate: {error}");
     let mut config = config.map_err(|error| unusable("--tls-key", key, mismatch(error)))?;
-    // libpq requires it with sslnegotiation=direct.
+    // libpq requires ALPN with sslnegotiation=direct.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
     Ok(Arc::new(config).into())
 }
 
-/// For the server, which is verified as libpq does it. A client certificate in the URL is not
-/// presented, because it would log every client in.
+/// Builds the TLS connector for the server, which it verifies as libpq does. A client certificate
+/// in the URL is not presented, because it would authenticate every client.
 pub(crate) fn connector(mode: PgSslMode, root_file: Option<&Path>) -> Result<TlsConnector, Error> {
     let mut roots = RootCertStore::empty();
     let verifies = match (mode, root_file) {
@@ -81,7 +81,7 @@ pub(crate) fn connector(mode: PgSslMode, root_file: Option<&Path>) -> Result<Tls
     Ok(Arc::new(config).into())
 }
 
-/// Checks as much as `sslmode` asks for.
+/// Verifies the server's certificate as strictly as `sslmode` requires.
 #[derive(Debug)]
 struct Verifier {
     roots: Option<RootCertStore>,

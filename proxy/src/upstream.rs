@@ -33,7 +33,7 @@ impl Upstream {
         Ok(Self { options, connector })
     }
 
-    /// The database whose agent the proxy is.
+    /// The name of the database that the proxy's agent serves.
     pub(crate) fn database(&self) -> &str {
         let named = self.options.get_database();
         named.unwrap_or_else(|| self.options.get_username())
@@ -78,7 +78,8 @@ impl Upstream {
     }
 }
 
-/// sqlx reads this setting for the agent's connections, but does not reveal it.
+/// Returns the `sslrootcert` file. sqlx reads this setting for the agent's connections, but does
+/// not expose it.
 fn root_file(url: &str) -> Option<PathBuf> {
     let url = url::Url::parse(url).ok()?;
     let is_root = |name: &str| matches!(name, "sslrootcert" | "ssl-root-cert" | "ssl-ca");

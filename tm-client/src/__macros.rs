@@ -37,7 +37,7 @@ pub trait Displayed {
 
 impl<E: Display> Displayed for &&Told<'_, E> {
     fn text(&self) -> String {
-        // The alternate form of errors that collect causes, such as anyhow's, names them all.
+        // The alternate format includes all causes for error types such as anyhow's.
         reason_text::<E>(format_args!("{:#}", self.0))
     }
 }

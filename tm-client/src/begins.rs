@@ -9,14 +9,14 @@ use accede_proto::{
 
 use crate::limits::MAX_UNLOGGED_BEGINS;
 
-/// Announced begins that the coordinator has not called logged, in the order of
-/// their XIDs, which is the order in which they were and are sent.
+/// The begin requests that the coordinator has not confirmed as logged. They are in XID order,
+/// which is also the order in which they are sent and resent.
 #[derive(Debug, Default)]
 pub(crate) struct Begins {
     unlogged: VecDeque<PendingBegin>,
 }
 
-/// A begin, and the lock that it is under.
+/// A begin request, and the named lock under which it was made, if any.
 type PendingBegin = (v1::Begin, Option<Xid>);
 
 pub(crate) fn frame(begin: &v1::Begin, under: Option<Xid>) -> Body {
@@ -34,12 +34,12 @@ impl Begins {
         self.unlogged.len() >= MAX_UNLOGGED_BEGINS
     }
 
-    /// Keeps a begin. Its XID is above all earlier ones of this worker.
+    /// Stores a begin request. Its XID must be greater than all earlier XIDs of this worker.
     pub(crate) fn keep(&mut self, begin: v1::Begin, under: Option<Xid>) {
         self.unlogged.push_back((begin, under));
     }
 
-    /// The coordinator has logged all begins up to this XID.
+    /// Removes the begin requests up to this XID, which the coordinator has logged.
     pub(crate) fn logged_through(&mut self, xid: u64) {
         while self
             .unlogged
@@ -50,7 +50,7 @@ impl Begins {
         }
     }
 
-    /// The coordinator refused this one.
+    /// Removes a begin request that the coordinator refused.
     pub(crate) fn refused(&mut self, xid: Xid) {
         let found = self
             .unlogged
@@ -60,12 +60,12 @@ impl Begins {
         }
     }
 
-    /// What to send again, in order.
+    /// Returns the begin requests to resend, in order.
     pub(crate) fn unlogged(&self) -> impl Iterator<Item = &PendingBegin> {
         self.unlogged.iter()
     }
 
-    /// Takes all out: their worker's lease is over.
+    /// Removes and returns all begin requests, after the worker's lease has ended.
     pub(crate) fn take_all(&mut self) -> VecDeque<PendingBegin> {
         std::mem::take(&mut self.unlogged)
     }

@@ -51,9 +51,10 @@ pub(crate) struct Inner {
     pub(crate) worker: Arc<Worker>,
     pub(crate) session: Session<TransactionFrames>,
     pub(crate) timeouts: Timeouts,
-    /// Where rollbacks of dropped guards run, wherever they are dropped.
+    /// The runtime that rolls back dropped transactions, even if they are dropped on another
+    /// thread.
     pub(crate) runtime: Handle,
-    /// Bounds them.
+    /// Limits the number of concurrent rollbacks of dropped transactions.
     pub(crate) dropped: Arc<Semaphore>,
     pub(crate) hooks: Hooks,
     pub(crate) ids: OnceCell<Arc<parking_lot::Mutex<XidGenerator>>>,
@@ -62,7 +63,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    /// The id of a request, the same for its repeats and no others.
+    /// Returns a new request id. Only the retries of that request may reuse it.
     pub(crate) fn next_request(&self) -> v1::RequestId {
         v1::RequestId {
             client: self.worker.client(),
@@ -194,7 +195,7 @@ impl TransactionClientBuilder {
     pub fn build(self) -> Result<TransactionClient, Error> {
         check_name("the client's name", &self.name)?;
         let name = format!("{}@{}", self.name, host_name());
-        // Zero would read as "none" in logs and tools.
+        // Avoid zero, which means "none" in logs and tools.
         let client = rand::random::<u64>().max(1);
         for announce in &self.announced {
             check_name("the service's name", &announce.service)?;
@@ -324,7 +325,8 @@ impl TransactionClient {
         Ok(GlobalTransaction::new(self.clone(), xid, deadline, refused))
     }
 
-    /// Makes an XID and sends its begin, under the running task's lock if it has one.
+    /// Generates an XID and sends its begin request, under the current task's named lock if it has
+    /// one.
     pub(crate) async fn announce(
         &self,
         options: &Options,
@@ -350,7 +352,7 @@ impl TransactionClient {
                 xid: xid.as_u64(),
                 traceparent: caller.to_string(),
             };
-            // A transaction neither waits nor fails for its trace.
+            // Tracing is best effort: it must never delay or fail a transaction.
             let _ = session
                 .try_send_slot()
                 .and_then(|slot| slot.send(v1::transaction_request::Body::Traced(traced)));
@@ -359,7 +361,7 @@ impl TransactionClient {
         Ok((xid, refused))
     }
 
-    /// Tries until it works, at most as long as `begin` may wait.
+    /// Retries `attempt` until it succeeds or the begin timeout expires.
     async fn until_done<T>(
         &self,
         attempt: impl Fn() -> Result<Result<T, Missing>, Error>,
@@ -367,7 +369,7 @@ impl TransactionClient {
         let waited = self.inner.timeouts.begin;
         let until = clock::now() + waited;
         loop {
-            // Listens before it looks, so that no news in between is lost.
+            // Register for notifications before the attempt, so that no wakeup is missed.
             let changed = self.inner.worker.changed().notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
@@ -376,7 +378,7 @@ impl TransactionClient {
                 Err(missing) => missing,
             };
             let wait_result = match missing {
-                // The room itself is given back: the next attempt takes it again.
+                // Release the slot immediately. The next attempt acquires it again.
                 Missing::QueueSlot => timeout_at(until, self.inner.session.send_slot())
                     .await
                     .map(drop),

@@ -2,10 +2,10 @@
 
 use tokio::time::Instant;
 
-/// Monotonic now; follows tokio's clock, so tests can pause and advance it.
+/// Returns the monotonic time from Tokio's clock, which tests can pause and advance.
 #[expect(
     clippy::disallowed_methods,
-    reason = "this is the crate's one reader of time"
+    reason = "the only place in this crate that reads the clock"
 )]
 pub(crate) fn now() -> Instant {
     Instant::now()

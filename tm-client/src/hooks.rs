@@ -69,7 +69,7 @@ type After = Box<dyn FnOnce(&Ended) + Send>;
 struct TransactionHooks {
     before: Vec<Before>,
     after: Vec<After>,
-    /// How many there were, those that have run included.
+    /// The number of hooks added so far, including those that have already run.
     count: usize,
 }
 
@@ -96,8 +96,7 @@ impl Hooks {
         Ok(())
     }
 
-    /// Runs the hooks for before the commit, in the order in which it was added; a hook may add
-    /// further ones.
+    /// Runs the `before_commit` hooks in the order of registration. A hook may add more hooks.
     pub(crate) async fn before_commit(
         &self,
         transaction: &GlobalTransaction,
@@ -120,7 +119,7 @@ impl Hooks {
         }
     }
 
-    /// Runs the hooks for after the end. From now on nothing can be added.
+    /// Runs the `after_end` hooks. No hooks can be added afterward.
     pub(crate) fn ended(&self, ended: impl FnOnce() -> Ended, xid: Xid) {
         let Some(hooks) = self.0.lock().remove(&xid) else {
             return;
@@ -130,7 +129,7 @@ impl Hooks {
         }
         let ended = ended();
         for hook in hooks.after {
-            // What the caller is told about its transaction does not depend on a hook.
+            // A panicking hook must not change the result that the caller gets.
             if std::panic::catch_unwind(AssertUnwindSafe(|| hook(&ended))).is_err() {
                 tracing::error!(%xid, "an `after_end` hook panicked");
             }

@@ -82,7 +82,7 @@ async fn keep_lease(
     }
 }
 
-/// Tells when to do it again. A lease that has ended is replaced by a new one.
+/// Renews the lease, or replaces it if it has ended. Returns the time of the next renewal.
 async fn renew(
     inner: &Inner,
     generator: &Mutex<XidGenerator>,

@@ -136,7 +136,7 @@ pub use sequence::Sequence;
 pub use transaction::GlobalTransaction;
 pub use xid_generator::NoXid;
 
-/// The code of these pages compiles.
+/// Compiles the examples in these guides as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/ids.md")]
 #[doc = include_str!("../../docs/guides/registry.md")]

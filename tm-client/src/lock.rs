@@ -20,7 +20,7 @@ tokio::task_local! {
     static CURRENT_LOCK: Arc<Held>;
 }
 
-/// A lock, and the one that it was taken under.
+/// A held lock, and the enclosing lock under which it was acquired.
 #[derive(Debug)]
 struct Held {
     xid: Xid,
@@ -28,7 +28,7 @@ struct Held {
     outer: Option<Arc<Held>>,
 }
 
-/// The innermost lock whose [`Lock::run`] the running task is in.
+/// Returns the XID of the innermost lock whose [`Lock::run`] encloses the current task.
 pub(crate) fn current() -> Option<Xid> {
     CURRENT_LOCK.try_with(|held| held.xid).ok()
 }
@@ -137,7 +137,7 @@ impl LockRequest {
             shared: self.shared,
             permits: self.permits.unwrap_or(0),
         };
-        // From here on, dropping this future gives the lock up.
+        // From here on, dropping this future releases the lock or leaves its queue.
         let mut lock = Lock {
             client,
             held: Arc::new(Held { xid, name, outer }),
@@ -259,7 +259,8 @@ impl Lock {
     pub async fn release(mut self) -> Result<(), Error> {
         let (name, has_lease) = (self.held.name.clone(), self.safe_until().is_some());
         let reason = match timeout(self.client.inner.timeouts.decision, self.end()).await {
-            // A lock that was released is forgotten at once: the first answer may have been lost.
+            // The coordinator forgets a released lock immediately, so `Forgotten` can mean that the
+            // first response was lost.
             Ok(Ok(Reply::Outcome(Outcome::Committed(_)))) => return Ok(()),
             Ok(Ok(Reply::Outcome(Outcome::Forgotten))) if has_lease => return Ok(()),
             Ok(Ok(Reply::Outcome(_))) => return Err(Error::LockLost { name }),
@@ -273,8 +274,8 @@ impl Lock {
         })
     }
 
-    /// Asks until the coordinator has answered. A lock has no timeout: a release that was given up would
-    /// leave it held for as long as this process lives.
+    /// Releases the lock in a task that retries until the coordinator responds. A lock has no
+    /// timeout, so giving up would leave it held for as long as this process lives.
     fn end(&mut self) -> JoinHandle<Reply> {
         self.is_ending = true;
         let (inner, xid) = (Arc::clone(&self.client.inner), self.xid());

@@ -156,8 +156,8 @@ impl RolledBack {
     }
 }
 
-/// Reads what the coordinator said about `xid`; a sentence for people when that
-/// makes no sense.
+/// Converts the coordinator's response about `xid`. Returns an error message if the response is
+/// inconsistent.
 pub(crate) fn from_wire(xid: Xid, outcome: v1::Outcome) -> Result<Outcome, String> {
     if outcome.xid != xid.as_u64() {
         return Err(format!(

@@ -175,7 +175,7 @@ async fn end<T, E: HoldsTransactionError>(
     result
 }
 
-/// What can be said of an error that need not be able to show itself.
+/// Builds a rollback reason from the type name, for errors that may not implement `Display`.
 pub(crate) fn of_type<E>() -> String {
     let name = std::any::type_name::<E>();
     format!("the function returned an error of the type {name}")

@@ -14,11 +14,11 @@ use crate::{clock, limits, worker::Worker};
 /// How long one renewal may take. The next attempt sends a new request.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Renews for ever; ends when the session does.
+/// Renews the lease until the session is closed.
 ///
-/// The first lease, and one after each reconnect, comes with the opening answer
-/// of the session. This renews it in time, and reopens the session when the
-/// coordinator says that the lease is over: only the opening frame can ask for one.
+/// The session's opening response contains a lease, on the first connection and after each
+/// reconnect. This task renews it in time. If the coordinator reports that the lease has ended, the
+/// task reopens the session, because only the opening frame can request a new lease.
 pub(crate) async fn keep_lease(worker: Arc<Worker>, session: Session<TransactionFrames>) {
     let mut status = session.status();
     loop {
@@ -36,12 +36,12 @@ pub(crate) async fn keep_lease(worker: Arc<Worker>, session: Session<Transaction
             }
         }
         renew(&worker, &session).await;
-        // Also after a success: a lease that is too short must not make a busy loop.
+        // Pause even after a success, so that a very short lease does not cause a busy loop.
         sleep(limits::RENEW_PAUSE).await;
     }
 }
 
-/// `None` when the session is closed.
+/// Waits for a connection. Returns `None` if the session is closed.
 async fn wait_connected(status: &mut watch::Receiver<SessionStatus>) -> Option<()> {
     let reached = status
         .wait_for(|status| status.is_connected() || matches!(status, SessionStatus::Closed))
@@ -57,7 +57,8 @@ async fn renew(worker: &Worker, session: &Session<TransactionFrames>) {
     let ask = transaction_request::Body::Renew(v1::RenewLease {
         worker: u32::from(number),
     });
-    // Before it is sent, so that the lease ends here before it ends there.
+    // Read the clock before sending, so that the lease expires here before it does on the
+    // coordinator.
     let sent = clock::now();
     match session.call(ask, Call::once(RENEWAL_TIMEOUT)).await {
         Ok(transaction_event::Body::Lease(lease)) => {

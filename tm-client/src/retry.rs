@@ -17,18 +17,18 @@ use crate::{
     outcome,
 };
 
-/// What came of asking.
+/// The result of a request about a transaction's outcome.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// The coordinator's word.
+    /// The coordinator returned the transaction's state.
     Outcome(Outcome),
-    /// It will not do this, a repeat does not help.
+    /// The coordinator refused the request, and a retry does not help.
     Refused(v1::Refusal),
-    /// Patience ended; the reason of the last attempt.
+    /// No usable response arrived in time. Contains the reason why the last attempt failed.
     NoResponse(String),
 }
 
-/// Why a request has no good answer.
+/// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum RequestError {
     Refused(Box<v1::Refusal>),
@@ -43,7 +43,7 @@ impl RequestError {
         }
     }
 
-    /// `doing` follows the word "cannot".
+    /// Converts this to the public error. `doing` completes the phrase "cannot …".
     pub(crate) fn into_error(self, doing: String) -> Error {
         match self {
             Self::Refused(refusal) => Error::Refused {
@@ -56,7 +56,8 @@ impl RequestError {
 }
 
 impl Inner {
-    /// Sends a request that may be repeated, and is not about a decision. `read` picks its good answer.
+    /// Sends and retries an idempotent request that is not about a decision. `read` extracts the
+    /// expected response.
     pub(crate) async fn request<T>(
         &self,
         body: transaction_request::Body,
@@ -79,8 +80,8 @@ impl Inner {
         reply.await.map_err(RequestError::NoResponse)?
     }
 
-    /// Sends a request that may be repeated. `wants_decision`: an answer that says
-    /// "still open" is not an answer.
+    /// Sends and retries an idempotent request about a transaction. With `wants_decision`, it also
+    /// retries while the transaction is undecided.
     pub(crate) async fn ask(
         &self,
         xid: Xid,
@@ -93,8 +94,8 @@ impl Inner {
         reply.await.unwrap_or_else(Reply::NoResponse)
     }
 
-    /// Sends a request until `read` makes something of an answer, or time is up: then the reason
-    /// of the last attempt.
+    /// Resends a request until `read` accepts a response. On timeout, returns the reason why the
+    /// last attempt failed.
     pub(crate) async fn repeat<T>(
         &self,
         body: transaction_request::Body,
@@ -134,7 +135,7 @@ fn closes_before(until: Instant, pause: Duration) -> bool {
     until.saturating_duration_since(clock::now()) <= pause
 }
 
-/// Ask again: why, and after which time at the earliest.
+/// The reason for a retry, and the minimum delay before it.
 pub(crate) type RetryHint = (String, Duration);
 
 fn read(
@@ -173,7 +174,7 @@ fn read(
     }
 }
 
-/// Whether a refusal passes.
+/// Returns a retry hint if the refusal is transient.
 pub(crate) fn retry_hint(refusal: &v1::Refusal) -> Option<RetryHint> {
     match refusal.code() {
         Code::Overloaded

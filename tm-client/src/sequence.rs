@@ -23,7 +23,7 @@ pub struct Sequence {
 #[derive(Default)]
 struct Segments {
     current: Range<u64>,
-    /// How many numbers the last segment had, and when it was asked for.
+    /// The size of the last segment, and when it was requested.
     last_fetch: Option<(u32, Instant)>,
     next: Option<JoinHandle<Result<Range<u64>, BoxError>>>,
 }
@@ -96,7 +96,7 @@ impl Sequence {
             let was_prefetched = segments.next.is_some();
             let mut next = self.await_next(&mut segments).await;
             if next.is_err() && was_prefetched {
-                // That failure may be long past.
+                // The prefetch may have failed long ago, so try once more.
                 next = self.await_next(&mut segments).await;
             }
             segments.current = next.map_err(|error| Error::NoNumber {
@@ -106,7 +106,7 @@ impl Sequence {
         let number = segments.current.start;
         segments.current.start += 1;
         let size = segments.last_fetch.map_or(0, |(size, _)| u64::from(size));
-        // When a tenth is used, which leaves the source much time.
+        // Prefetch once a tenth of the segment is used, which gives the source plenty of time.
         if (segments.current.end - segments.current.start).saturating_mul(10) <= size * 9 {
             self.prefetch(&mut segments);
         }

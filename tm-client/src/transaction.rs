@@ -29,7 +29,7 @@ pub struct GlobalTransaction {
     client: TransactionClient,
     context: TransactionContext,
     doom: DoomWatch,
-    /// Set when the coordinator refused its begin.
+    /// Set if the coordinator refused the begin request.
     refused: RefusedCell,
     /// Set once a decision was requested, so that dropping does nothing.
     ending: bool,
@@ -75,12 +75,12 @@ impl GlobalTransaction {
         &self.client
     }
 
-    /// Why the coordinator refused to begin it, if it did.
+    /// Returns why the coordinator refused to begin the transaction, if it did.
     pub(crate) fn refused(&self) -> Option<Refusal> {
         self.refused.get().cloned()
     }
 
-    /// From now on dropping it rolls nothing back.
+    /// Leaves the decision to the coordinator: dropping the guard no longer rolls back.
     pub(crate) fn detach(mut self) -> Self {
         self.ending = true;
         self
@@ -98,7 +98,8 @@ impl GlobalTransaction {
         self.commit_with(None).await
     }
 
-    /// `result`: what the coordinator keeps for repeats, if the transaction has claimed a key.
+    /// Commits the transaction. If it has claimed an idempotency key, the coordinator stores
+    /// `result` for retries.
     pub(crate) async fn commit_with(
         mut self,
         result: Option<Vec<u8>>,
@@ -109,7 +110,7 @@ impl GlobalTransaction {
         if let Err(error) = self.client.inner.hooks.before_commit(&self).await {
             return Err(self.prevented(error).await);
         }
-        // Hooks make calls, too.
+        // Check again, because a call made by a hook may have doomed the transaction.
         if let Some(reason) = self.doom.reason() {
             return Err(self.doomed(&reason).await);
         }
@@ -119,14 +120,14 @@ impl GlobalTransaction {
         result
     }
 
-    /// A call that was made inside of it failed.
+    /// Rolls back instead of committing, because the transaction is doomed.
     async fn doomed(self, reason: &str) -> CommitError {
         let (xid, reason) = (self.xid(), reason.to_owned());
         self.roll_back_instead(reason.clone()).await;
         CommitError::Doomed { xid, reason }
     }
 
-    /// A hook does not want it to commit.
+    /// Rolls back instead of committing, because a `before_commit` hook failed.
     async fn prevented(self, error: HookError) -> CommitError {
         let (xid, reason) = (self.xid(), error.to_string());
         self.roll_back_instead(format!("before its commit: {reason}"))
@@ -277,7 +278,7 @@ impl Drop for GlobalTransaction {
             reason: reason.to_owned(),
         };
         if self.ending {
-            // Nothing is left to run, unless the future that asked was dropped.
+            // The hooks have already run, unless the commit or rollback future was dropped.
             return self.ended(|| unknown("the caller stopped waiting for the response"));
         }
         let Ok(permit) = Arc::clone(&inner.dropped).try_acquire_owned() else {
@@ -321,7 +322,7 @@ fn nothing_to_undo(xid: Xid, refusal: &Refusal) -> RolledBack {
     }
 }
 
-/// What a refusal says about a decision that was made before.
+/// Extracts the earlier decision from an `AlreadyDecided` refusal.
 fn decided_before(xid: Xid, refusal: &v1::Refusal) -> Option<Outcome> {
     if refusal.code() != Code::AlreadyDecided {
         return None;

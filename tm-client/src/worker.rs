@@ -26,22 +26,22 @@ use crate::{
     xid_generator::{LeaseTerms, XidGenerator},
 };
 
-/// Why a begun transaction cannot go on; set at most once.
+/// Holds the reason why a transaction's begin request was refused. It is set at most once.
 pub(crate) type RefusedCell = Arc<OnceLock<Refusal>>;
 
-/// What the session's task, the renewal and all transactions of the process share.
+/// State shared by the session's task, the lease renewal and all transactions of the client.
 #[derive(Debug)]
 pub(crate) struct Worker {
     client_name: String,
-    /// Random; a reconnect shows the same one.
+    /// The client's random id, which stays the same across reconnects.
     client: u64,
-    /// The application has named the cluster: no other one will do.
+    /// The application pinned the client to a cluster, so it never joins another.
     is_cluster_pinned: bool,
     pub(crate) registry: Registry,
     state: Mutex<State>,
-    /// Told when a lease came or room for begins.
+    /// Notified when a lease is granted or there is capacity for more begin requests.
     changed: Notify,
-    /// Told when a lease should be renewed before its time.
+    /// Notified when the lease should be renewed early.
     wants_renewal: Notify,
 }
 
@@ -49,10 +49,10 @@ pub(crate) struct Worker {
 struct State {
     generator: XidGenerator,
     begins: Begins,
-    /// One for each open transaction of this process.
+    /// The open transactions of this client.
     open: HashMap<Xid, RefusedCell>,
     opening_sent: Option<Instant>,
-    /// Until then, the coordinator wants no begins.
+    /// Until this time, begins fail locally because the coordinator is overloaded.
     overloaded_until: Option<Instant>,
     shut_down: bool,
 }
@@ -60,11 +60,11 @@ struct State {
 /// What a begin has to wait for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Missing {
-    /// A live lease: [`Worker::changed`] tells.
+    /// A valid lease. Wait for [`Worker::changed`].
     Xid(NoXid),
-    /// Room among the begins that are not logged: [`Worker::changed`] tells.
+    /// Capacity for another unlogged begin request. Wait for [`Worker::changed`].
     BeginCapacity,
-    /// Room in the session's queue.
+    /// A slot in the session's queue.
     QueueSlot,
 }
 
@@ -86,7 +86,7 @@ impl Worker {
         }
     }
 
-    /// The random number of this process.
+    /// Returns the client's random id.
     pub(crate) fn client(&self) -> u64 {
         self.client
     }
@@ -99,8 +99,8 @@ impl Worker {
         &self.wants_renewal
     }
 
-    /// Makes an XID, keeps its begin and queues it, in one step: so begins go out
-    /// in the order of their XIDs.
+    /// Generates an XID, stores its begin request and queues it. All of this happens under one
+    /// lock, so that begins are sent in XID order.
     pub(crate) fn begin(
         &self,
         begin: &v1::Begin,
@@ -111,7 +111,7 @@ impl Worker {
         if state.shut_down {
             return Err(Error::ShutDown);
         }
-        // Refused here, a transaction costs the coordinator and the databases nothing.
+        // Refusing the transaction locally puts no load on the coordinator or the databases.
         let now = clock::now();
         if let Some(until) = state.overloaded_until.filter(|until| *until > now) {
             return Err(Error::Overloaded {
@@ -121,8 +121,8 @@ impl Worker {
         if state.begins.is_full() {
             return Ok(Err(Missing::BeginCapacity));
         }
-        // Should the process be paused right after the clock was read, the id is
-        // still unique, as nobody else gets the range; its begin is then refused.
+        // If the process is paused right after reading the clock, the id is still unique, because
+        // no other client gets this range. The coordinator then refuses the begin.
         let xid = match state.generator.generate(now) {
             Ok(xid) => xid,
             Err(reason) => {
@@ -142,12 +142,12 @@ impl Worker {
         Ok(Ok((xid, refused)))
     }
 
-    /// The process is through with a transaction.
+    /// Stops tracking a transaction that this process has finished with.
     pub(crate) fn forget(&self, xid: Xid) {
         self.state.lock().open.remove(&xid);
     }
 
-    /// From now on nothing is begun.
+    /// Makes all further begins fail.
     pub(crate) fn shut_down(&self) {
         self.state.lock().shut_down = true;
         self.changed.notify_waiters();
@@ -157,7 +157,8 @@ impl Worker {
         self.state.lock().shut_down
     }
 
-    /// Until when the holder of a lock may go on. `None`: the lease that it was taken under is over.
+    /// Returns how long the holder of a lock may keep working, or `None` if the lease under which
+    /// the lock was acquired has ended.
     pub(crate) fn safe_until(&self, lock: Xid) -> Option<Instant> {
         let state = self.state.lock();
         state
@@ -166,7 +167,7 @@ impl Worker {
             .filter(|_| !state.shut_down)
     }
 
-    /// Whether XIDs can be made now.
+    /// Checks that there is a valid lease for generating XIDs.
     pub(crate) fn can_generate(&self) -> Result<(), NoXid> {
         let state = self.state.lock();
         match state.generator.times(limits::RENEW_AFTER_PART) {
@@ -176,14 +177,14 @@ impl Worker {
         }
     }
 
-    /// The worker held and when its lease ends and should be renewed.
+    /// Returns the worker number, the lease's expiry and the time at which to renew it.
     pub(crate) fn lease(&self) -> Option<(u16, Instant, Instant)> {
         let state = self.state.lock();
         let (ends, renew_at) = state.generator.times(limits::RENEW_AFTER_PART)?;
         Some((state.generator.worker()?, ends, renew_at))
     }
 
-    /// A lease was granted or renewed; the request for it was sent at `sent`.
+    /// Applies a new or renewed lease, which was requested at `sent`.
     pub(crate) fn granted(&self, lease: &v1::Lease, sent: Instant) -> Result<(), String> {
         self.grant(&mut self.state.lock(), lease, sent)
     }
@@ -201,14 +202,14 @@ impl Worker {
             give_up_begins(state);
         }
         state.generator.grant(terms, sent);
-        // Zero says that nothing is logged.
+        // Zero means that no begin has been logged.
         state.begins.logged_through(lease.begun_through);
         tracing::debug!(worker = terms.worker, ttl = ?terms.ttl, "acquired a lease");
         self.changed.notify_waiters();
         Ok(())
     }
 
-    /// The coordinator says that the lease is over.
+    /// Handles the coordinator's report that the lease has ended.
     pub(crate) fn lease_over(&self, refusal: &v1::Refusal) {
         let mut state = self.state.lock();
         if let Some(worker) = state.generator.worker() {
@@ -249,7 +250,7 @@ impl Worker {
         }
         state.begins.refused(xid);
         if let Some(cell) = state.open.get(&xid) {
-            // A repeat says the same.
+            // The cell may already be set by the same refusal of an earlier attempt.
             let _ = cell.set(refusal);
         }
         drop(state);
@@ -257,7 +258,7 @@ impl Worker {
     }
 }
 
-/// The begins of a lease that is over cannot be logged any more.
+/// Fails the unlogged begins of an ended lease, which the coordinator will no longer accept.
 fn give_up_begins(state: &mut State) {
     for (begin, _) in state.begins.take_all() {
         let cell = Xid::from_u64(begin.xid).and_then(|xid| state.open.get(&xid));
@@ -273,7 +274,8 @@ fn give_up_begins(state: &mut State) {
 
 impl Role<TransactionFrames> for Worker {
     fn opening(&self, cluster: Option<ClusterId>) -> transaction_request::Body {
-        // Before the frame is sent, so that the lease ends here before it ends there.
+        // Read the clock before sending, so that the lease expires here before it does on the
+        // coordinator.
         self.state.lock().opening_sent = Some(clock::now());
         self.open_frame(cluster)
     }
@@ -292,7 +294,8 @@ impl Role<TransactionFrames> for Worker {
             .opening_sent
             .ok_or("received a lease before requesting one")?;
         self.grant(&mut state, &lease, sent)?;
-        // Under the lock: what is queued is also kept, so it would go out twice.
+        // Discard the queue under the lock. Queued begins are also in `begins`, so they would be
+        // sent twice.
         queue.discard();
         let mut again: Vec<_> = state
             .begins
@@ -315,7 +318,7 @@ impl Role<TransactionFrames> for Worker {
         if self.is_cluster_pinned || !state.open.is_empty() {
             return false;
         }
-        // Without a lease nothing is begun before the next cluster has given one.
+        // Drop the lease, so that no transaction begins until the next cluster grants one.
         state.generator.end();
         give_up_begins(&mut state);
         true

@@ -5,7 +5,7 @@ use std::time::Duration;
 use accede_proto::{Xid, XidParts, v1};
 use tokio::time::Instant;
 
-/// What a lease allows, checked.
+/// The validated terms of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseTerms {
     pub(crate) worker: u16,
@@ -16,7 +16,7 @@ pub(crate) struct LeaseTerms {
 }
 
 impl LeaseTerms {
-    /// Reads the wire form; a sentence for people if it makes no sense.
+    /// Parses the wire form. Returns an error message if the terms are invalid.
     pub(crate) fn from_wire(lease: &v1::Lease) -> Result<Self, String> {
         let worker = u16::try_from(lease.worker)
             .ok()
@@ -56,11 +56,11 @@ pub enum NoXid {
     RangeUsedUp,
 }
 
-/// Makes strictly increasing ids inside the leased range.
+/// Generates strictly increasing ids inside the leased range.
 ///
-/// Time only spreads the ids over the range: a clock that stands still, jumps
-/// or runs wild cannot make one twice, because every id is above the last one
-/// and below the ceiling, and no other holder of the worker number gets the range.
+/// The clock only spreads the ids over the range. A clock that stops, jumps or drifts cannot cause
+/// a duplicate, because every id is above the previous id and below the ceiling, and no other
+/// holder of the worker number gets this range.
 #[derive(Debug, Default)]
 pub(crate) struct XidGenerator {
     lease: Option<Lease>,
@@ -72,13 +72,13 @@ pub(crate) struct XidGenerator {
 struct Lease {
     terms: LeaseTerms,
     ends: Instant,
-    /// The time part that belongs to `base_at`.
+    /// The time part that corresponds to `base_at`.
     base_ms: u64,
     base_at: Instant,
 }
 
 impl XidGenerator {
-    /// A lease was granted or renewed; the request for it was sent at `sent`.
+    /// Applies a new or renewed lease, which was requested at `sent`.
     pub(crate) fn grant(&mut self, terms: LeaseTerms, sent: Instant) {
         let (base_ms, base_at) = match &self.lease {
             Some(lease) if lease.terms.worker == terms.worker => (lease.base_ms, lease.base_at),
@@ -89,21 +89,21 @@ impl XidGenerator {
         };
         self.lease = Some(Lease {
             terms,
-            // Beyond the clock's range: it lives as short as it can.
+            // If the expiry overflows the clock, treat the lease as expired.
             ends: sent.checked_add(terms.ttl).unwrap_or(sent),
             base_ms,
             base_at,
         });
     }
 
-    /// The coordinator says that the lease is over.
+    /// Drops the lease after the coordinator has reported that it ended.
     pub(crate) fn end(&mut self) {
         self.lease = None;
         self.last = None;
     }
 
-    /// The worker number held, also after the lease ran out here: the coordinator
-    /// may still know it.
+    /// Returns the worker number, even after the lease has expired locally, because it may still be
+    /// valid on the coordinator.
     pub(crate) fn worker(&self) -> Option<u16> {
         self.lease.as_ref().map(|lease| lease.terms.worker)
     }
@@ -115,14 +115,15 @@ impl XidGenerator {
         Some((lease.ends, lease.ends - rest))
     }
 
-    /// When the last of so many parts of the lease begins, if this id was made under it.
+    /// Returns the time at which `1 / parts` of the lease's TTL remains, if this id was generated
+    /// under the current lease.
     pub(crate) fn last_part_of(&self, id: Xid, parts: u32) -> Option<Instant> {
         let (Lease { terms, ends, .. }, made) = (self.lease.as_ref()?, id.parts());
         let is_same = terms.worker == made.worker && terms.floor_ms <= made.time_ms;
         is_same.then(|| *ends - terms.ttl / parts)
     }
 
-    /// Makes the next id.
+    /// Generates the next id.
     pub(crate) fn generate(&mut self, now: Instant) -> Result<Xid, NoXid> {
         let lease = self.lease.as_ref().ok_or(NoXid::NoLease)?;
         if now >= lease.ends {
@@ -130,18 +131,18 @@ impl XidGenerator {
         }
         let elapsed = now.saturating_duration_since(lease.base_at).as_millis();
         let elapsed = u64::try_from(elapsed).unwrap_or(u64::MAX);
-        // A clock that runs faster than the lease grows must not use it up.
+        // Cap the time part, so that a clock that outruns the renewals does not exhaust the range.
         let clock = lease
             .base_ms
             .saturating_add(elapsed)
             .min(lease.terms.ceiling_ms - 1);
-        // Time part zero is left out: with worker 0 it would hold the id zero, which is none.
+        // Skip time part zero, which for worker 0 would produce the invalid id zero.
         let least = clock.max(lease.terms.floor_ms).max(1);
         let (time_ms, sequence) = match self.last {
             Some((time, sequence)) if time >= least && sequence < XidParts::MAX_SEQUENCE => {
                 (time, sequence + 1)
             }
-            // The millisecond is full: the next one is borrowed.
+            // This millisecond's sequence numbers are used up, so continue in the next millisecond.
             Some((time, _)) if time >= least => (time + 1, 0),
             _ => (least, 0),
         };

@@ -8,7 +8,7 @@ use crate::tokio_postgres::join;
 ///
 /// Hooks that you add to the returned builder run in that transaction.
 pub fn with_hooks(builder: PoolBuilder) -> PoolBuilder {
-    // deadpool runs both inside the caller's `get`, and discards the client if one fails.
+    // deadpool runs both hooks inside the caller's `get`, and discards the client if a hook fails.
     builder.post_create(hook()).post_recycle(hook())
 }
 

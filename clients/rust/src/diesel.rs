@@ -24,7 +24,7 @@ pub enum Error {
     ShuttingDown,
 }
 
-/// A pool whose connections join the transaction of whoever takes them, or none.
+/// A pool whose connections join the transaction, if any, of the task that takes them.
 ///
 /// It does not expose the r2d2 pool, whose `get` would return a connection that still has its
 /// previous user's XID. Clones share their connections.
@@ -78,7 +78,7 @@ impl XidPool {
     }
 }
 
-// By hand, because `PgConnection` is not `Debug`.
+// Implemented by hand, because `PgConnection` is not `Debug`.
 impl std::fmt::Debug for XidPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("XidPool").field(&self.0.state()).finish()

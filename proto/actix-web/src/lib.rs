@@ -122,7 +122,8 @@ where
     }
 }
 
-/// actix-web has its own versions of the HTTP types.
+/// Reads the request's transaction. The method and headers are converted first, because actix-web
+/// has its own versions of the HTTP types.
 fn admit(request: &ServiceRequest, strict: bool) -> Result<Admitted, Refusal> {
     let mut headers = http::HeaderMap::new();
     for name in [XID_HEADER, XID_HEADER_SEATA, DEADLINE_HEADER] {

@@ -21,10 +21,11 @@ pub const QUESTION: &str = "00";
 const TIMEOUT_MS: u64 = 35_000;
 const REQUEST_TIMEOUT_MS: u64 = 3_000;
 const RESUME_MS: u64 = 10_000;
-/// The width of the barrier's columns. MySQL would cut longer names, so that two become one.
+/// The width of the barrier's columns. MySQL would truncate longer names, so two could collide.
 const MAX_NAME_CHARACTERS: usize = 128;
 const MAX_HEADERS: usize = 256;
-/// These belong to one request. Services that pass on all headers of their own caller send them, too.
+/// Headers that apply to a single request and must not be sent to branches. They arrive here from
+/// services that forward all the headers of their own caller.
 const NOT_FORWARDED_HEADERS: [&str; 10] = [
     "accept-encoding",
     "connection",
@@ -292,7 +293,7 @@ fn question(kind: Kind, url: String, custom: &CustomData) -> Result<Option<Branc
                 "the data of the workflow",
                 custom.data.as_deref().unwrap_or_default(),
             )?;
-            // By gRPC, the input is field 1 of a message.
+            // Over gRPC, the input is sent as field 1 of a message.
             let is_grpc = matches!(Target::of(&url), Ok(Target::Grpc { .. }));
             let op = name(
                 "the name of the workflow",

@@ -46,7 +46,7 @@ fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, Error> {
     })
 }
 
-/// JSON within a text, which may be empty.
+/// Parses JSON that is embedded in a string field. An empty string yields the default value.
 pub(crate) fn parse_embedded<T: DeserializeOwned + Default>(
     field: &str,
     text: &str,

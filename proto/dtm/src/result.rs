@@ -4,7 +4,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-/// Wherever these words stand in a body, they count for more than its status.
+/// These keywords take precedence over the HTTP status, wherever they appear in a body.
 const FAILURE: &str = "FAILURE";
 const ONGOING: &str = "ONGOING";
 

@@ -29,10 +29,10 @@ pub(crate) struct Urls {
     data: Option<String>,
 }
 
-/// For each step, those that it waits for.
+/// The dependencies of each step, by step index.
 pub(crate) type Orders = BTreeMap<usize, Option<BTreeSet<usize>>>;
 
-/// Without `orders`, each step waits for the one before it.
+/// Builds the steps of a request. Without `orders`, each step depends on the previous step.
 pub(crate) fn read(
     kind: Kind,
     urls: Vec<Urls>,

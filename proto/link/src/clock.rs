@@ -5,7 +5,7 @@ use tokio::time::Instant;
 /// Monotonic time; tests can pause and advance it.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the crate's one reader of the clock"
+    reason = "the only place in this crate that reads the clock"
 )]
 pub(crate) fn now() -> Instant {
     Instant::now()

@@ -125,8 +125,9 @@ pub fn current() -> Option<TransactionContext> {
     in_scope().flatten()
 }
 
-/// What the scope says in which the task runs: its transaction, or that it works for none on
-/// purpose. Nothing in a task that has no scope at all, such as one that `tokio::spawn` has started.
+/// Returns the context of the task's scope, which is `Some(None)` if the task is deliberately
+/// outside any transaction. Returns `None` if the task has no scope at all, as after
+/// `tokio::spawn`.
 pub(crate) fn in_scope() -> Option<Option<TransactionContext>> {
     CURRENT.try_with(|context| *context).ok()
 }
@@ -164,7 +165,7 @@ pub fn scope<F: Future>(context: Option<TransactionContext>, future: F) -> Scope
     CURRENT.scope(context, future).instrument(span(context))
 }
 
-/// What the log shows of a transaction: the caller's span if that shows it already.
+/// Returns a log span with the transaction's XID, or the caller's span if that already has the XID.
 pub(crate) fn span(context: Option<TransactionContext>) -> Span {
     match context {
         Some(TransactionContext { xid, .. }) if current_xid() != Some(xid) => {

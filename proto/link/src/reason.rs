@@ -18,7 +18,8 @@ pub fn one_line(text: fmt::Arguments<'_>, limit: usize) -> String {
         limit,
         gap: false,
     };
-    // It ends early when the line is full; an error of the text itself leaves what there is.
+    // An error means that the line is full or that formatting failed. Either way, keep the text
+    // written so far.
     let _ = line.write_fmt(text);
     line.text
 }
@@ -26,7 +27,7 @@ pub fn one_line(text: fmt::Arguments<'_>, limit: usize) -> String {
 struct Line {
     text: String,
     limit: usize,
-    /// White space came that is written once something follows.
+    /// Whitespace was skipped. A single space is written before the next character.
     gap: bool,
 }
 
@@ -70,7 +71,7 @@ mod tests {
         assert_eq!(line("a b", 2), "a ");
     }
 
-    /// Shows itself without end.
+    /// A value whose `Display` output never ends.
     struct Endless;
 
     impl fmt::Display for Endless {

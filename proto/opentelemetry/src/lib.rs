@@ -18,7 +18,8 @@ struct OpenTelemetry;
 
 impl Bridge for OpenTelemetry {
     fn current(&self) -> Option<TraceContext> {
-        // A layer can be told not to make its spans current.
+        // The tracing layer can be configured not to make its spans OpenTelemetry's current
+        // context.
         ids(&Context::current()).or_else(|| ids(&Span::current().context()))
     }
 
@@ -31,7 +32,7 @@ impl Bridge for OpenTelemetry {
             true,
             TraceState::NONE,
         );
-        // It fails for a span that the application filters out.
+        // This fails for a span that the application filters out.
         let _ = span.set_parent(Context::new().with_remote_span_context(remote));
     }
 }

@@ -12,7 +12,8 @@ pub enum Client {
 }
 
 impl Client {
-    /// A version that cannot be read counts as the oldest, which is safe with all.
+    /// Parses a Java client's version. An invalid version counts as the oldest, whose handling is
+    /// safe for all clients.
     pub(crate) fn java(version: &str) -> Self {
         let mut numbers = version.split('.').map_while(|number| number.parse().ok());
         Self::Java(numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))

@@ -9,7 +9,8 @@ use crate::{Incoming, Outgoing};
 
 const MAGIC: [u8; 2] = [0xda, 0xda];
 const HEAD: usize = 16;
-/// Seata's own codec. The others build any Java object that the sender names.
+/// The id of Seata's own codec. The other codecs can instantiate any Java class that the sender
+/// names.
 const CODEC: u8 = 1;
 
 /// The kinds of frames.
@@ -66,9 +67,9 @@ impl Decoder for Frames {
     type Item = (u32, Incoming);
     type Error = Unreadable;
 
-    /// Reserves nothing for bytes that have not come.
+    /// Does not reserve memory for bytes that have not arrived.
     fn decode(&mut self, bytes: &mut BytesMut) -> Result<Option<Self::Item>, Unreadable> {
-        // A client that begins with version 2 falls back to the version of the answer.
+        // A client that starts with protocol version 2 falls back to the version of the response.
         if bytes.len() > 2 && !(bytes.starts_with(&MAGIC) && matches!(bytes[2], 1 | 2)) {
             return Err(Unreadable::Protocol);
         }

@@ -64,7 +64,7 @@ pub struct Branch {
     pub kind: BranchType,
     /// As in [`Hello::resources`].
     pub resource: String,
-    /// For [`names::lock_keys`](crate::names::lock_keys).
+    /// The lock keys, in the format that [`names::lock_keys`](crate::names::lock_keys) parses.
     pub rows: String,
     /// Application data, which is returned with the branch's orders.
     pub data: String,
@@ -72,7 +72,7 @@ pub struct Branch {
 
 /// The modes, with their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "their names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum BranchType {
     At = 0,
     Tcc = 1,
@@ -94,9 +94,9 @@ pub enum BranchStatus {
     RetryRollback,
     /// XA only: the database has nothing to commit.
     ReadOnly,
-    /// It is committed.
+    /// The branch is committed.
     Committed,
-    /// It is rolled back.
+    /// The branch is rolled back.
     RolledBack,
     /// The order failed permanently.
     Never,
@@ -113,9 +113,9 @@ pub enum BranchStatus {
 pub struct Finished {
     /// The message of an exception. If set, the other fields are empty.
     pub failure: Option<String>,
-    /// As in the order.
+    /// The XID from the order.
     pub xid: String,
-    /// As in the order.
+    /// The branch id from the order.
     pub branch: u64,
     /// The branch's resulting status.
     pub status: BranchStatus,
@@ -164,7 +164,7 @@ impl Incoming {
                     let code = fields.0.try_get_u16()?;
                     all.push((0, fields.request(code)?));
                 }
-                // Clients that take all answers in one frame may leave the ids out.
+                // Clients that expect all responses in one frame may omit the ids.
                 for (id, _) in &mut all {
                     *id = fields.0.try_get_u32().unwrap_or(0);
                 }
@@ -205,7 +205,7 @@ impl Fields<'_> {
         })
     }
 
-    /// With the unused text that follows it.
+    /// Reads an XID and skips the unused string that follows it.
     fn xid(&mut self) -> Read<String> {
         Ok((self.text()?, self.text()?).0)
     }
@@ -251,7 +251,8 @@ impl Fields<'_> {
         self.take(length as usize)
     }
 
-    /// Keys of rows may be any bytes. Those that then read the same only wait for each other.
+    /// Reads a string lossily, because row keys may be any bytes. Keys that become equal only share
+    /// a lock, which is safe.
     fn take(&mut self, length: usize) -> Read<String> {
         let bytes = self.0.split_off(..length).ok_or(Unreadable::Damaged)?;
         Ok(String::from_utf8_lossy(bytes).into_owned())

@@ -32,7 +32,8 @@ pub fn branch_number(xid: u64, id: u64) -> Option<u32> {
     from(xid << NUMBER_BITS).or_else(|| from(scattered(xid)))
 }
 
-/// Where the ids of further branches start: far from those of the neighboring XIDs.
+/// Returns the base for the ids of branches beyond the first 2,047. It is a hash, to keep those ids
+/// away from the ids of neighboring XIDs.
 fn scattered(xid: u64) -> u64 {
     let hash = Sha256::digest(xid.to_be_bytes());
     hash.first_chunk().copied().map_or(0, u64::from_be_bytes)
@@ -89,7 +90,7 @@ pub fn shortened(mut name: String, most_bytes: usize) -> String {
     name
 }
 
-/// `…;password=secret;…`
+/// Removes the password from a URL like `…;password=secret;…`.
 fn without_password(url: &str) -> String {
     let (mut kept, mut from) = (String::new(), 0);
     for (at, _) in url.to_ascii_lowercase().match_indices("password=") {
@@ -103,7 +104,8 @@ fn without_password(url: &str) -> String {
     kept + &url[from..]
 }
 
-/// `scheme://user:secret@host/…`, `user:secret@tcp(host)/…`, `…:user/secret@host`
+/// Removes the login from a URL like `scheme://user:secret@host/…`, `user:secret@tcp(host)/…` or
+/// `…:user/secret@host`.
 fn without_login(url: &str) -> String {
     let after_login = |text: &str| text.rfind('@').map_or(0, |at| at + 1);
     match url.split_once("://").filter(|_| !url.contains("@tcp(")) {
@@ -197,7 +199,7 @@ mod tests {
             let found = [xid, xid - 1].map(|xid| branch_number(xid, id));
             assert_eq!(found, [Some(number), None]);
         }
-        // Undo records contain these.
+        // Undo records store branch ids, so the mapping must not change.
         assert_eq!(branch_id(5, 3), 10_243);
     }
 }

@@ -4,7 +4,8 @@ use bytes::BufMut as _;
 
 use crate::BranchType;
 
-/// From 2.6.0 on, newer clients would send messages that are not known here.
+/// The version reported to clients. With 2.6.0 or later, newer clients would send messages that
+/// this crate does not support.
 const SERVER_VERSION: &str = "2.5.0";
 
 /// The message of one frame.
@@ -163,7 +164,7 @@ fn head<'a, T>(bytes: &'a mut Vec<u8>, code: u16, result: &Result<T, Failure>) -
     bytes
 }
 
-/// Java reads the length with a sign.
+/// Writes a string, truncated to `i16::MAX` bytes because Java reads the length as signed.
 fn put_text(bytes: &mut Vec<u8>, text: &str) {
     let length = text.floor_char_boundary(i16::MAX as usize);
     bytes.put_u16(length as u16);

@@ -1,29 +1,29 @@
-//! Notes the words and calls anywhere in a statement that change what it is.
+//! Finds the keywords and function calls, anywhere in a statement, that affect its classification.
 
 use accede_rm_agent::proxied::{Mode, Token, is_irreversible, scan};
 
 use super::{is_word, name_of};
 
-/// The functions of dblink that run SQL in another database, where it commits at once.
+/// The dblink functions that run SQL in another database, where it commits immediately.
 const REMOTE: &[&str] = &["dblink", "dblink_exec", "dblink_open", "dblink_send_query"];
 
 #[derive(Default)]
 pub(super) struct Markers<'a> {
     /// The last tokens, the newest first.
     previous: [Option<Token<'a>>; 4],
-    /// Something that it uses, whose effect would outlast a rollback.
+    /// The name of a function or command in the statement whose effect a rollback cannot undo.
     pub(super) irreversible: Option<String>,
-    /// The value with which it calls `set_config('accede.xid', …)`.
+    /// The value that the statement passes to `set_config('accede.xid', …)`.
     pub(super) sets_xid: Option<&'a str>,
     pub(super) isolation: Option<&'static str>,
-    /// It has INSERT, UPDATE or DELETE.
+    /// The statement contains INSERT, UPDATE or DELETE.
     pub(super) writes: bool,
-    /// It has FOR UPDATE, or a weaker locking clause.
+    /// The statement contains FOR UPDATE or a weaker locking clause.
     pub(super) locks: bool,
     pub(super) has_exists: bool,
-    /// It has CONCURRENTLY.
+    /// The statement contains CONCURRENTLY.
     pub(super) is_concurrent: bool,
-    /// It has IN, ANY or OR.
+    /// The statement contains IN, ANY or OR.
     pub(super) has_list: bool,
 }
 
@@ -39,7 +39,7 @@ impl<'a> Markers<'a> {
         self.previous[0] = Some(token);
     }
 
-    /// Looks at a token of DO, which may be its body.
+    /// Scans a token of a DO statement, if the token is the quoted body.
     pub(super) fn push_body(&mut self, text: &'a str, mode: Mode) {
         let quote = match text.strip_prefix('$').and_then(|rest| rest.find('$')) {
             Some(length) => &text[..length + 2],
@@ -89,7 +89,7 @@ impl<'a> Markers<'a> {
 
     fn call(&mut self, mode: Mode) {
         let name = match self.previous[0] {
-            // In `INSERT INTO lo_items (…)`, the name is a table's.
+            // In `INSERT INTO lo_items (…)`, the name is a table, not a function.
             _ if self.names_table() => return,
             token => token.and_then(name_of).unwrap_or_default(),
         };
@@ -119,7 +119,8 @@ impl<'a> Markers<'a> {
         };
         if self.follows(3, &["set_config"]) && name.eq_ignore_ascii_case("'accede.xid'") {
             self.sets_xid = Some(match value.starts_with('\'') {
-                // A parameter may be empty. If it is not, only the capture would refuse the writes.
+                // A parameter may be empty. If it is not, only the capture of AT mode would refuse
+                // the writes, so other modes cannot allow it.
                 false if mode == Mode::At => "",
                 _ => value.trim_matches('\''),
             });

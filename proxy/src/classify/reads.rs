@@ -1,15 +1,15 @@
-//! Recognizes the queries that cannot write, which ordinary requests send most.
+//! Recognizes queries that cannot write, which are the most common in ordinary requests.
 
 use accede_rm_agent::proxied::{Token, scan};
 
-/// The keywords and built-in functions that may stand before a parenthesis.
+/// The keywords and built-in functions that may precede a parenthesis in a read-only query.
 const BEFORE_PARENTHESIS: &str = "select from join on using where having by and or not in any all \
     exists as when then else union over filter cast coalesce nullif count sum min max avg lower upper";
 
 /// Words that mark a write or a lock.
 const WRITES: &str = "insert update delete merge share into";
 
-/// Errs toward false, which only costs a round trip.
+/// Whether the SQL certainly does not write. A false negative only costs a round trip.
 pub(crate) fn only_reads(sql: &[u8]) -> bool {
     let sql = String::from_utf8_lossy(sql);
     let is_among =

@@ -13,7 +13,7 @@ use tokio_util::io::{poll_read_buf, poll_write_buf};
 
 use crate::stream::Stream;
 
-/// The room for one read. It grows while reads fill it.
+/// The minimum buffer size for one read. The size grows while reads fill the buffer.
 const SMALL_READ: usize = 4 << 10;
 const LARGE_READ: usize = 64 << 10;
 
@@ -25,9 +25,9 @@ pub(super) struct Pipes<'a> {
 struct Pipe<'a> {
     stream: &'a mut Stream,
     read_size: usize,
-    /// Nothing more can be read.
+    /// The peer has disconnected, so nothing more can be read.
     is_gone: bool,
-    /// TLS may still hold written bytes.
+    /// The TLS layer may still be buffering written bytes.
     needs_flush: bool,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Pipes<'a> {
         self.server.is_gone
     }
 
-    /// Writes what it can, until there is new input or a side has hung up.
+    /// Writes output until there is new input or one side has disconnected.
     pub(super) async fn exchange(&mut self, session: &mut Session<impl Rules>) {
         poll_fn(|context| {
             let _ = self.poll_write(context, session);
@@ -82,7 +82,7 @@ impl<'a> Pipes<'a> {
 }
 
 impl Pipe<'_> {
-    /// Returns whether something has happened.
+    /// Reads available input. Returns true if data arrived or the peer disconnected.
     fn read(&mut self, context: &mut Context<'_>, input: &mut BytesMut) -> bool {
         if self.is_gone {
             return false;
@@ -98,8 +98,8 @@ impl Pipe<'_> {
         true
     }
 
-    /// After an error the output is discarded. Reading goes on, because a server that hangs up
-    /// sends its reason first.
+    /// Writes the output, or discards it after an error. Reading continues, because a server sends
+    /// its reason before it disconnects.
     fn poll_write(&mut self, context: &mut Context<'_>, output: &mut BytesMut) -> Poll<()> {
         while !output.is_empty() {
             self.needs_flush = true;
@@ -117,7 +117,8 @@ impl Pipe<'_> {
     }
 }
 
-/// Keeps one large message from costing an idle connection memory permanently.
+/// Frees a large empty buffer, so that one large message does not permanently increase an idle
+/// connection's memory.
 fn release_if_large(buffer: &mut BytesMut) {
     if buffer.is_empty() && buffer.try_reclaim(2 * limits::BUFFERED_BYTES) {
         *buffer = BytesMut::new();

@@ -1,13 +1,14 @@
-//! Answers that may be true only because of another transaction's undecided change.
+//! Responses that may be wrong if another transaction's undecided change is rolled back.
 
 use bytes::Bytes;
 
 use crate::{ErrorResponse, message::string};
 
-/// An answer that the caller must confirm before the client relies on it.
+/// A response that depends on rows which another global transaction may still undo. The caller must
+/// confirm it before the client relies on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// The statement affected this many rows, which may be fewer than it names.
+    /// The statement affected this many rows, which may be fewer than it would after a rollback.
     Missed(Search, u64),
     /// An INSERT inserted nothing.
     Skipped,
@@ -15,10 +16,10 @@ pub enum Doubt {
     Duplicate(ErrorResponse),
 }
 
-/// A statement that names rows which it may not find, as the client sent it.
+/// A statement that looks up rows and may not find them, as the client sent it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Search {
-    /// It may have missed a row even if it has affected one.
+    /// The statement may match several rows, so it can miss one even if it affects another.
     is_plural: bool,
     sql: Bytes,
     /// The parameter types, as Parse and ParameterDescription list them.
@@ -27,11 +28,12 @@ pub struct Search {
     pub(crate) values: Bytes,
 }
 
-/// An empty list, which has only its count.
+/// An empty list in the wire format: only a count of zero.
 pub(crate) const NONE: &[u8] = b"\0\0";
 
 impl Search {
-    /// `is_plural`: it may name several rows. The session adds the text and the parameters.
+    /// Creates a search. `is_plural` means that it may match several rows. The session adds the
+    /// text and the parameters.
     #[must_use]
     pub fn new(is_plural: bool) -> Self {
         Self {
@@ -46,13 +48,14 @@ impl Search {
         &self.sql
     }
 
-    /// Whether the other differs only in its parameters' values.
+    /// Whether the two searches differ at most in their parameter values.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         (&self.sql, &self.types) == (&other.sql, &other.types)
     }
 
-    /// Adds the text and the types from the rest of a Query or Parse. `None` if that was cut off.
+    /// Adds the text and the parameter types from the rest of a Query or Parse message. Returns
+    /// `None` if the message is truncated.
     pub(crate) fn parsed(self, body: &[u8]) -> Option<Self> {
         let (sql, types) = string(body);
         let types = if types.is_empty() { NONE } else { types };
@@ -65,7 +68,8 @@ impl Search {
         })
     }
 
-    /// Adds the parameters from the rest of a Bind. `None` if that was cut off.
+    /// Adds the parameters from the rest of a Bind message. Returns `None` if the message is
+    /// truncated.
     pub(crate) fn bound(self, body: &[u8]) -> Option<Self> {
         let (formats, rest) = body.split_first_chunk()?;
         let rest = rest.get(2 * usize::from(u16::from_be_bytes(*formats))..)?;
@@ -85,8 +89,8 @@ impl Doubt {
         search.is_plural.then(|| Self::Missed(search.clone(), 0))
     }
 
-    /// Whether it can be confirmed now. In a failed transaction no statement can run, so the others
-    /// wait for a rollback to a savepoint.
+    /// Whether this doubt can be confirmed now. A failed transaction cannot run statements, so all
+    /// doubts except duplicates wait for a rollback to a savepoint.
     pub(crate) fn is_due(&self, has_failed: bool) -> bool {
         !has_failed || matches!(self, Self::Duplicate(_))
     }

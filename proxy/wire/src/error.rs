@@ -70,14 +70,14 @@ impl ErrorResponse {
         self.field(b'M').unwrap_or_default()
     }
 
-    /// Whether the connection ends with it.
+    /// Whether this error ends the connection.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
-        // Poolers send only the severity that may be translated.
+        // Poolers send only the localized severity field, `S`.
         self.field(b'V').or_else(|| self.field(b'S')) != Some("ERROR")
     }
 
-    /// Appends it as a message.
+    /// Appends this error to `output` as an ErrorResponse message.
     pub fn write(&self, output: &mut BytesMut) {
         message::write(output, backend::ERROR_RESPONSE, &[&self.0]);
     }

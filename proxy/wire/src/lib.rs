@@ -1,9 +1,9 @@
 //! PostgreSQL's wire protocol as `accede proxy` relays it, without I/O, clocks or threads.
 //!
-//! A [`Session`] moves bytes between one client and one server connection, and changes no statement
-//! and no row. While the client has set an XID, it steps in at two points: it sends a *join* ahead
-//! of a local transaction's first statement, and it hands the commit to its caller. It holds back
-//! the answers that the caller may still have to turn into an error.
+//! A [`Session`] relays bytes between one client and one server connection, and changes no
+//! statement and no row. While the client has set an XID, the session intervenes at two points: it
+//! sends a *join* ahead of a local transaction's first statement, and it hands the commit to its
+//! caller. It holds back the responses that the caller may still have to turn into an error.
 
 mod doubt;
 mod error;

@@ -1,12 +1,12 @@
-//! The bounds on what one connection can make the proxy hold.
+//! Limits on the memory that one connection can use in the proxy.
 
 /// The longest message that PostgreSQL itself accepts.
 pub const MAX_MESSAGE_BYTES: usize = 1 << 30;
 
-/// The longest statement under an XID, where its whole text is read before it is sent on.
+/// The longest statement under an XID, where the whole text is read before it is forwarded.
 pub const MAX_STATEMENT_BYTES: usize = 64 << 20;
 
-/// How much of any other message is read before it is sent on. The rest is streamed.
+/// How much of any other message is read before it is forwarded. The rest is streamed.
 pub const HEAD_BYTES: usize = 64 << 10;
 
 /// The longest startup packet that PostgreSQL itself accepts.
@@ -15,8 +15,8 @@ pub const MAX_STARTUP_BYTES: usize = 10_000;
 /// Input is not read while this much output waits for its recipient.
 pub const BUFFERED_BYTES: usize = 256 << 10;
 
-/// How much of the answers of a transaction that has written is held back until its commit. Earlier
-/// answers are sent on, but never the last command tag.
+/// How many bytes of responses are held back until the commit, in a transaction that has written.
+/// Beyond that, earlier responses are forwarded, but never the last command tag.
 pub const HELD_BYTES: usize = 16 << 20;
 
 /// How many messages may be unanswered before the next one waits.

@@ -13,7 +13,7 @@ const SASL: [u8; 4] = 10_u32.to_be_bytes();
 /// How a client has reached the proxy.
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
-    /// Its connection is encrypted.
+    /// The client's connection is encrypted.
     pub has_tls: bool,
     /// The listener is on loopback or a Unix socket.
     pub is_local: bool,
@@ -34,7 +34,7 @@ impl Login {
         }
     }
 
-    /// Passes one message of the server on to the client.
+    /// Forwards one message from the server to the client.
     pub(crate) fn relay(
         &mut self,
         tag: u8,

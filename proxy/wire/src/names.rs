@@ -1,13 +1,14 @@
 //! Remembers what each prepared statement and portal does.
 //!
-//! A Parse, Bind or Close may fail or be skipped, so its change counts permanently only once the
-//! server has confirmed it. A name that is not known is taken for work, which is the safe default.
+//! A Parse, Bind or Close may fail or be skipped, so its change becomes permanent only when the
+//! server confirms it. An unknown name is treated as [`Statement::Work`], which is the safe
+//! default.
 
 use std::collections::{HashMap, VecDeque};
 
 use crate::{ErrorResponse, Statement, codes, limits};
 
-/// The server ignores the rest of a name.
+/// The server truncates names to this length.
 const NAME_BYTES: usize = 63;
 
 /// The two namespaces.
@@ -19,7 +20,7 @@ pub(crate) enum Space {
 
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    /// By [`Space`].
+    /// Indexed by [`Space`].
     confirmed: [HashMap<Box<[u8]>, Statement>; 2],
     unconfirmed: VecDeque<(Space, Box<[u8]>, Statement)>,
 }
@@ -42,7 +43,7 @@ impl Names {
         self.find(space, name).cloned().unwrap_or_default()
     }
 
-    /// The change that giving the name this meaning would make, if any.
+    /// Returns the change that binds the name to this statement, unless nothing needs to be stored.
     pub(crate) fn change(&self, space: Space, name: &[u8], to: &Statement) -> Option<Change> {
         let is_full = self.confirmed[space as usize].len() >= limits::MAX_NAMES;
         let to = match to {
@@ -53,8 +54,8 @@ impl Names {
         is_change.then(|| Change(space, significant(name).into(), to.clone()))
     }
 
-    /// The message was sent. [`confirm`](Self::confirm) or [`discard`](Self::discard) follows, in
-    /// the order of the messages.
+    /// Records the change of a message that was sent. [`confirm`](Self::confirm) or
+    /// [`discard`](Self::discard) follows, in the order of the messages.
     pub(crate) fn propose(&mut self, Change(space, name, to): Change) -> Result<(), ErrorResponse> {
         if self.confirmed[space as usize].len() >= limits::MAX_NAMES && to != Statement::Work {
             let message = format!(
@@ -85,7 +86,7 @@ impl Names {
         self.unconfirmed.pop_front();
     }
 
-    /// Follows a DEALLOCATE of one statement, or of all but the unnamed one.
+    /// Applies a DEALLOCATE of one statement, or of all but the unnamed one.
     pub(crate) fn deallocate(&mut self, name: Option<&[u8]>) {
         let prepared = &mut self.confirmed[Space::Prepared as usize];
         match name {
@@ -94,12 +95,12 @@ impl Names {
         }
     }
 
-    /// Portals end with their transaction.
+    /// Forgets all portals, which end with their transaction.
     pub(crate) fn end_transaction(&mut self) {
         self.confirmed[Space::Portal as usize].clear();
     }
 }
 
-/// A name with its new meaning.
+/// A name and the statement that it will refer to.
 #[derive(Debug)]
 pub(crate) struct Change(Space, Box<[u8]>, Statement);

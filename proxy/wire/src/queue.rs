@@ -15,16 +15,18 @@ pub(crate) struct Sent {
     pub(crate) creates: Option<Box<[u8]>>,
 }
 
-/// Who gets the answer.
+/// The sender of a message, which receives the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Client,
-    /// The proxy, ahead of a message of the client. An error counts as that message's.
+    /// The proxy sent the message ahead of a client's message. An error is reported as the error of
+    /// the client's message.
     Ahead {
-        /// That message is a Query, so no Sync follows it.
+        /// The client's message is a Query, so no Sync follows it.
         of_query: bool,
     },
-    /// The proxy, with a message that must fail. The client gets this error instead.
+    /// The proxy sent a message that is meant to fail. The client gets this error instead of the
+    /// server's.
     Refusal(ErrorResponse),
     /// The caller, while it commits a branch.
     Commit,
@@ -52,7 +54,7 @@ pub(crate) fn ends_with_ready(tag: u8) -> bool {
 }
 
 impl Sent {
-    /// Whether this message of the server is the last of a successful answer.
+    /// Whether a server message of this type completes a successful response.
     pub(crate) fn is_completed_by(&self, answer: u8) -> bool {
         use backend::*;
         match self.tag {
@@ -68,12 +70,12 @@ impl Sent {
         }
     }
 
-    /// Whether it may start a COPY FROM STDIN.
+    /// Whether this message may start a COPY FROM STDIN.
     pub(crate) fn may_copy(&self) -> bool {
         matches!(self.effect, Effect::Ran(Statement::Copy))
     }
 
-    /// The search that it runs, if any.
+    /// The search that this message runs, if any.
     pub(crate) fn search(&self) -> Option<&Search> {
         match &self.effect {
             Effect::Ran(Statement::Search(search)) => Some(search),
@@ -81,7 +83,7 @@ impl Sent {
         }
     }
 
-    /// Whether it is an explicit end of the transaction.
+    /// Whether this message runs a COMMIT or a ROLLBACK.
     pub(crate) fn ends_transaction(&self) -> bool {
         matches!(
             self.effect,

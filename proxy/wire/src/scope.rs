@@ -1,18 +1,19 @@
-//! What a connection's local transactions belong to.
+//! The scope of a connection's local transactions.
 
 use accede_proto::Xid;
 
 /// The value of `accede.xid`, as the client has set it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scope {
-    /// The proxy only passes them on.
+    /// The proxy only relays the local transactions.
     #[default]
     Plain,
-    /// They are branches of this global transaction.
+    /// The local transactions are branches of this global transaction.
     Global(Xid),
-    /// They belong to no global transaction, and wait for the rows that one may still undo.
+    /// The local transactions belong to no global transaction, but wait for rows that a global
+    /// transaction may still undo.
     Local,
-    /// Their global transaction takes no more work, so they may only read.
+    /// The global transaction accepts no more work, so the local transactions may only read.
     Closed,
 }
 

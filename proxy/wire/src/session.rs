@@ -17,7 +17,7 @@ use crate::{
     Client, Doubt, ErrorResponse, Rules, Scope, limits, login::Login, names::Names, queue::Sent,
 };
 
-/// The bytes on their way through a session.
+/// The input and output buffers of a session.
 #[derive(Debug, Default)]
 pub struct Buffers {
     /// The caller appends what it reads from the client.
@@ -35,15 +35,16 @@ pub struct Buffers {
 pub struct Branch {
     /// The global transaction.
     pub xid: Xid,
-    /// The server's process.
+    /// The process id of the server's backend.
     pub backend: Option<i64>,
-    /// The capture has announced a change, which a savepoint may have taken back since.
+    /// The capture has announced a change. A rollback to a savepoint may have undone it since.
     pub has_changes: bool,
-    /// It runs in autocommit mode, and the client has seen results of it, so it may overlook an error.
+    /// The branch runs in autocommit mode and the client has already received results, so the
+    /// client may miss a commit error.
     pub is_reported: bool,
 }
 
-/// The transaction status of ReadyForQuery, kept current between two of them.
+/// The transaction status, as in ReadyForQuery. It is also updated between those messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Status {
     #[default]
@@ -56,37 +57,38 @@ enum Status {
 #[derive(Debug, Default)]
 struct Transaction {
     status: Status,
-    /// A BEGIN is on its way. If it fails, the server skips whatever relied on it.
+    /// A BEGIN has been sent. If it fails, the server skips the messages that depend on it.
     is_opening: bool,
-    /// The proxy has opened it for statements in autocommit mode, and must end it.
+    /// The proxy opened the transaction for statements in autocommit mode, and must end it.
     is_wrapped: bool,
     /// The scope of the last join that was sent, if one was.
     target: Option<Scope>,
-    /// It has run a [`Statement::Outside`](crate::Statement::Outside).
+    /// The transaction has run a [`Statement::Outside`](crate::Statement::Outside).
     is_outside: bool,
-    /// A rollback to a savepoint was sent after that join.
+    /// A rollback to a savepoint was sent after the last join, and may have undone it.
     must_rejoin: bool,
-    /// It was open when the client set its XID, so it may have written without a join.
+    /// The transaction was already open when the client set its XID, so it may have written without
+    /// a join.
     is_late: bool,
     /// The scope of the last join that succeeded.
     joined: Scope,
     backend: Option<i64>,
-    /// What its first join has returned.
+    /// The snapshot that the transaction's first join returned.
     snapshot: Option<String>,
     has_changes: bool,
-    /// The server has sent rows for the client since they were last noted.
+    /// The server has sent rows to the client since the last command tag.
     has_rows: bool,
-    /// The client has got results while it was wrapped.
+    /// The client has received results while the transaction was wrapped.
     has_released: bool,
-    /// The answers that the caller has not confirmed yet.
+    /// The responses that the caller has not confirmed yet.
     doubts: Vec<Doubt>,
 }
 
-/// The client's next message, if that is a LOCK TABLE under an XID.
+/// The state of the client's next message, if that is a LOCK TABLE under an XID.
 #[derive(Debug)]
 enum Lock {
     None,
-    /// It waits until the caller has taken these names.
+    /// The message waits until the caller has taken these table names.
     Waiting(Vec<String>),
     Announced,
 }
@@ -99,7 +101,7 @@ struct Rest {
 }
 
 impl Rest {
-    /// Moves what has arrived. Returns whether the message is complete.
+    /// Forwards or drops the bytes that have arrived. Returns whether the message is complete.
     fn stream(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> bool {
         let bytes = self.bytes.min(input.len());
         if !self.is_dropped {
@@ -129,14 +131,15 @@ pub struct Session<R> {
     rules: R,
     login: Option<Login>,
     cancel_key: Option<Vec<u8>>,
-    /// What the client has set.
+    /// The scope that the client has set.
     scope: Scope,
     transaction: Transaction,
     names: Names,
     unanswered: VecDeque<Sent>,
     client_rest: Rest,
     server_rest: Rest,
-    /// The proxy's own messages, while they wait for the end of one from the client.
+    /// The proxy's own messages, which wait here until a partly forwarded client message is
+    /// complete.
     own: BytesMut,
     /// The texts of the proxy's statements that are prepared on the server, by their numbers.
     prepared: Vec<String>,
@@ -149,9 +152,9 @@ pub struct Session<R> {
     is_unsynced: bool,
     /// The server expects the data of a COPY.
     is_copying: bool,
-    /// The server may be holding answers back until it gets a Flush.
+    /// The server may be buffering responses until it gets a Flush.
     needs_flush: bool,
-    /// The client's next message waits for answers.
+    /// The client's next message must wait for responses from the server.
     is_blocked: bool,
 }
 
@@ -208,8 +211,8 @@ impl<R: Rules> Session<R> {
     /// Whether to read from the client.
     pub fn wants_client(&self) -> bool {
         let is_short = |buffer: &BytesMut| buffer.len() < limits::BUFFERED_BYTES;
-        // The proxy answers some statements itself, so the output to the client counts too. It has
-        // more room, because a client may write all its requests before it reads.
+        // The proxy answers some statements itself, so the output to the client counts too. Its
+        // limit is higher, because a client may write all its requests before it reads.
         is_short(&self.io.to_server)
             && self.io.to_client.len() < 4 * limits::BUFFERED_BYTES
             && (!self.is_blocked || is_short(&self.io.from_client))
@@ -239,7 +242,7 @@ impl<R: Rules> Session<R> {
         self.scope.xid()
     }
 
-    /// What the first join of the open transaction has returned as its snapshot.
+    /// The snapshot that the first join of the open transaction returned.
     pub fn snapshot(&self) -> Option<&str> {
         self.transaction.snapshot.as_deref()
     }
@@ -268,7 +271,7 @@ impl<R: Rules> Session<R> {
         self.client_rest.bytes > 0
     }
 
-    /// The branch, while it waits for the server.
+    /// Returns the open branch if it is waiting for a response from the server.
     pub fn busy_branch(&self) -> Option<Branch> {
         let waits = !self.unanswered.is_empty() && !self.is_copying;
         self.branch().filter(|_| waits)
@@ -283,7 +286,7 @@ impl<R: Rules> Session<R> {
         })
     }
 
-    /// Whether the proxy has to follow each statement, instead of only passing it on.
+    /// Whether the proxy has to inspect each statement, instead of only relaying it.
     fn is_involved(&self) -> bool {
         self.scope() != Scope::Plain || self.transaction.target.is_some()
     }

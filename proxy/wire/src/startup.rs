@@ -15,16 +15,16 @@ pub const HANDSHAKE: u8 = 0x16;
 /// Asks a server for TLS.
 pub const TLS_REQUEST: [u8; 8] = ((8 << 32) | TLS as u64).to_be_bytes();
 
-/// What a client wants.
+/// The request in a startup packet.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Startup<'a> {
-    /// To switch to TLS, and then send another packet.
+    /// Switch to TLS. Another startup packet follows.
     Tls,
-    /// The same with GSSAPI encryption.
+    /// Switch to GSSAPI encryption. Another startup packet follows.
     Gss,
-    /// To cancel the statement of the connection that has this key.
+    /// Cancel the running statement of the connection that has this key.
     Cancel(&'a [u8]),
-    /// To log in to this database.
+    /// Log in to this database.
     Login(&'a [u8]),
 }
 
@@ -92,7 +92,8 @@ fn login(mut parameters: &[u8]) -> Result<Startup<'_>, ErrorResponse> {
     }))
 }
 
-/// Only the server would get an XID from here, and the proxy would not follow it.
+/// Refuses an XID in the startup packet, because only the server would see it and the proxy would
+/// not track it.
 fn check_xid(value: &[u8]) -> Result<(), ErrorResponse> {
     match value {
         b"" | b"required" => Ok(()),

@@ -8,22 +8,23 @@ use crate::{ErrorResponse, Scope, Search};
 /// What the text of a Query or a Parse message does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Statement {
-    /// It may read or write rows.
+    /// A statement that may read or write rows.
     #[default]
     Work,
-    /// A query that calls no function which could write. Only made in [`Scope::Local`].
+    /// A query that calls no function which could write. Used only in [`Scope::Local`].
     Read,
-    /// It is work, and may switch the connection to COPY FROM STDIN.
+    /// Like `Work`, but it may switch the connection to COPY FROM STDIN.
     Copy,
-    /// It is work that names rows, and may find fewer.
+    /// Like `Work`, but it looks up rows and may not find all of them.
     Search(Search),
-    /// It sets this isolation level, which must come before the join, and then does the other.
+    /// Sets this isolation level, which must come before the join, and then runs the inner
+    /// statement.
     Isolated(&'static str, Box<Statement>),
-    /// It writes nothing, and may have to run before the transaction has a snapshot.
+    /// A statement that writes nothing, and may have to run before the transaction has a snapshot.
     Neutral,
-    /// The same, and it locks tables whose names are among these.
+    /// Like `Neutral`, but it locks tables whose names are among these.
     Lock(Vec<String>),
-    /// It removes the prepared statement with this name, or all of them.
+    /// Removes the prepared statement with this name, or all prepared statements.
     Deallocate(Option<Box<[u8]>>),
     /// BEGIN or START TRANSACTION.
     Begin,
@@ -31,25 +32,26 @@ pub enum Statement {
     Commit,
     /// ROLLBACK or ABORT.
     Rollback,
-    /// A rollback to a savepoint, which may also take the join back.
+    /// A rollback to a savepoint, which may also undo the join.
     RollbackTo,
     /// `SET accede.xid`, which the proxy answers itself.
     SetXid(Option<Xid>),
-    /// The same for the values that are not an XID.
+    /// `SET accede.xid` with a value that is not an XID.
     SetScope(Scope),
-    /// It empties `accede.xid` on the server, which puts the rest of the transaction in
+    /// Clears `accede.xid` on the server, which puts the rest of the transaction in
     /// [`Scope::Local`]. Refused under an XID.
     Outside {
-        /// The error for that case.
+        /// The error to return under an XID.
         refusal: ErrorResponse,
-        /// What the text does besides.
+        /// The classification of the rest of the text.
         then: Box<Statement>,
     },
-    /// It cannot be undone. Refused under an XID, and work otherwise.
+    /// A statement that cannot be undone. Refused under an XID, and treated as `Work` otherwise.
     Irreversible(ErrorResponse),
-    /// The same, and it cannot run inside a transaction, so the proxy opens none for it.
+    /// Like `Irreversible`, but it cannot run inside a transaction, so the proxy opens none for it.
     Standalone(ErrorResponse),
-    /// It ends a transaction where the proxy cannot step in. Refused under an XID and in a branch.
+    /// Ends a transaction in a way that the proxy cannot intercept. Refused under an XID and in a
+    /// branch.
     HiddenEnd(ErrorResponse),
     /// Always refused.
     Invalid(ErrorResponse),
@@ -68,7 +70,8 @@ pub trait Rules {
     /// add its snapshot.
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request>;
 
-    /// The same for any two scopes. `from` is `None` if the transaction has not run any work yet.
+    /// Like [`join`](Self::join), for any two scopes. `from` is `None` if the transaction has not
+    /// run any work yet.
     fn enter(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         self.join(from.and_then(Scope::xid), to.xid())
     }

@@ -9,8 +9,8 @@ use crate::Error;
 #[derive(Clone)]
 pub(crate) struct Address {
     pub(crate) url: Url,
-    /// The operator vouches that what the broker has acknowledged survives its crash, so its settings
-    /// for that are not checked. Hosted brokers hide or ignore them.
+    /// The operator guarantees that acknowledged messages survive a broker crash, so the broker's
+    /// durability settings are not checked. Hosted brokers hide or ignore those settings.
     #[cfg_attr(
         not(any(feature = "kafka", feature = "nats", feature = "redis")),
         expect(dead_code)
@@ -52,7 +52,7 @@ impl Address {
             ("kafka", _) if !login.is_empty() => Err(invalid(
                 "has a login, which Kafka takes as the options sasl.username and sasl.password",
             )),
-            // Its client fails over by itself.
+            // The Kafka client fails over between the servers by itself.
             ("kafka", [first, _, ..]) => {
                 let others = query.replacen('?', "&", 1);
                 let query = format!("?bootstrap.servers={}{others}", hosts.join(","));
@@ -68,7 +68,7 @@ impl Address {
     }
 
     fn new(mut url: Url) -> Result<Self, Error> {
-        // Only web forms mean a space by it, whereas many Base64 secrets have one.
+        // Keep `+` literal. It means a space only in web forms, and many Base64 secrets contain it.
         let query = url.query().map(|query| query.replace('+', "%2B"));
         url.set_query(query.as_deref());
         let (own, others): (Vec<_>, Vec<_>) = url

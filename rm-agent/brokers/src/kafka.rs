@@ -34,7 +34,7 @@ pub(crate) struct Kafka;
 #[async_trait]
 impl Kind for Kafka {
     async fn sender(&self, address: &Address) -> Result<Box<dyn Sender>, Error> {
-        // The partitioner is Java's, so that a key has one partition whoever writes.
+        // Use the Java client's partitioner, so that all producers map a key to the same partition.
         let settings = [
             ("enable.idempotence", "true"),
             ("acks", "all"),
@@ -65,14 +65,15 @@ impl Kind for Kafka {
     }
 }
 
-/// Closed on a thread of its own: that blocks, for long if the broker is away.
+/// A Kafka client that is dropped on a separate thread. Closing it blocks, and takes long if the
+/// broker is unreachable.
 struct Client<T: Send + 'static>(Option<T>);
 
 impl<T: Send> std::ops::Deref for Client<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("it is there until the drop")
+        self.0.as_ref().expect("only `drop` takes the client")
     }
 }
 
@@ -83,7 +84,8 @@ impl<T: Send> Drop for Client<T> {
     }
 }
 
-/// The URL's query holds settings of librdkafka; those that safety needs stand above them.
+/// Creates a client with the librdkafka settings in the URL's query. `settings`, which safety
+/// depends on, override them.
 fn client<T: FromClientConfig + Send>(
     url: &Url,
     settings: &[(&str, &str)],
@@ -100,13 +102,14 @@ fn client<T: FromClientConfig + Send>(
         .map(|client| Client(Some(client)))
         .map_err(|error| {
             let why = match error {
-                // Its name may be the rest of a password that has an ampersand.
+                // Omit the setting's name, which may be the rest of a password that contains an
+                // ampersand.
                 KafkaError::ClientConfig(_, why, name, _)
                     if why.contains("No such") && !name.contains('.') =>
                 {
                     format!("one of them is unknown; {HOW_TO_ENCODE}")
                 }
-                // Without the value, which may be a password.
+                // Omit the value, which may be a password.
                 KafkaError::ClientConfig(_, why, ..) => why,
                 other => other.to_string(),
             };
@@ -118,7 +121,7 @@ fn client<T: FromClientConfig + Send>(
         })
 }
 
-/// Refuses a topic that is missing, or that would lose what it has confirmed.
+/// Refuses a topic that is missing, or that could lose acknowledged messages.
 async fn check(admin: &Admin, topic: &str, is_durable: bool) -> Result<(), Error> {
     let unfit = |why: &str| Err(Error::Unfit(format!("Kafka topic {topic:?} {why}")));
     if !topic
@@ -186,7 +189,7 @@ struct Producer {
     producer: Client<FutureProducer>,
     admin: Admin,
     is_durable: bool,
-    /// Topics that were checked.
+    /// The topics that have passed `check`.
     checked_topics: HashSet<String>,
 }
 
@@ -241,7 +244,8 @@ impl Sender for Producer {
             }
         });
         let mut outcomes = try_join_all(sending).await?;
-        // Kafka refuses whole batches: only a message that is refused alone is to blame.
+        // Kafka refuses whole batches, so resend each refused message alone to find the faulty
+        // ones.
         for (message, outcome) in messages.iter().zip(&mut outcomes) {
             if matches!(outcome, Err(Refused::Never(_))) {
                 *outcome = self.produce(message).await?;

@@ -143,9 +143,9 @@ const KINDS: &[(&[&str], &dyn Kind)] = &[
 /// A broker's address. Its `Debug` output omits the password.
 #[derive(Clone)]
 pub struct Broker {
-    /// At least one.
+    /// Never empty.
     addresses: Vec<Address>,
-    /// Which of them to try first.
+    /// The index of the address to try first.
     current: Arc<AtomicUsize>,
     kind: &'static dyn Kind,
 }

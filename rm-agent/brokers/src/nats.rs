@@ -46,7 +46,7 @@ impl Kind for Nats {
         is_subject(topic)
             .and_then(|()| connection.check_stored(topic))
             .map_err(Error::Unfit)?;
-        // The names of consumers have no dots.
+        // Consumer names cannot contain dots.
         let name = utf8_percent_encode(name, NON_ALPHANUMERIC)
             .to_string()
             .replace('%', "_");
@@ -111,7 +111,7 @@ impl Connection {
             single_login_options(url).tls_client_config(tls::client_config().map_err(unavailable)?);
         let options = match requires_tls {
             true => options.require_tls(true),
-            // The client would otherwise take its TLS configuration as a demand for TLS.
+            // Otherwise the client would require TLS because it has a TLS configuration.
             false => options.tls_optional(),
         };
         let client =
@@ -181,8 +181,8 @@ impl Connection {
     }
 }
 
-/// The client cannot be told not to connect again, but it can be denied a second login. Otherwise a
-/// message that it has buffered could overtake one that the server lost in a restart.
+/// Returns options that allow only one login, because the client's reconnects cannot be disabled.
+/// After a reconnect, a buffered message could overtake one that the server lost in a restart.
 fn single_login_options(url: &Url) -> ConnectOptions {
     let plain = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let mut auth = Auth::new();
@@ -218,7 +218,7 @@ fn loss_reason(stream: &Config) -> Option<&'static str> {
     }
 }
 
-/// Subjects that begin with `$` are commands to the server.
+/// Checks that a topic is a valid subject. Subjects that begin with `$` are commands to the server.
 fn is_subject(topic: &str) -> Result<(), String> {
     let is_invalid = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | '>');
     if topic.starts_with('$') || topic.contains(is_invalid) || topic.split('.').any(str::is_empty) {
@@ -264,7 +264,7 @@ impl Sender for Connection {
         &mut self,
         messages: &[MessageDelivery],
     ) -> Result<Vec<Result<(), Refused>>, Error> {
-        // Somebody may have added the subject since.
+        // Refresh the stream's configuration, because the subject may have been added since.
         if messages
             .iter()
             .any(|message| self.check_stored(&message.topic).is_err())
@@ -287,17 +287,18 @@ struct Consumer {
     stream: Stream,
     consumer: PullConsumer,
     topic: String,
-    /// What an earlier receiver had in hand. NATS would deliver it again only after later messages, so
-    /// it is read from the stream first.
+    /// The range of messages that an earlier receiver did not acknowledge. NATS would redeliver
+    /// them only after later messages, so they are read from the stream first.
     unacknowledged: Option<RangeInclusive<u64>>,
-    /// How many deliveries the consumer has made: a jump shows that some went elsewhere.
+    /// The consumer's delivery count. A gap shows that some messages went to another receiver.
     deliveries: u64,
-    /// To acknowledge this one is to acknowledge all before it.
+    /// The newest message received. Acknowledging it also acknowledges all earlier messages.
     newest: Option<(u64, jetstream::Message)>,
 }
 
 impl Consumer {
-    /// `place`: its number and time in the stream. Numbers are reused if a stream is recreated.
+    /// Converts a message. `position` is its sequence number and its time in the stream, because
+    /// numbers are reused if a stream is recreated.
     fn read(
         &self,
         headers: Option<&HeaderMap>,

@@ -88,7 +88,7 @@ fn classify_error(error: &lapin::Error) -> Error {
 
 struct OpenChannel {
     channel: Channel,
-    /// Closed when it is dropped.
+    /// Dropping the connection closes it.
     _connection: Connection,
 }
 
@@ -97,7 +97,7 @@ impl OpenChannel {
         if url.scheme() == "amqps" {
             tls::ensure_default_provider();
         }
-        // A slash alone would name a virtual host without a name.
+        // A trailing slash would select a virtual host with an empty name.
         let url = url.as_str().trim_end_matches('/');
         let connection = Connection::connect(url, ConnectionProperties::default()).await?;
         let channel = connection.create_channel().await?;
@@ -126,8 +126,8 @@ impl OpenChannel {
             ("x-single-active-consumer", AMQPValue::Boolean(true)),
             // If a policy limits its length, a full queue would drop its oldest messages.
             ("x-overflow", AMQPValue::LongString("reject-publish".into())),
-            // RabbitMQ 4 drops a message after 20 deliveries, and without a limit one that comes back
-            // loses its place.
+            // By default, RabbitMQ 4 drops a message after 20 deliveries. With no limit at all, a
+            // requeued message would lose its position in the queue.
             ("x-delivery-limit", AMQPValue::LongInt(i32::MAX)),
         ] {
             kind.insert(name.into(), value);
@@ -178,7 +178,7 @@ impl Sender for OpenChannel {
         &mut self,
         messages: &[MessageDelivery],
     ) -> Result<Vec<Result<(), Refused>>, Error> {
-        // Otherwise a message that no queue takes is confirmed and gone.
+        // Without `mandatory`, a message that is routed to no queue is confirmed and then dropped.
         let mandatory = BasicPublishOptions {
             mandatory: true,
             ..Default::default()
@@ -210,7 +210,7 @@ impl Sender for OpenChannel {
             }
             returned.extend(confirmation.take_message());
         }
-        // A returned message comes with whichever confirmation is next, so only its id tells which it is.
+        // A returned message is attached to an arbitrary confirmation, so it is matched by its id.
         let ids = returned
             .iter()
             .filter_map(|back| back.properties.message_id().as_ref());
@@ -241,7 +241,7 @@ impl Drop for Queue {
     fn drop(&mut self) {
         let (channel, consumer) = (self.open.channel.clone(), self.deliveries.get_ref().clone());
         self.runtime.spawn(async move {
-            // If that fails, the messages come back with the end of the connection.
+            // If closing fails, the messages are requeued when the connection ends.
             let _ = timeout(limits::REQUEST, channel.close(REPLY_SUCCESS, "OK".into())).await;
             drop(consumer);
         });

@@ -18,8 +18,8 @@ use crate::{Address, Error, Kind, Receiver, Refused, Sender, limits, tls, unavai
 /// The field of an entry that holds the message's body.
 const BODY: &str = "data";
 
-/// For a user who may not run a command. Without `INFO`, which `-@dangerous` removes, a failover that
-/// has lost messages would go unnoticed.
+/// The advice for a user that lacks a permission. `-@dangerous` removes `INFO`, without which a
+/// failover that lost messages would go unnoticed.
 const GRANT: &str = "grant +info +xadd +xread +xgroup +xinfo and the topics' keys with ACL SETUSER";
 
 pub(crate) struct Redis;
@@ -92,7 +92,8 @@ async fn connect(Address { url, is_durable }: &Address) -> Result<MultiplexedCon
     Err(Error::Unfit(format!("Redis would lose messages: {why}")))
 }
 
-/// Changes when the server becomes a replica, which takes another's data, or when a proxy leads elsewhere.
+/// Returns the server's role and replication id. They change when the server becomes a replica,
+/// which replaces its data, or when a proxy switches to another server.
 async fn replication_identity(
     connection: &mut MultiplexedConnection,
 ) -> Result<[Option<String>; 2], Error> {
@@ -141,7 +142,7 @@ impl Sender for Writer {
             .await;
         let read = |answer: Value| match answer.extract_error() {
             Ok(_) => Ok(Ok(())),
-            // After a switch-over only a new connection finds the primary.
+            // After a failover, only a new connection reaches the primary.
             Err(error) if error.code() == Some("READONLY") => Err(unavailable(error)),
             Err(error) if error.code() == Some("NOPERM") => {
                 Ok(Err(Refused::ForNow(classify_error(&error).to_string())))
@@ -157,7 +158,8 @@ impl Sender for Writer {
             .collect()
     }
 
-    /// Also with `appendfsync always`: replicas are asynchronous, and one that lags may not even be connected.
+    /// Not zero even with `appendfsync always`: replication is asynchronous, and a lagging replica
+    /// may not even be connected.
     fn settles_after(&self) -> Duration {
         limits::REDIS_SETTLES
     }
@@ -172,8 +174,8 @@ impl Sender for Writer {
     }
 }
 
-/// Reads the stream itself, not through its group: entries that a dead reader had in hand would come
-/// after later ones there.
+/// Reads the stream directly instead of through its group, which would deliver a dead reader's
+/// pending entries after later ones.
 struct Reader {
     connection: MultiplexedConnection,
     topic: String,

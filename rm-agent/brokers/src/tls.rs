@@ -1,20 +1,21 @@
 //! Chooses the cryptography for the TLS clients of brokers and databases.
 //!
-//! Left to itself, rustls panics in a program whose dependencies enable two providers, as `reqwest`
-//! with its default features does beside this crate.
+//! By default, rustls panics if a program's dependencies enable two providers. That happens when
+//! `reqwest` with its default features is used together with this crate.
 
 use rustls::crypto::{CryptoProvider, ring};
 
-/// For clients that use the process's default provider. The application's own choice wins.
+/// Installs a default provider for clients that need one, unless the application has installed its
+/// own.
 pub fn ensure_default_provider() {
     if CryptoProvider::get_default().is_none() {
-        // It fails only if another thread was faster.
+        // This fails only if another thread has just installed a provider.
         let _ = ring::default_provider().install_default();
     }
 }
 
-/// Trusts the system's authorities. It leaves the process's default alone, because most connections
-/// turn out not to need TLS.
+/// Builds a configuration that trusts the system's certificate authorities. It installs no default
+/// provider, because most connections turn out not to need TLS.
 #[cfg(feature = "nats")]
 pub(crate) fn client_config() -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = CryptoProvider::get_default().cloned();

@@ -10,18 +10,18 @@ use syn::{
 pub(crate) struct Key {
     pub(crate) name: &'static str,
     pub(crate) example: &'static str,
-    /// What is asked when it is missing; `None`: it may be.
+    /// The error message if the key is missing, or `None` if the key is optional.
     pub(crate) missing: Option<&'static str>,
 }
 
 /// The attribute's validated arguments.
 pub(crate) struct Arguments<const N: usize> {
     pub(crate) resource: LitStr,
-    /// In the order of the keys; `None` only where a key may be missing.
+    /// The methods, in the order of the keys. Only an optional key can be `None`.
     pub(crate) methods: [Option<Ident>; N],
 }
 
-/// Reads the arguments of an attribute with these keys beside `resource`.
+/// Parses the arguments of an attribute that takes `resource` and these keys.
 pub(crate) fn read<const N: usize>(
     tokens: TokenStream,
     keys: &[Key; N],

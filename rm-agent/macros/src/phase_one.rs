@@ -7,9 +7,10 @@ use syn::{
     Signature, Type, spanned::Spanned as _,
 };
 
-/// What is read from the method's signature.
+/// The types in the annotated method's signature.
 pub(crate) struct PhaseOne {
-    /// `None`: the method begins one itself, which only some [`Shape`]s allow.
+    /// The transaction parameter's type. `None` if the method begins its own transaction, which
+    /// only some [`Shape`]s allow.
     pub(crate) transaction: Option<Type>,
     pub(crate) arguments: Type,
     pub(crate) output: Type,
@@ -26,20 +27,20 @@ impl PhaseOne {
     }
 }
 
-/// What an attribute asks of the method that it stands on.
+/// The signature that an attribute requires of its method.
 pub(crate) struct Shape {
-    /// Its name.
+    /// The attribute's name.
     pub(crate) attribute: &'static str,
-    /// What the method is.
+    /// What error messages call the method, such as "try" or "step".
     pub(crate) role: &'static str,
-    /// What it must take.
+    /// The error message that describes the required parameters.
     pub(crate) inputs: &'static str,
-    /// Whether it may go without a transaction.
+    /// Whether the method may omit the transaction parameter and begin its own transaction.
     pub(crate) may_begin: bool,
 }
 
 impl Shape {
-    /// Of a method that is called with arguments.
+    /// Returns the shape of a TCC or 3PC method, which is called with arguments.
     pub(crate) const fn of_call(attribute: &'static str, role: &'static str) -> Self {
         Self {
             attribute,
@@ -51,7 +52,7 @@ impl Shape {
     }
 }
 
-/// Keeps the method and writes `action` beside it; an error is written there as one.
+/// Emits the method unchanged, together with the output of `action` or a compile error.
 pub(crate) fn expand(
     shape: &Shape,
     item: &TokenStream,
@@ -64,7 +65,7 @@ pub(crate) fn expand(
                 "`#[{}]` can only be applied to an async method with a body",
                 shape.attribute
             );
-            // The item itself stays, so that the compiler's own words about it stay too.
+            // Keep the item, so that the compiler still reports its own errors about it.
             let error = Error::new(error.span(), text).to_compile_error();
             return quote! { #error #item };
         }
@@ -73,7 +74,7 @@ pub(crate) fn expand(
         Ok(action) => quote! { #method #action },
         Err(error) => {
             let error = error.to_compile_error();
-            // Without the attribute the method still exists for its callers.
+            // Keep the method, so that its callers do not cause further errors.
             quote! { #error #method }
         }
     }
@@ -142,9 +143,9 @@ pub(crate) fn type_argument_of(argument: &Type, outside: &str, shape: &Shape) ->
     }
 }
 
-/// A handler of phase two, as the library calls it.
+/// Generates the closure through which the library calls a phase-two handler.
 pub(crate) fn ended(handler: &Ident) -> TokenStream {
-    // Errors show at the name in the attribute.
+    // The span makes compile errors point at the handler's name in the attribute.
     quote_spanned! {handler.span()=>
         |service, tx, arguments| ::std::boxed::Box::pin(async move {
             ::accede_rm_agent::tcc::__macros::ended(

@@ -50,7 +50,7 @@ fn action(
         resource.value()
     );
     let ended = |handler: &Ident| {
-        // Errors show at the name in the attribute.
+        // The span makes compile errors point at the handler's name in the attribute.
         quote_spanned! {handler.span()=>
             |service, tx, input| ::std::boxed::Box::pin(async move {
                 ::accede_rm_agent::saga::__macros::ended(

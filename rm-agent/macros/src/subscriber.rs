@@ -87,7 +87,7 @@ fn subscriber(
         name.value(),
         topic.value()
     );
-    // Without a transaction of ours it begins its own.
+    // A method without a transaction parameter begins its own transaction.
     let (tx, kind, make, types) = match &found.transaction {
         Some(transaction) => (
             Some(quote! { tx, }),

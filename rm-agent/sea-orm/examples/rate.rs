@@ -1,4 +1,5 @@
-//! Measures one-row branches through SeaORM and through sqlx, in turns, on a temporary PostgreSQL server.
+//! Compares the throughput of one-row branches through SeaORM and through sqlx, in alternating
+//! rounds on a temporary PostgreSQL server.
 //!
 //! `cargo run --release -p accede-sea-orm --example rate`
 
@@ -16,7 +17,7 @@ const CLIENTS: i32 = 8;
 const ROUNDS: usize = 7;
 const ROUND: Duration = Duration::from_secs(2);
 
-/// The table.
+/// A row of the `stock` table.
 #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
 #[sea_orm(table_name = "stock")]
 pub struct Model {
@@ -25,7 +26,7 @@ pub struct Model {
     count: i32,
 }
 
-/// It has none.
+/// The table has no relations.
 #[derive(Clone, Copy, Debug, EnumIter, DeriveRelation)]
 pub enum Relation {}
 
@@ -54,7 +55,7 @@ async fn rate(
 }
 
 #[tokio::main]
-#[expect(clippy::print_stdout, reason = "the result")]
+#[expect(clippy::print_stdout, reason = "prints the measurements")]
 async fn main() -> Result<(), BoxError> {
     let pool = sqlx::PgPool::connect(&accede_test_servers::postgres::database().await).await?;
     let table = "CREATE TABLE stock (id int PRIMARY KEY, count int NOT NULL);

@@ -76,7 +76,7 @@ impl AtDatabase {
     }
 }
 
-/// A pool needs no lock, unlike a transaction.
+/// The pool's counterpart of a transaction's lock guard. A pool needs no lock.
 struct PoolGuard<'a>(&'a Pool);
 
 impl PoolGuard<'_> {

@@ -36,8 +36,8 @@ macro_rules! on_any {
     };
 }
 
-/// Implements `ConnectionTrait` and `StreamTrait`. The type has a method `lend`, whose result has a method
-/// `executor` that returns a [`Backend`] of executors.
+/// Implements `ConnectionTrait` and `StreamTrait`. The type must have a method `acquire`, whose
+/// result has a method `executor` that returns a [`Backend`] of executors.
 macro_rules! runs_statements {
     ($type:ty) => {
         const _: () = {

@@ -19,7 +19,8 @@ type Local = Backend<postgres::AtTransaction, mariadb::AtTransaction, sqlite::At
 #[derive(Debug)]
 pub struct AtDatabaseTransaction {
     shared: Arc<Shared>,
-    /// 0 for the outermost one. Nested ones are numbered in the order in which they begin.
+    /// 0 for the outermost transaction. Nested transactions are numbered in the order in which they
+    /// begin.
     number: u64,
 }
 
@@ -134,7 +135,8 @@ impl AtDatabaseTransaction {
     /// Waits for the connection, and first rolls back the transactions that were dropped.
     async fn acquire(&self) -> Result<MutexGuard<'_, Open>, DbErr> {
         let mut open = self.shared.open.lock().await;
-        // An entry goes only when its rollback is done, because this future may be canceled.
+        // An entry is removed only after its rollback completes, because this future may be
+        // canceled.
         while let Some(dropped) = self.shared.outermost_dropped(&open) {
             open.end(dropped, false).await?;
         }
@@ -167,7 +169,7 @@ impl Shared {
 impl Drop for AtDatabaseTransaction {
     fn drop(&mut self) {
         self.shared.dropped.lock().push(self.number);
-        // The locks must be released now, even if a nested transaction is still around.
+        // Release the database locks now, even if a nested transaction still exists.
         if self.number == 0
             && let Ok(mut open) = self.shared.open.try_lock()
         {

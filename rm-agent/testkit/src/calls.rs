@@ -75,7 +75,7 @@ where
         Ok(report)
     }
 
-    /// What these transactions leave when nothing disturbs them.
+    /// Returns the state that these transactions produce without faults.
     async fn without_faults(
         &self,
         committed: &[u64],
@@ -102,7 +102,7 @@ where
         })
     }
 
-    /// Plays transactions from the start; those that committed.
+    /// Resets the data and runs the transactions. Returns the numbers of those that committed.
     async fn play(
         &self,
         scripts: &[Script],

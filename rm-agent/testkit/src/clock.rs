@@ -1,6 +1,6 @@
 //! The only module in this crate that reads a clock.
 
-#![expect(clippy::disallowed_methods, reason = "everything else comes here")]
+#![expect(clippy::disallowed_methods, reason = "the crate's only clock access")]
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -23,16 +23,17 @@ use parking_lot::Mutex;
 use crate::clock;
 
 const PROCESS: ProcessId = ProcessId(1);
-/// A transaction's timeout. Nothing waits for it.
+/// The timeout of each transaction. No test waits for it.
 const TIMEOUT_MS: u32 = 600_000;
-/// How often time passes in a row until something must have happened.
+/// How many deadlines `advance_time` may skip to before it gives up.
 const MAX_TIME_ADVANCES: u32 = 1_000;
-/// Transactions begun under one renewal of the lease: its range of XIDs is limited.
+/// How many transactions are begun before the lease is renewed, because its XID range is limited.
 const BEGUN_PER_LEASE: u64 = 400;
 
 pub(crate) struct Coordinator {
     inner: Mutex<Inner>,
-    /// The agent is dead: what its remains say is not heard.
+    /// Set while a crashed agent's work is dropped, so that reports from its destructors are
+    /// ignored.
     is_muted: AtomicBool,
 }
 
@@ -45,7 +46,7 @@ struct Inner {
     lease: Lease,
     begun: u64,
     requests: u64,
-    /// The registrations that are known, for those who take them back.
+    /// The request id of each registered branch, which is needed to withdraw the branch.
     registered: Vec<(accede_core::Xid, BranchId, RequestId)>,
 }
 
@@ -89,7 +90,7 @@ impl Coordinator {
         self.inner.lock().begin()
     }
 
-    /// Asks for a decision; what was decided.
+    /// Requests a commit or a rollback, and returns the actual decision.
     pub(crate) fn decide(&self, xid: Xid, wanted: Decision) -> Decision {
         let mut inner = self.inner.lock();
         let xid = core_xid(xid);
@@ -103,7 +104,7 @@ impl Coordinator {
         };
         match inner.apply(first) {
             Reply::Decided(decision, _) => decision,
-            // A branch is not done and never will be.
+            // The commit is waiting for a branch that will never finish phase one.
             _ => match inner.apply(roll_back()) {
                 Reply::Decided(decision, _) => decision,
                 other => panic!("a rollback was answered by {other:?}"),
@@ -111,7 +112,7 @@ impl Coordinator {
         }
     }
 
-    /// The orders that are due for a transaction, taken.
+    /// Removes and returns the pending orders of a transaction.
     pub(crate) fn orders(&self, xid: Xid) -> Vec<Order> {
         let mut inner = self.inner.lock();
         let (due, others): (VecDeque<Order>, _) = inner
@@ -122,7 +123,7 @@ impl Coordinator {
         due.into()
     }
 
-    /// An order was carried out.
+    /// Reports that an order succeeded.
     pub(crate) fn finished(&self, order: &Order, done: Done) {
         let outcome = match done {
             Done::Finished => Outcome::Finished,
@@ -137,7 +138,7 @@ impl Coordinator {
         transaction.is_none_or(|transaction| transaction.status().has_ended())
     }
 
-    /// Gives a transaction a plan. It commits when the last step is done.
+    /// Starts a saga in the transaction, which commits when the last step is done.
     pub(crate) fn start_saga(&self, xid: Xid, steps: Vec<StepPlan>) -> Result<(), String> {
         let mut inner = self.inner.lock();
         let xid = core_xid(xid);
@@ -158,7 +159,7 @@ impl Coordinator {
         }
     }
 
-    /// What came of an order.
+    /// Reports the outcome of an order.
     pub(crate) fn answered(&self, order: &Order, outcome: Outcome) {
         self.inner.lock().apply(Command::FinishBranch(FinishBranch {
             xid: order.xid,
@@ -169,8 +170,8 @@ impl Coordinator {
         }));
     }
 
-    /// Lets time pass until something is to be done for a transaction, or it has ended. False if
-    /// nothing ever is.
+    /// Advances time until the transaction has an order or has ended. Returns false if neither
+    /// happens.
     pub(crate) fn advance_time(&self, xid: Xid) -> bool {
         let mut inner = self.inner.lock();
         let xid = core_xid(xid);
@@ -188,7 +189,7 @@ impl Coordinator {
         false
     }
 
-    /// It dies, and goes on where its log ends.
+    /// Simulates a crash and a restart: pending orders are lost, and the logged state is resumed.
     pub(crate) fn restart(&self) {
         let mut inner = self.inner.lock();
         inner.orders.clear();
@@ -202,7 +203,8 @@ impl Coordinator {
         inner.state.transaction(core_xid(xid))?.decision()
     }
 
-    /// Drops what is left of a dead agent's work: nobody hears what it says in passing.
+    /// Drops an agent's work as if the agent had crashed, so that nothing is reported to the
+    /// coordinator.
     pub(crate) fn drop_as_crashed<T>(&self, work: T) {
         self.is_muted.store(true, Ordering::SeqCst);
         drop(work);
@@ -255,7 +257,7 @@ impl Inner {
         }
     }
 
-    /// Something is to be done for a transaction, or it has ended.
+    /// Whether the transaction has a pending order or has ended.
     fn has_orders_or_ended(&self, xid: accede_core::Xid) -> bool {
         let transaction = self.state.transaction(xid);
         self.orders.iter().any(|order| order.xid == xid)
@@ -278,7 +280,7 @@ impl Inner {
             parent: None,
         }));
         assert_eq!(reply, Reply::Ok, "a leased XID can begin");
-        Xid::from_u64(bits).expect("it is the same number")
+        Xid::from_u64(bits).expect("both XID types have the same range")
     }
 
     fn register(&mut self, registration: &Registration) -> Result<Registered, Refused> {
@@ -341,7 +343,8 @@ pub(crate) fn core_xid(xid: Xid) -> accede_core::Xid {
 impl Registrar for Coordinator {
     fn register(&self, registration: Registration) -> BoxFuture<'_, Result<Registered, Refused>> {
         Box::pin(async move {
-            // On its way, and the answer on its way back: moments at which an agent may die.
+            // Yield before the request and before the response, so that the agent can crash at
+            // either point.
             tokio::task::yield_now().await;
             let answer = self.inner.lock().register(&registration);
             tokio::task::yield_now().await;

@@ -185,9 +185,9 @@ pub use trial::{BoxError, Trial};
 
 use coordinator::Coordinator;
 
-/// Connections to the test's database: enough for a few agents at once.
+/// The size of the pool for the test's database: enough for a few concurrent agents.
 const CONNECTIONS: u32 = 8;
-/// The name of the database in messages.
+/// The database's resource name, which appears in error messages.
 const RESOURCE: &str = "testkit";
 
 /// An in-process coordinator together with one of the test's databases.

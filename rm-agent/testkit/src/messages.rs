@@ -13,10 +13,10 @@ use crate::{
     trial::Trial,
 };
 
-/// One of so many cases begins with a death at each step. Deaths that are drawn may all miss the few
-/// steps between a handler's work and the commit.
+/// One in this many cases starts by crashing the agent at every step in turn. Random crashes could
+/// all miss the few steps between a handler's work and the commit.
 const SWEEP_EVERY: u64 = 8;
-/// The most steps that such a case goes through. Its time grows with their square.
+/// Maximum number of steps in such a sweep, whose duration is quadratic in this number.
 const SWEEP_STEPS: usize = 100;
 
 /// The subscriber under test.
@@ -55,7 +55,7 @@ impl Trial<Messages> {
         Ok(report)
     }
 
-    /// What the first message leaves, and what both do.
+    /// Returns the states without faults after the first message and after both messages.
     async fn without_faults(&self, message: impl Fn(u64) -> Message) -> Result<Vec<String>, Rule> {
         self.reset_data().await?;
         let mut left = Vec::new();
@@ -119,7 +119,8 @@ impl Trial<Messages> {
         }
     }
 
-    /// Until an agent lives to the end of the delivery. Returns the last step that was tried.
+    /// Crashes the agent one step later each time, until a delivery completes. Returns the last
+    /// step that was tried.
     async fn die_at_each_step(&self, message: &Message) -> usize {
         for step in 1..=SWEEP_STEPS {
             if polled(step, self.subject.0.receive(message))

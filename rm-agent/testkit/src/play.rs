@@ -15,22 +15,22 @@ use crate::{
     script::{Delivery, Script, TryFault},
 };
 
-/// How often an order is tried in a row. What a dead agent's session still holds in the database
-/// goes soon.
+/// Maximum number of attempts per order. The locks of a crashed agent's database session are
+/// released soon.
 const ATTEMPTS: u32 = 200;
-/// Between them.
+/// The delay between attempts.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Why a script could not be played to its end.
+/// Why a script could not be run to its end.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// A handler will not do what was decided.
+    /// A handler fails to carry out the decision.
     Stuck { decision: Decision, reason: String },
-    /// The coordinator still has something to do: a bug of this library's.
+    /// The coordinator has not ended the transaction, which is a bug in Accede.
     NotEnded,
 }
 
-/// One transaction that is played.
+/// Runs the script of one transaction.
 pub(crate) struct ScriptRunner<'a, A, E, O> {
     pub(crate) coordinator: &'a Coordinator,
     pub(crate) action: &'a Callable<A, E, O>,
@@ -60,7 +60,7 @@ where
         }
     }
 
-    /// Tries. Says why no commit can be asked for.
+    /// Runs the try. The inner error says why the transaction cannot commit.
     pub(crate) async fn try_it(&self, arguments: A) -> Result<Result<(), String>, Failure> {
         let mut call = Box::pin(self.action.call_in(self.xid, arguments));
         let ended = match self.script.try_fault {
@@ -72,7 +72,7 @@ where
             (Some(Err(error)), _) => Ok(Err(error.to_string())),
             (None, TryFault::Late(_)) => {
                 self.coordinator.decide(self.xid, Decision::RollBack);
-                // The cancel and the rest of the try, side by side.
+                // Run the cancel concurrently with the rest of the try.
                 let (ended, _) = join(self.finish_all(), call).await;
                 ended.map(|()| Err("it was canceled".to_owned()))
             }
@@ -83,7 +83,7 @@ where
         }
     }
 
-    /// Has it decided and carried out. How it was decided.
+    /// Decides the transaction, runs phase two and returns the decision.
     pub(crate) async fn end(&self, can_commit: bool) -> Result<Decision, Failure> {
         let wanted = match can_commit {
             true => self.script.wanted,
@@ -98,7 +98,7 @@ where
     }
 
     async fn finish_all(&self) -> Result<(), Failure> {
-        // What hears of a commit is ordered to commit next.
+        // Loop, because a pre-commit order is followed by a commit order.
         loop {
             let orders = self.coordinator.orders(self.xid);
             if orders.is_empty() {
@@ -117,7 +117,7 @@ where
                         polled(*polls, work.as_mut()).await;
                         self.coordinator.drop_as_crashed(work);
                     }
-                    // What comes of it is asked for below.
+                    // Ignore the result here. The order is retried below until it succeeds.
                     Delivery::Once => drop(self.finish(&order).await),
                     Delivery::Twice => {
                         drop(join(self.finish(&order), self.finish(&order)).await);
@@ -153,7 +153,7 @@ where
         async move { self.participant.finish(xid, branch, end, &payload).await }
     }
 
-    /// The coordinator is away.
+    /// Makes a pre-committed participant time out, as if the coordinator were unreachable.
     fn time_out_after_pre_commit(
         &self,
         order: &Order,
@@ -180,7 +180,7 @@ where
     }
 }
 
-/// Until it is done; else why not.
+/// Retries `work` until it succeeds. Returns the reason if it fails permanently or too often.
 pub(crate) async fn retry_until_done<T, F: Future<Output = Result<T, Trouble>>>(
     work: impl Fn() -> F,
 ) -> Result<T, String> {

@@ -5,51 +5,52 @@ use std::fmt;
 use accede_core::Decision;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-/// How many polls a future may get before its agent dies. Tries take some ten.
+/// Maximum number of polls of a future before its agent crashes. A try takes about ten.
 pub(crate) const MAX_POLLS: usize = 14;
 
-/// What becomes of a try.
+/// The fault that is injected into a try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TryFault {
-    /// It is left alone.
+    /// The try runs without a fault.
     Undisturbed,
-    /// Its agent dies at this moment.
+    /// The agent crashes after this many polls.
     Dies(usize),
-    /// The transaction is rolled back at this moment, and its cancel overtakes the try or meets it.
+    /// The transaction is rolled back after this many polls, so the cancel overtakes the try or
+    /// runs concurrently with it.
     Late(usize),
 }
 
-/// How an order comes.
+/// An extra delivery of an order, which precedes the delivery that is reported to the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    /// Its agent dies at this moment.
+    /// The agent crashes after this many polls.
     Dies(usize),
-    /// It comes, and is heard of.
+    /// The order is executed once, and its result is ignored.
     Once,
-    /// It comes to two agents at the same time.
+    /// The order is delivered to two agents concurrently.
     Twice,
 }
 
 /// One transaction with one branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Script {
-    /// Which arguments it is called with.
+    /// The transaction's number, which selects its arguments.
     pub(crate) number: u64,
     pub(crate) try_fault: TryFault,
-    /// What is asked for, if the try succeeds.
+    /// The decision to request if the try succeeds.
     pub(crate) wanted: Decision,
     pub(crate) deliveries: Vec<Delivery>,
-    /// Its order comes once more when everything is over.
+    /// The order is delivered once more after it has been finished.
     pub(crate) repeat_at_end: bool,
-    /// A participant of 3PC hears nothing any more after it heard of its commit.
+    /// A 3PC participant gets no order after the pre-commit, so it commits on its own.
     pub(crate) times_out_after_pre_commit: bool,
 }
 
-/// Transactions that share what they work on.
+/// Transactions that work on the same data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) scripts: Vec<Script>,
-    /// They end in the reverse order of their tries.
+    /// The transactions end in the reverse order of their tries.
     pub(crate) reversed: bool,
 }
 
@@ -92,7 +93,7 @@ impl Script {
         }
     }
 
-    /// One that nothing disturbs.
+    /// Returns a script without faults.
     pub(crate) fn without_faults(number: u64, wanted: Decision) -> Self {
         Self {
             number,

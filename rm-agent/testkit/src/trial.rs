@@ -9,9 +9,9 @@ use crate::{coordinator::Coordinator, report::Rule};
 /// Any error from the test's own code.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Cases if nobody says how many.
+/// The default number of cases.
 const CASES: u64 = 200;
-/// The first seed if nobody says which.
+/// The default first seed.
 const SEED: u64 = 1;
 
 type Reset = Box<dyn Fn() -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
@@ -100,7 +100,7 @@ impl<S> Trial<S> {
         self.seed..self.seed.saturating_add(self.cases)
     }
 
-    /// To where each case begins.
+    /// Resets the handlers' data to the state in which each case begins.
     pub(crate) async fn reset_data(&self) -> Result<(), Rule> {
         let Some(reset) = &self.reset else {
             return Ok(());
@@ -109,7 +109,7 @@ impl<S> Trial<S> {
         reset().await.map_err(failed)
     }
 
-    /// What there is now.
+    /// Returns the current state of the handlers' data.
     pub(crate) async fn observe_state(&self) -> Result<String, Rule> {
         let Some(observe) = &self.observe else {
             let reason = "nothing is observed: give the trial an `observe`".to_owned();
@@ -119,7 +119,7 @@ impl<S> Trial<S> {
         observe().await.map_err(failed)
     }
 
-    /// The same when nothing is under way, so that the invariant must hold.
+    /// Returns the current state and checks the invariant. No transaction may be in progress.
     pub(crate) async fn observe_final_state(&self) -> Result<String, Rule> {
         let seen = self.observe_state().await?;
         if let Some(invariant) = &self.invariant {

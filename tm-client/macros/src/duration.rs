@@ -1,6 +1,6 @@
 //! Parses a timeout such as `30s`.
 
-/// The longest that the client library takes: a day.
+/// The longest timeout that the client library accepts: one day.
 const MAX_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Returns milliseconds, or an error message if the text is not a valid timeout.

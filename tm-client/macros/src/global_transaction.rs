@@ -15,7 +15,7 @@ pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream 
         Ok(function) => function,
         Err(error) => {
             let text = "`#[global_transaction]` can only be applied to an async function or method with a body";
-            // The item itself stays, so that the compiler's own words about it stay too.
+            // Keep the item, so that the compiler still reports its own errors about it.
             let error = Error::new(error.span(), text).to_compile_error();
             return quote! { #error #item };
         }
@@ -24,7 +24,7 @@ pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream 
         Ok(arguments) => wrap(&arguments, &function),
         Err(error) => {
             let error = error.to_compile_error();
-            // Without the attribute the function still exists for its callers.
+            // Keep the function, so that its callers do not cause further errors.
             quote! { #error #function }
         }
     }
@@ -63,7 +63,8 @@ fn wrap(arguments: &Arguments, function: &ItemFn) -> TokenStream {
         ..
     } = function;
     let client = &arguments.client;
-    // Errors show at the expression, lints see that the borrow is not the user's.
+    // With this span, errors point at the user's expression, but lints treat the borrow as
+    // generated code.
     let here = Span::mixed_site().located_at(client.span());
     let clone = quote_spanned! {here=>
         ::accede_tm_client::__macros::client(&#client)
@@ -79,7 +80,7 @@ fn wrap(arguments: &Arguments, function: &ItemFn) -> TokenStream {
     });
     let propagation = &arguments.propagation;
     let returned = returned(&sig.output);
-    // Errors about the return type show there.
+    // With this span, errors about the return type point at that type.
     let span = returned.span();
     let (run, rule) = match &arguments.rule {
         Rule::All => (quote_spanned! {span=> run }, None),
@@ -112,15 +113,16 @@ fn wrap(arguments: &Arguments, function: &ItemFn) -> TokenStream {
     }
 }
 
-/// The compiler marks a call from its function to its last parenthesis, so that
-/// one needs the span too.
+/// Wraps the arguments in parentheses that have this span, because the compiler's span for a call
+/// extends to its closing parenthesis.
 fn parenthesized(span: Span, content: TokenStream) -> Group {
     let mut group = Group::new(Delimiter::Parenthesis, content);
     group.set_span(span);
     group
 }
 
-/// What operators are told of the function's error, as well as its type can say it.
+/// Generates the closure that formats the function's error as a rollback reason, using the best
+/// trait that its type implements.
 fn text() -> TokenStream {
     quote! {
         |__accede_error| {
@@ -131,8 +133,8 @@ fn text() -> TokenStream {
     }
 }
 
-/// The body as a future. The dead branch tells the compiler its type before it
-/// meets the first `?`.
+/// Wraps the body in a future. The dead branch gives the compiler the return type before it reaches
+/// the first `?`.
 fn work(returned: &Type, statements: &[syn::Stmt]) -> TokenStream {
     quote! {
         async move {
@@ -161,7 +163,7 @@ fn returned(output: &ReturnType) -> Type {
     returned
 }
 
-/// `impl Trait` cannot stand in a `let`; the compiler infers what it is.
+/// Replaces `impl Trait`, which is not allowed in a `let`, with `_`.
 struct ImplToInferred;
 
 impl VisitMut for ImplToInferred {

@@ -122,7 +122,7 @@ where
     }
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
-        // The one that was found ready serves this request.
+        // Use the instance that `poll_ready` was called on, and leave a clone in its place.
         let Self { mut inner, layer } = std::mem::replace(self, self.clone());
         let mut request = request.map(Body::new);
         propagate::remove(request.headers_mut());
@@ -133,7 +133,8 @@ where
             }
             let answered = match layer.admit(request).await {
                 Ok(request::Admitted::New(mut request, open)) => {
-                    // A proxy drops the headers that this one names, and a caller could name ours.
+                    // A proxy drops the headers that `Connection` lists, and a caller could list
+                    // the XID header.
                     request.headers_mut().remove(CONNECTION);
                     propagate::write(request.headers_mut(), Some(open.transaction.context()));
                     let called = open

@@ -6,7 +6,7 @@ use tonic::{Code, body::Body};
 
 use crate::{CommitError, Error, limits::MAX_RESULT_BYTES};
 
-/// Callers from outside are not told what went wrong inside; the log is.
+/// Why the layer refuses a request. Internal details are logged, but not sent to external callers.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("send an Idempotency-Key with this request, and the same key with each retry")]

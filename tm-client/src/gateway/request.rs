@@ -15,10 +15,10 @@ pub(super) enum Admitted {
     Repeat(Response<Body>),
 }
 
-/// The transaction of a request. It rolls back if the caller goes away, or the service fails.
+/// The transaction of a request. It rolls back if the caller disconnects or the service fails.
 pub(super) struct Open {
     pub(super) transaction: GlobalTransaction,
-    /// Of a request with a key.
+    /// The request's digest, if it has an idempotency key.
     digest: Option<Vec<u8>>,
 }
 

@@ -27,7 +27,8 @@ use super::Service;
 use crate::{Error, clock, limits};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
-/// One attempt to connect, which all callers share; if it has failed, when and why.
+/// One connection attempt, which all callers share. An error contains the time and the reason of
+/// the failure.
 type Attempt = Arc<OnceCell<Result<SendRequest<Body>, (Instant, String)>>>;
 
 /// A load-balancing channel, created by [`Service::channel`]. Clones share the connections.
@@ -60,7 +61,7 @@ impl ServiceChannel {
 
     async fn connected(&self) -> Result<(String, SendRequest<Body>), Error> {
         let first = self.service.pick().await?;
-        // It is sorted.
+        // The list is sorted, so it can be searched with `binary_search`.
         let mut endpoints = self.service.list.borrow().clone();
         self.connections
             .lock()

@@ -17,7 +17,8 @@ use tokio::sync::watch;
 pub use self::channel::ServiceChannel;
 use crate::{Error, TransactionClient, options::check_name};
 
-/// What this process announces and watches; each new connection hears it again.
+/// The endpoints that this process announces and the services that it watches. Both are resent on
+/// each new connection.
 #[derive(Debug)]
 pub(crate) struct Registry {
     announced: Vec<v1::Announce>,
@@ -56,7 +57,8 @@ impl Registry {
     }
 }
 
-/// A coordinator that has lost sight of a service says less about it than an old list does.
+/// Applies an update to the known endpoints. They are kept if the update is incomplete or empty,
+/// because the coordinator may only have lost track of the service.
 fn merged(known: &[String], news: v1::Endpoints) -> Vec<String> {
     let mut next = news.endpoints;
     if !news.complete || next.is_empty() {

@@ -253,7 +253,7 @@ mod tests {
             .step(step("c").at_once())
             .step(step("d").after("c").after("a").after("c"))
             .build()
-            .expect("sound");
+            .expect("a valid plan");
         assert_eq!(after(&saga), [vec![], vec![0], vec![], vec![0, 2]]);
     }
 

@@ -102,7 +102,7 @@ pub enum SagaError {
     },
 }
 
-/// The coordinator's word about a plan.
+/// The coordinator's response to a saga plan.
 enum SagaReply {
     Done(BTreeMap<String, Bytes>),
     RolledBack(RolledBack),
@@ -123,7 +123,8 @@ impl Saga {
         let patience = client.inner.timeouts.decision;
         let (xid, deadline) = (transaction.xid(), transaction.context().remaining());
         let patience = deadline.unwrap_or_default() + patience;
-        // Not taken back from here on, as a commit is not.
+        // From here on, dropping the future must not roll the saga back, just as it does not cancel
+        // a commit.
         let transaction = transaction.detach();
         self.start(client, xid, true, patience, || transaction.refused())
             .await

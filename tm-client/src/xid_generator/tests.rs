@@ -37,7 +37,7 @@ fn ids_start_at_the_floor_and_follow_time() {
         generator.generate(later).expect("leased").parts().time_ms,
         1040
     );
-    // A renewal keeps the count.
+    // A renewal does not reset the sequence number.
     generator.grant(terms(5, 1000, 20_000), later);
     assert_eq!(
         generator.generate(later).expect("leased").parts().sequence,
@@ -148,7 +148,7 @@ fn invalid_lease_terms_are_refused() {
         ),
     ];
     for (lease, expected) in cases {
-        let error = LeaseTerms::from_wire(&lease).expect_err("senseless");
+        let error = LeaseTerms::from_wire(&lease).expect_err("invalid terms");
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -158,9 +158,9 @@ enum Step {
     /// The clock jumps to this many milliseconds after the start, also backwards.
     Clock(u64),
     Make(u16),
-    /// The same lease again, its ceiling that much higher.
+    /// Renews the lease and raises its ceiling by this much.
     Renew(u64),
-    /// Another worker number, or the same after its lease ended: a new range.
+    /// Grants a new range, for another worker number or for the same number after its lease ended.
     NewLease {
         worker: u16,
         gap: u64,
@@ -187,8 +187,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
-    /// Whatever the clock and the leases do: no id twice, each worker's ids grow,
-    /// each lies in the leased range, none is made outside of the lease's life.
+    /// For any sequence of clock jumps and leases, ids are unique, increase per worker, lie in the
+    /// leased range, and are generated only while the lease is valid.
     #[test]
     fn ids_are_unique(steps in steps()) {
         let start = clock::now();

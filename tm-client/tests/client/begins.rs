@@ -31,7 +31,7 @@ fn is_begin((_, ask): &Frame) -> bool {
 
 #[tokio::test]
 async fn begin_and_commit_need_two_messages_and_one_round_trip() {
-    // It says nothing about begins, so `begin` cannot have waited for anything.
+    // The fake never confirms begins, so `begin` cannot have waited for a response.
     let fake = Fake::start_with(silent()).await;
     let client = client(&fake).await;
     let transaction = client
@@ -102,7 +102,7 @@ async fn unlogged_begins_are_sent_again_in_order_before_all_else() {
         frames.iter().filter(|f| is_begin(f)).count() == 4
     })
     .await;
-    // Two are logged, the news of it is lost with the connection.
+    // Two begins are logged, but their confirmations are lost with the connection.
     fake.log_quietly(xids[0]);
     fake.log_quietly(xids[1]);
     fake.script(|script| script.logs_begins = true);
@@ -161,7 +161,7 @@ async fn a_refused_begin_fails_the_next_call_with_its_reason() {
     let refused = client.begin(Options::new("unwanted")).await.unwrap();
     let also = client.begin(Options::new("unwanted")).await.unwrap();
     let fine = client.begin(options()).await.unwrap();
-    // Its answer comes after the refusals.
+    // The response to this commit arrives after both refusals.
     fine.commit().await.unwrap();
     let before = fake.frames().len();
     let xid = refused.xid();
@@ -256,7 +256,7 @@ async fn begins_are_not_lost_or_reordered_when_connections_break() {
         })
         .collect();
     for _ in 0..BREAKS {
-        // Each time in the midst of work of a new session.
+        // Wait for progress, so that each break interrupts a new session in the middle of its work.
         let wanted = fake.begins().len() + TASKS;
         fake.until("more work", |frames| {
             frames.iter().filter(|frame| is_begin(frame)).count() >= wanted
@@ -306,7 +306,7 @@ async fn begin_fails_when_too_many_begins_are_unlogged() {
     };
     assert!(matches!(error, Error::TooManyBegins { .. }), "{error}");
     assert_eq!(open.len(), limits::MAX_UNLOGGED_BEGINS);
-    // Room comes back with the news that they are logged.
+    // Capacity returns when the client learns that begins are logged.
     fake.script(|script| script.logs_begins = true);
     fake.log_quietly(open[9].xid().as_u64());
     fake.break_connections();

@@ -133,7 +133,7 @@ async fn a_dropped_guard_rolls_back() {
     let (fake, client) = on_commit(OnCommit::Decides).await;
     let transaction = client.begin(options()).await.unwrap();
     let dropped = transaction.xid().as_u64();
-    // Also where there is no runtime.
+    // This also works on a thread without a runtime.
     std::thread::spawn(move || drop(transaction))
         .join()
         .unwrap();
@@ -173,7 +173,7 @@ async fn an_abandoned_commit_is_not_rolled_back() {
     .await;
     commit.abort();
     assert!(commit.await.is_err());
-    // Whatever the guard had sent would be before this answer.
+    // If the guard had sent a rollback, the fake would have handled it before this query.
     assert_eq!(client.outcome(xid).await.unwrap(), Outcome::Active);
 }
 

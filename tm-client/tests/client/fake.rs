@@ -33,11 +33,11 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 
 static STARTED: AtomicU64 = AtomicU64::new(1);
 
-/// What the coordinator does.
+/// The configurable behavior of the fake coordinator.
 #[derive(Clone, Debug)]
 pub struct Script {
     pub ttl_ms: u32,
-    /// Begins are logged; otherwise nothing is said about them.
+    /// Whether begins are logged and confirmed. Otherwise they get no response.
     pub logs_begins: bool,
     /// Begins of transactions with this name are refused.
     pub refuses: &'static str,
@@ -49,7 +49,7 @@ pub struct Script {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnCommit {
     Decides,
-    /// Decides, and the connection breaks before the answer.
+    /// Commits, but breaks the connection before the response, once.
     BreaksOnce,
     Silent,
     TimedOut,
@@ -61,7 +61,7 @@ pub enum OnCommit {
 pub enum OnRenewal {
     Renews,
     Silent,
-    /// The lease is over, once.
+    /// Refuses the next renewal because the lease has ended.
     EndedOnce,
 }
 
@@ -78,7 +78,7 @@ impl Default for Script {
     }
 }
 
-/// A frame and the session, counted from 1, that it came on.
+/// A received frame, with the number of its session, counted from 1.
 pub type Frame = (usize, Ask);
 
 #[derive(Debug, Default)]
@@ -149,7 +149,7 @@ impl Fake {
         format!("http://{}", self.address)
     }
 
-    /// Changes what it does from now on.
+    /// Changes the fake's behavior from now on.
     pub fn script(&self, change: impl FnOnce(&mut Script)) {
         self.state.send_modify(|state| change(&mut state.script));
     }
@@ -159,15 +159,14 @@ impl Fake {
         self.breaks.send_modify(|count| *count += 1);
     }
 
-    /// Says that the begins up to this one are logged, on no session: only the
-    /// next lease tells.
+    /// Logs a begin without confirming it. The client learns of it only from its next lease.
     pub fn log_quietly(&self, xid: u64) {
         self.state.send_modify(|state| {
             state.begun.insert(xid);
         });
     }
 
-    /// Decides to commit, whoever asked for it.
+    /// Commits a transaction without a request from the client.
     pub fn decide_commit(&self, xid: u64) {
         self.state.send_modify(|state| {
             state.decide(xid, Decision::Commit, |_| {});
@@ -178,7 +177,7 @@ impl Fake {
         self.state.borrow().frames.clone()
     }
 
-    /// All begins in order of arrival, all sessions.
+    /// Returns the XIDs of the begin requests of all sessions, in order of arrival.
     pub fn begins(&self) -> Vec<u64> {
         let frames = self.frames();
         let begins = frames.iter().filter_map(|(_, ask)| match ask {
@@ -193,7 +192,7 @@ impl Fake {
         state.decided.get(&xid).map(Outcome::decision)
     }
 
-    /// Waits until the frames that came are such.
+    /// Waits until the received frames satisfy `condition`.
     pub async fn until(&self, what: &str, condition: impl Fn(&[Frame]) -> bool) -> Vec<Frame> {
         let mut state = self.state.subscribe();
         let reached = state.wait_for(|state| condition(&state.frames));
@@ -287,7 +286,7 @@ impl Transactions for Service {
     }
 }
 
-/// Each step returns its input; one that is called "never" cannot be done.
+/// Simulates a saga in which each step returns its input. A step named "never" fails.
 fn saga(start: &StartSagaRequest) -> Event {
     let steps = || start.steps.iter();
     let (mut decision, mut reason) = (Decision::Unspecified, None);
@@ -321,7 +320,7 @@ fn refusal(code: Code, message: &str) -> Refusal {
 }
 
 impl State {
-    /// False ends the session.
+    /// Handles one request. Returns false to end the session.
     fn handle(&mut self, tag: u64, ask: Ask, out: &Out) -> bool {
         let answer = match ask {
             Ask::Open(open) => {
@@ -376,7 +375,7 @@ impl State {
                 .then(|| self.outcome_of(ask.xid)),
             Ask::StartSaga(start) => {
                 let asked = |(_, ask): &&Frame| matches!(ask, Ask::StartSaga(_));
-                // The first time the answer is lost.
+                // Lose the response to the first request.
                 if self.frames.iter().filter(asked).count() == 1 {
                     return false;
                 }
@@ -429,7 +428,8 @@ impl State {
         })
     }
 
-    /// `Some(None)`: no answer. `None`: the connection breaks.
+    /// Handles a commit. Returns `Some(None)` to send no response, and `None` to break the
+    /// connection.
     fn commit(&mut self, xid: u64) -> Option<Option<Event>> {
         let decided = |state: &mut Self| {
             if !state.begun.contains(&xid) && state.script.logs_begins {

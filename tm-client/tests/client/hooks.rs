@@ -17,7 +17,7 @@ use crate::{
     options,
 };
 
-/// What has happened, in its order.
+/// The events of a test, in order.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<String>>>);
 
@@ -41,7 +41,7 @@ fn short(ended: &Ended) -> String {
     }
 }
 
-/// Takes down which hooks run, in which transaction.
+/// Adds one hook of each kind. They log that they ran, and in which context or with which outcome.
 fn note_both(client: &TransactionClient, log: &Log, name: &'static str) -> Result<(), Error> {
     let (before, after) = (log.clone(), log.clone());
     client.before_commit(move || async move {

@@ -26,7 +26,7 @@ async fn a_lease_is_renewed_before_it_ends() {
         renewals.count() >= 4
     })
     .await;
-    // More time than one lease lives has passed.
+    // The original lease would have expired by now.
     client
         .begin(options())
         .await
@@ -54,7 +54,7 @@ async fn a_lost_lease_stops_begins_with_a_reason() {
         .await
         .unwrap();
     let transaction = client.begin(options()).await.unwrap();
-    // Only time ends a lease.
+    // Let the lease expire.
     tokio::time::sleep(Duration::from_millis(350)).await;
     let error = client.begin(options()).await.unwrap_err();
     let Error::CannotBegin { reason, .. } = &error else {
@@ -65,7 +65,7 @@ async fn a_lost_lease_stops_begins_with_a_reason() {
         error.to_string().contains("before it was renewed"),
         "{error}"
     );
-    // What was begun before can still be ended: the coordinator decides.
+    // A transaction that began earlier can still be committed, because the coordinator decides it.
     transaction.commit().await.unwrap();
 }
 

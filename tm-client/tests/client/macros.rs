@@ -38,7 +38,7 @@ fn is_sold_out(error: &ShopError) -> bool {
 
 #[global_transaction(client = shop.transactions, name = "place-order", timeout = "30s")]
 async fn place_order(shop: &Shop, count: &str) -> Result<Xid, ShopError> {
-    // `?` and `return` mean what they mean in any function.
+    // `?` and `return` work as in any other function.
     let count: u32 = count.parse()?;
     if count > shop.count {
         return Err(ShopError::SoldOut);
@@ -57,7 +57,7 @@ async fn commits_when_sold_out(shop: &Shop, error: ShopError) -> Result<(), Shop
     Err(error)
 }
 
-/// Any error that can hold ours will do.
+/// Any error type that implements `From<Error>` is accepted.
 #[global_transaction(client = transactions, propagation = "mandatory")]
 async fn boxed<'a, T: Copy + Send>(
     transactions: &'a TransactionClient,

@@ -21,7 +21,7 @@ use std::time::Duration;
 use accede_tm_client::{Options, SessionLimits, TransactionClient, TransactionClientBuilder};
 use fake::Fake;
 
-/// A client that comes back fast.
+/// Returns a builder for a client that reconnects quickly.
 fn builder(url: String) -> TransactionClientBuilder {
     TransactionClient::builder(url)
         .name("test")

@@ -108,7 +108,7 @@ async fn each_mode_joins_suspends_or_fails_inside_a_transaction() {
             assert!(
                 matches!(error, WorkError::Transaction(Error::Forbidden { xid: named, .. }) if named == xid)
             );
-            // Each time the caller's own transaction resumed.
+            // The caller's transaction resumed after each call.
             assert_eq!(current_xid(), Some(xid));
             suspend(async { assert_eq!(current_xid(), None) }).await;
         })
@@ -122,7 +122,7 @@ async fn each_mode_joins_suspends_or_fails_inside_a_transaction() {
     assert_eq!(begun(&fake).len(), 2);
 }
 
-/// A step may be done again: nothing joins its saga's transaction, which counts as suspended.
+/// A step may be retried, so its saga's transaction counts as suspended and cannot be joined.
 #[tokio::test]
 async fn no_mode_joins_the_transaction_of_a_saga_step() {
     let fake = Fake::start().await;

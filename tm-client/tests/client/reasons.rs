@@ -20,7 +20,7 @@ fn last_reason(fake: &Fake) -> String {
     reason.expect("one was rolled back")
 }
 
-/// Error types that differ in what they can show.
+/// Defines error types that differ in which formatting traits they implement.
 macro_rules! errors {
     ($($name:ident)*) => {$(
         struct $name(&'static str);
@@ -147,7 +147,7 @@ async fn a_doomed_transaction_does_not_commit() {
     assert_eq!(status.code(), tonic::Code::Aborted);
 }
 
-/// It runs last, when everything else is done.
+/// A `before_commit` hook runs after all other work, and can still doom the transaction.
 #[tokio::test]
 async fn before_commit_hook_can_doom_the_transaction() {
     let fake = Fake::start().await;

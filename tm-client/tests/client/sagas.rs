@@ -39,7 +39,7 @@ async fn same_plan_is_resent_after_a_lost_response() {
     assert_eq!(lost, again);
     assert_eq!(lost.xid, outcome.xid.as_u64());
     assert!(lost.commit_when_done && lost.request.is_some());
-    // The coordinator ends it: nothing else was asked for.
+    // The coordinator ends the transaction, so the client sends no commit or rollback.
     let asks = |ask: &Ask| matches!(ask, Ask::Commit(_) | Ask::RollBack(_));
     assert!(!fake.frames().iter().any(|(_, ask)| asks(ask)));
 }

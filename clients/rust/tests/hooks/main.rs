@@ -26,7 +26,7 @@ fn insert(customer: usize, total: u32) -> String {
     format!("INSERT INTO orders (customer_id, total) VALUES ({customer}, {total})")
 }
 
-/// Three local transactions, between which other tasks get the connection.
+/// Runs three local transactions. Other tasks can use the connection between them.
 async fn write(driver: &impl Driver, customer: usize, is_plain: bool) -> Result<()> {
     let delete = format!("DELETE FROM orders WHERE customer_id = {customer} AND total = 10");
     for mut statements in [
@@ -35,7 +35,7 @@ async fn write(driver: &impl Driver, customer: usize, is_plain: bool) -> Result<
         vec![insert(customer, 50)],
     ] {
         if is_plain {
-            // It would succeed if the connection still had another task's XID.
+            // This write would succeed if the connection still had another task's XID.
             refused_without_xid(driver.run(statements.clone()).await)?;
             statements.insert(0, PLAIN.to_owned());
         }
@@ -51,7 +51,8 @@ fn refused_without_xid(result: Result<()>) -> Result<()> {
     Ok(())
 }
 
-/// Ends only after all tasks have written, so that a wrong XID would still be accepted.
+/// Keeps its transaction open until all tasks have written, so that the proxy would still accept a
+/// write that used this XID by mistake.
 #[global_transaction(client = rig.transactions, name = "write", timeout = "120s")]
 async fn write_globally(
     rig: &Rig,

@@ -66,7 +66,7 @@ impl Rig {
         Ok(())
     }
 
-    /// A service's connection string.
+    /// Returns the connection string with which a service connects through the proxy.
     pub(crate) fn url(&self) -> String {
         let name = self.database.rsplit('/').next().unwrap_or_default();
         let options = "options=-c%20accede.xid%3Drequired";

@@ -107,7 +107,7 @@ pub(crate) fn doom_transaction(xid: Xid, reason: fmt::Arguments<'_>) {
     }
 }
 
-/// Whether a task of this process begins or serves the transaction now.
+/// Whether a task of this process has begun the transaction or is serving a request for it.
 pub(crate) fn is_open_here(xid: Xid) -> bool {
     WATCHED.lock().contains_key(&xid)
 }

@@ -38,7 +38,7 @@ pub struct Answer {
     trailers: HeaderMap,
 }
 
-/// As it is stored, in Protocol Buffers: a field's number never changes.
+/// A response as it is stored, in Protocol Buffers. Field numbers must never change.
 #[derive(prost::Message)]
 struct StoredResponse {
     /// The digest of the request.
@@ -128,7 +128,8 @@ impl Answer {
 
     /// Classifies the response as a caller that uses this protocol would.
     pub fn verdict(&self, request_protocol: Protocol) -> Verdict {
-        // Other redirects are what a form is answered with. These two ask for the request again.
+        // Other redirects are normal responses to a form. 307 and 308 ask the caller to repeat the
+        // request, so they count as refusals.
         let is_refused = self.status.as_u16() >= 400
             || matches!(
                 self.status,
@@ -206,7 +207,7 @@ impl fmt::Display for Answer {
     }
 }
 
-/// `None`: one cannot be read.
+/// Returns all `grpc-status` values, or `None` if any of them is invalid.
 fn statuses(headers: &HeaderMap) -> Option<Vec<Code>> {
     let values = headers.get_all(GRPC_STATUS).iter();
     values
@@ -237,7 +238,7 @@ mod tests {
             .collect()
     }
 
-    /// The request has the answer's content type.
+    /// Classifies a response whose request had the same content type.
     fn verdict(
         kind: &'static str,
         status: u16,

@@ -33,7 +33,7 @@ impl Protocol {
             let start = given.get(..kind.len());
             start.is_some_and(|start| start.eq_ignore_ascii_case(kind.as_bytes()))
         };
-        // Each of the first three begins like the next.
+        // The order matters, because the gRPC content types are prefixes of each other.
         let all = [
             Self::GrpcWebText,
             Self::GrpcWeb,
@@ -66,7 +66,8 @@ impl Protocol {
         response
     }
 
-    /// The statuses in a body. `None`: it breaks off, or its last frame cannot be read.
+    /// Returns the statuses in a body, or `None` if the body is truncated or its last frame is
+    /// invalid.
     pub(super) fn statuses_in(self, body: &[u8]) -> Option<Vec<Code>> {
         match self {
             Self::Http | Self::Grpc => Some(Vec::new()),
@@ -100,12 +101,13 @@ pub(super) fn status(value: &[u8]) -> Option<Code> {
         .map(Code::from_i32)
 }
 
-/// The content of the frame that has these flags, if it is the only one that is no message, and the last.
+/// Returns the content of the last frame, if it has these flags and all earlier frames are
+/// messages.
 fn last_frame(mut body: &[u8], wanted: u8) -> Option<&[u8]> {
     loop {
         let ([flags, length @ ..], rest) = body.split_first_chunk::<5>()?;
         let (content, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        // 1 is a compressed message.
+        // Flags 0 and 1 mark a plain and a compressed message.
         if *flags > 1 {
             return (*flags == wanted && rest.is_empty()).then_some(content);
         }
@@ -113,7 +115,8 @@ fn last_frame(mut body: &[u8], wanted: u8) -> Option<&[u8]> {
     }
 }
 
-/// Servers encode each frame by itself, so there may be padding in the middle.
+/// Decodes a gRPC-Web text body. Servers encode each frame separately, so there may be padding in
+/// the middle.
 fn from_base64(text: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut rest = text.trim_ascii_end();

@@ -1,4 +1,4 @@
-//! What server middleware does with a request, whatever the framework.
+//! The request handling that the server middleware of all frameworks shares.
 
 use http::{HeaderMap, Method};
 
@@ -8,10 +8,10 @@ use super::{
 };
 use crate::context::{DoomWatch, Scoped, TransactionContext, scope, span, sync_scope};
 
-/// A request that may be handled.
+/// A request whose transaction headers were accepted.
 #[derive(Debug)]
 pub struct Admitted {
-    /// Its transaction.
+    /// The request's transaction, if any.
     pub context: Option<TransactionContext>,
     watch: Option<DoomWatch>,
 }
@@ -34,7 +34,7 @@ impl Admitted {
 
     /// Calls the handler in the transaction.
     pub fn call<F: Future>(&self, handler: impl FnOnce() -> F) -> Scoped<F> {
-        // Layers below may look at the context, and open spans, before they return a future.
+        // Inner layers may read the context and open spans before they return a future.
         let context = self.context;
         span(context).in_scope(|| sync_scope(context, || scope(context, handler())))
     }

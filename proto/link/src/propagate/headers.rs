@@ -116,7 +116,7 @@ pub fn read(headers: &HeaderMap) -> Result<Option<TransactionContext>, InvalidHe
     }
     let Some(xid) = found else { return Ok(None) };
     let mut context = TransactionContext::new(xid);
-    // The earliest of several is the safe one.
+    // If there are several deadlines, the earliest is the safe choice.
     let mut least: Option<u32> = None;
     for value in headers.get_all(DEADLINE) {
         let ms = read_deadline(value)?;
@@ -139,7 +139,7 @@ fn read_xid(header: &'static str, value: &HeaderValue) -> Result<Xid, InvalidHea
 
 fn read_deadline(value: &HeaderValue) -> Result<u32, InvalidHeader> {
     let text = value.to_str().unwrap_or("(no text)").trim();
-    // `parse` alone would take a leading plus sign.
+    // `parse` alone would accept a leading plus sign.
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     digits
         .then(|| text.parse().ok())
@@ -200,7 +200,7 @@ mod tests {
         );
         let both = [("tx_xid", ID.as_bytes()), (XID_HEADER, ID.as_bytes())];
         assert!(read(&headers(&both)).expect("the same twice").is_some());
-        // A deadline without a transaction means nothing.
+        // A deadline header is ignored if there is no XID.
         assert_eq!(read(&headers(&[(DEADLINE_HEADER, b"x")])), Ok(None));
     }
 

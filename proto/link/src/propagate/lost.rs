@@ -9,15 +9,16 @@ use tokio::task;
 
 use crate::context::{in_scope, is_open_here};
 
-/// Places that are warned of, each once: enough for a program's calls, and few if its paths hold ids.
+/// Maximum number of routes to warn about, once each. It covers a program's calls, but limits the
+/// warnings if its paths contain ids.
 const MAX_ROUTES: usize = 64;
 
 static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// The transaction and the task in which a client was cloned.
 ///
-/// A task-local does not tell a new task where it comes from. A client that was cloned to be moved
-/// into it does.
+/// A spawned task cannot learn its parent's transaction from a task-local. A client that was cloned
+/// in order to be moved into the task can record it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
     xid: Xid,
@@ -25,7 +26,8 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    /// That of a client which is cloned here from one that has `before`.
+    /// Returns the origin of a clone made in the current task. `before` is the origin of the client
+    /// that is being cloned.
     pub(super) fn of_clone(before: Option<Self>) -> Option<Self> {
         match in_scope() {
             Some(context) => context
@@ -34,20 +36,20 @@ impl Origin {
                     xid: context.xid(),
                     task: task::try_id(),
                 }),
-            // Such a task clones it once more for each call.
+            // A task without a scope clones the client again for each call, so keep the origin.
             None => before,
         }
     }
 
-    /// The transaction, if the running task has lost it: it is another task, nobody has said that it
-    /// works for none, and the transaction still goes on.
+    /// Returns the XID if the current task has lost the transaction: it is a different task, it has
+    /// no scope, and the transaction is still open.
     pub(super) fn lost(self) -> Option<Xid> {
         let lost = in_scope().is_none() && self.task != task::try_id() && is_open_here(self.xid);
         lost.then_some(self.xid)
     }
 }
 
-/// Warns once of each place.
+/// Logs a warning, once per method and path.
 pub(super) fn warn(method: &Method, path: &str, xid: Option<Xid>) {
     let route = format!("{method} {path}");
     let mut warned = WARNED.lock();

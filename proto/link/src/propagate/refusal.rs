@@ -8,9 +8,9 @@ use tonic::{Code, Status};
 
 use super::{IncomingBody, InvalidHeader};
 
-/// Why the layer answers itself.
+/// Why the layer responds with an error instead of the handler's response.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages describe the variants")]
 pub enum Refusal {
     #[error(transparent)]
     Unreadable(#[from] InvalidHeader),
@@ -41,13 +41,13 @@ impl Refusal {
         }
     }
 
-    /// The answer, in the way that the caller understands.
+    /// Builds the error response, for gRPC or for plain HTTP.
     pub(super) fn to_response<B>(&self, grpc: bool) -> Response<IncomingBody<B>> {
         plain_response(self.codes(), self.to_string(), grpc, IncomingBody::refusal)
     }
 }
 
-/// An answer of a layer itself, in the protocol of its request.
+/// Builds a layer's own error response, in the protocol of the request.
 pub(crate) fn plain_response<B: Default>(
     (status, code): (StatusCode, Code),
     text: String,
@@ -73,13 +73,13 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Whether a strict service takes the request only within a transaction. What the methods of HTTP
-/// call safe only reads; those of gRPC do not say.
+/// Whether a strict service requires a transaction for this request. Safe HTTP methods only read,
+/// but there is no way to tell whether a gRPC call writes.
 pub(super) fn needs_transaction(method: &Method, headers: &HeaderMap) -> bool {
     !method.is_safe() || is_grpc(headers)
 }
 
-/// Whether the caller would take the answer for a success.
+/// Whether the caller would treat the response as a success.
 pub(super) fn is_success<B>(response: &Response<B>, grpc: bool) -> bool {
     let status = response.status();
     let refused = |code: &HeaderValue| code.as_bytes() != b"0";

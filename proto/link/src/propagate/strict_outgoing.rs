@@ -119,7 +119,7 @@ where
     }
 }
 
-/// Which answers are failures.
+/// Decides which response statuses count as failures.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rule {
     allowed: Arc<[StatusCode]>,
@@ -131,7 +131,7 @@ impl Rule {
         Self { allowed }
     }
 
-    /// A request that goes out now, if a transaction depends on its answer.
+    /// Records an outgoing request. Returns `None` if no transaction depends on its response.
     pub(super) fn call(&self, method: &Method, path: &str, headers: &HeaderMap) -> Option<Call> {
         let scope = in_scope();
         if scope.is_none() && needs_transaction(method, headers) {

@@ -26,7 +26,7 @@ pub fn normalize_address(address: &str) -> Result<String, SessionError> {
     if !matches!(uri.path(), "" | "/") {
         return Err(invalid("it must not have a path"));
     }
-    // The scheme is in lowercase, because it decides about TLS.
+    // Use the lowercase scheme, because it determines whether TLS is used.
     let rest = text[scheme.len()..].trim_end_matches('/');
     Ok(format!("{scheme}{rest}"))
 }
@@ -52,7 +52,7 @@ fn invalid(address: &str, reason: &str) -> SessionError {
 /// # Errors
 /// See [`normalize_address`].
 pub fn normalize_addresses(list: &str) -> Result<Vec<String>, SessionError> {
-    // Before the list is split, because a password may have a comma.
+    // Check before splitting the list, because a password may contain a comma.
     refuse_secrets(list)?;
     let items = list.split(',').flat_map(str::split_whitespace);
     let all: Vec<String> = items.map(normalize_address).collect::<Result<_, _>>()?;
@@ -62,12 +62,14 @@ pub fn normalize_addresses(list: &str) -> Result<Vec<String>, SessionError> {
     }
 }
 
-/// The addresses that a session goes through: those it was given, then those it was told of.
+/// The addresses that a session tries in turn: the configured ones, then those that a coordinator
+/// advertised.
 pub(super) struct Members {
     all: Vec<String>,
     given: usize,
     at: usize,
-    /// Is tried out of turn. The turns go on all the same, in case it cannot be reached from here.
+    /// A leader hint, which is tried next. The rotation keeps its position, in case this process
+    /// cannot reach the leader.
     leader: Option<String>,
 }
 
@@ -93,8 +95,8 @@ impl Members {
         self.leader.as_ref().unwrap_or(&self.all[self.at])
     }
 
-    /// Goes on to the leader that the current member has named, else to the next member. A leader
-    /// that was itself only named cannot name another one. Returns whether it goes to a leader.
+    /// Moves to the leader that the current member named, or else to the next member. A hint from
+    /// an address that was itself a hint is ignored. Returns whether a hint is followed.
     pub(super) fn next_member(&mut self, named: Option<&str>) -> bool {
         let left = self.current().to_owned();
         let named = named.filter(|_| self.leader.is_none());
@@ -106,7 +108,8 @@ impl Members {
         self.leader.is_some()
     }
 
-    /// Adds the members that the leader has named. Those that it does not name may only be down.
+    /// Adds the members that the leader advertised. Known members that it omits are kept, because
+    /// they may only be down.
     pub(super) fn learn(&mut self, list: &str) {
         let current = self.current().to_owned();
         let mut advertised = self.advertised(list);
@@ -124,7 +127,8 @@ impl Members {
         self.all.iter().position(|known| known == address)
     }
 
-    /// Nobody talks a client out of TLS.
+    /// Parses advertised addresses and drops those with a different scheme, so that a server cannot
+    /// make the client give up TLS.
     fn advertised(&self, list: &str) -> Vec<String> {
         let has_tls = |address: &str| address.starts_with("https:");
         let mut advertised = normalize_addresses(list).unwrap_or_default();

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::clock;
 
-/// While there is no connection, the log is reminded of it this often.
+/// How often a warning is repeated while there is no connection.
 const LOG_REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Runner<F: Frames> {
@@ -36,14 +36,14 @@ pub(super) struct Runner<F: Frames> {
     role: Arc<dyn Role<F>>,
     members: Members,
     credentials: Credentials,
-    /// Of the last connection.
+    /// The headers of the most recent connection.
     headers: Arc<Headers>,
     cluster: Option<ClusterId>,
     generation: u64,
-    /// Counts connections whose opening answer came and that have not ended.
+    /// When the current connection received its opening response. `None` while disconnected.
     opened_at: Option<Instant>,
     failures: u32,
-    /// Attempts in a row that met another cluster.
+    /// Number of consecutive attempts that reached a different cluster.
     other_cluster_attempts: usize,
     since: Instant,
     logged: Vec<Discriminant<ConnectProblem>>,
@@ -124,8 +124,9 @@ impl<F: Frames> Runner<F> {
         }
     }
 
-    /// Goes on to another member, also after a connection that has died: its member may have died
-    /// with it. True if a follower has named the leader, so that nothing has failed yet.
+    /// Moves to another member, even after an open connection was lost, because its member may have
+    /// crashed. Returns true if a follower redirected to the leader, which does not count as a
+    /// failure.
     fn next_member(&mut self, problem: &ConnectProblem, was_open: bool) -> bool {
         let is_redirected = match problem {
             ConnectProblem::Refused { refusal, .. } => {
@@ -140,8 +141,8 @@ impl<F: Frames> Runner<F> {
         self.members.next_member(leader)
     }
 
-    /// One address of another cluster may be a mistake while the right coordinator is down. If all
-    /// of them are, the role knows whether anything keeps it.
+    /// Asks the role whether to leave the cluster once every address belongs to a different
+    /// cluster. A single such address may be a mistake while the right coordinator is down.
     fn leave_cluster_if_gone(&mut self, problem: &ConnectProblem) {
         if !matches!(problem, ConnectProblem::OtherCluster { .. }) {
             self.other_cluster_attempts = 0;
@@ -163,7 +164,8 @@ impl<F: Frames> Runner<F> {
         }
     }
 
-    /// Every address is tried once without a pause, then the round has failed.
+    /// Returns the delay before the next attempt. Backoff applies only after every address has
+    /// failed in this round.
     fn pause(&self) -> Duration {
         let count = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         let rounds = self.failures / count;
@@ -173,7 +175,7 @@ impl<F: Frames> Runner<F> {
         limits::backoff(&self.shared.limits, rounds, rand::random())
     }
 
-    /// Tells status and log about a failure; the log once per outage and kind.
+    /// Publishes a failure in the status, and logs it once per outage and kind of failure.
     fn report(&mut self, problem: &ConnectProblem, was_open: bool) {
         let now = clock::now();
         if was_open {
@@ -216,7 +218,7 @@ impl<F: Frames> Runner<F> {
         }
     }
 
-    /// One connection from its first packet to its end. Answers why it ended.
+    /// Runs one connection until it ends, and returns the reason.
     async fn connection(&mut self) -> ConnectProblem {
         let address = self.members.current().to_owned();
         self.generation += 1;
@@ -228,7 +230,7 @@ impl<F: Frames> Runner<F> {
         self.read(&address, events).await
     }
 
-    /// Connects, sends the opening frame and judges its answer.
+    /// Connects, sends the opening frame and checks the response.
     async fn open(
         &mut self,
         address: &str,
@@ -271,7 +273,7 @@ impl<F: Frames> Runner<F> {
         if let Some(list) = self.headers.response_header(header::MEMBERS) {
             self.members.learn(list);
         }
-        // Only now may the queue flow: the role's frames are first in it.
+        // Start writing the queue only now, so that the role's frames are sent first.
         self.shared.go_live(self.generation, writable, again);
         self.start(address, cluster);
         Ok(events)
@@ -361,7 +363,7 @@ impl<F: Frames> Runner<F> {
         });
     }
 
-    /// Hands out events until the connection ends.
+    /// Dispatches events until the connection ends.
     async fn read(&mut self, address: &str, events: Events<F>) -> ConnectProblem {
         let mut events = events.ready_chunks(limits::READ_CHUNK);
         loop {
@@ -415,8 +417,8 @@ impl<F: Frames> Runner<F> {
     }
 }
 
-/// Wakes the writer of a connection that has ended, whatever the reason, so that
-/// it ends too: the transport lives as long as its writer does.
+/// A guard that wakes the writer when its connection ends for any reason, so that the writer exits.
+/// Otherwise the writer would keep the transport alive.
 struct Writer(Arc<Notify>);
 
 impl Drop for Writer {
@@ -434,7 +436,8 @@ async fn first_event<F: Frames>(
     Ok((first, events))
 }
 
-/// The opening frame, then chunks of the queue for as long as the connection is live.
+/// Returns the outbound stream: the opening frame, then batches from the queue while the connection
+/// is live.
 fn requests<F: Frames>(
     shared: &Arc<Shared<F>>,
     generation: u64,
@@ -446,11 +449,11 @@ fn requests<F: Frames>(
     let rest = stream::unfold(state, move |(shared, writable, mut live)| async move {
         loop {
             if !live {
-                // Told when the opening answer has come.
+                // Wait until the opening response has arrived.
                 writable.notified().await;
                 live = true;
             }
-            // Other tasks that are ready may queue their frames, so that they share the write.
+            // Let other ready tasks queue their frames, so that they are batched in one write.
             tokio::task::yield_now().await;
             match shared.take(generation) {
                 Taken::Frames(frames) => {
@@ -482,7 +485,7 @@ fn explain(status: &Status) -> String {
     }
 }
 
-/// The innermost error: the outer ones only say "transport error".
+/// Returns the innermost error's message, because the outer errors only say "transport error".
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

@@ -110,7 +110,8 @@ impl Credentials {
     }
 }
 
-/// An error does not name the file: people put the secret itself where its file belongs.
+/// Reads a credential file. Errors omit the path, because users sometimes put the secret itself in
+/// the setting for its file.
 fn read(what: &str, file: &Path) -> Result<String, String> {
     let bytes = std::fs::read(file);
     let bytes = bytes.map_err(|error| format!("cannot read the client's {what} file: {error}"))?;

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::clock;
 
-/// How long a closing session waits for the coordinator to end its side.
+/// How long a closing session waits for the coordinator to close its side of the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The addresses and limits of a session.
@@ -290,7 +290,7 @@ fn check_length<F: Frames>(shared: &Shared<F>, body: &F::Ask) -> Result<(), Sess
     Ok(())
 }
 
-/// Removes a call from the table, whatever becomes of its future.
+/// Removes a call from the table of requests in flight, even if its future is dropped.
 struct OpenCall<F: Frames> {
     shared: Arc<Shared<F>>,
     tag: Option<u64>,
@@ -354,7 +354,7 @@ impl<F: Frames> SendSlot<'_, F> {
     pub fn send(self, body: F::Ask) -> Result<(), SessionError> {
         self.session.check_length(&body)?;
         self.session.inner.shared.add_plain(body)?;
-        // The writer gives it back.
+        // The writer returns the permit when it takes the frame from the queue.
         self.permit.forget();
         Ok(())
     }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Frames, Role, SessionError, SessionLimits, SessionStatus, limits};
 
-/// The queue may hold this many entries of calls that were given up before it is swept.
+/// How many entries of abandoned calls the queue may hold before they are removed.
 const STALE_ENTRIES: usize = 1024;
 
 pub(super) type Waiter<F> = oneshot::Sender<Result<<F as Frames>::Answer, SessionError>>;
@@ -24,11 +24,11 @@ pub(super) struct Shared<F: Frames> {
     pub(super) deliveries: Arc<Semaphore>,
     pub(super) plain_permits: Arc<Semaphore>,
     pub(super) status: watch::Sender<SessionStatus>,
-    /// Ends the session's task at once.
+    /// Stops the session's task immediately.
     pub(super) cancel: CancellationToken,
     /// Counts how often the role asked for a new opening frame.
     pub(super) reopen: watch::Sender<u64>,
-    /// Told when nothing is queued or open any more.
+    /// Notified when a closing session has no queued frames and no requests in flight.
     pub(super) drained: Notify,
     state: Mutex<State<F>>,
 }
@@ -40,12 +40,12 @@ struct State<F: Frames> {
     /// The writer ends its stream as soon as nothing is queued.
     finishing: bool,
     queue: VecDeque<Queued<F>>,
-    /// Entries of `queue` that carry their own body.
+    /// Number of `Queued::Plain` entries in `queue`.
     plain: usize,
     open: HashMap<u64, Open<F>>,
 }
 
-/// The connection whose opening answer came.
+/// The current connection, once its opening response has arrived.
 #[derive(Clone)]
 struct Live {
     generation: u64,
@@ -53,31 +53,31 @@ struct Live {
 }
 
 enum Queued<F: Frames> {
-    /// A frame without an answer.
+    /// A frame that needs no response.
     Plain {
         body: F::Ask,
-        /// It holds one permit of `room`; frames that a role sends again do not.
+        /// Whether the frame holds one of the `plain_permits`. Frames that a role resends do not.
         holds_permit: bool,
     },
-    /// The body lies in the table.
+    /// The tag of a request whose body is in `State::open`.
     Open(u64),
 }
 
 struct Open<F: Frames> {
     body: F::Ask,
     kind: Kind<F>,
-    /// Its tag is in the queue.
+    /// Whether the request's tag is in the queue.
     queued: bool,
-    /// How often it may have reached a coordinator that leads.
+    /// How many times the request may have reached a leader.
     written: u32,
-    /// The coordinator said that it was certainly not carried out.
+    /// The coordinator reported that it did not execute the most recent attempt.
     not_executed: bool,
 }
 
 enum Kind<F: Frames> {
     Call {
         waiter: Waiter<F>,
-        /// May be sent again when a connection breaks.
+        /// Whether the call may be resent after a connection failure.
         idempotent: bool,
     },
     Delivery {
@@ -85,18 +85,18 @@ enum Kind<F: Frames> {
     },
 }
 
-/// What the reader does after an answer.
+/// What the reader does after it has handled a response.
 pub(super) enum Next {
     Continue,
-    /// This coordinator does not lead or is shutting down: try another.
+    /// This coordinator is not the leader or is shutting down.
     TryAnotherMember(Refusal),
 }
 
-/// What the writer finds.
+/// The result of the writer's attempt to take frames from the queue.
 pub(super) enum Taken<F: Frames> {
     Frames(Vec<F::Request>),
     Nothing,
-    /// The connection is not the live one any more.
+    /// The writer must exit, because its connection has ended or the session has finished.
     Gone,
 }
 
@@ -131,7 +131,7 @@ impl<F: Frames> Shared<F> {
         self.state.lock().closing
     }
 
-    /// Queues a call; answers its tag.
+    /// Queues a call and returns its tag.
     pub(super) fn add_call(
         &self,
         body: F::Ask,
@@ -141,7 +141,8 @@ impl<F: Frames> Shared<F> {
         self.add(body, Kind::Call { waiter, idempotent }, false)
     }
 
-    /// Queues a delivery. Also while closing, so that what is owed still goes out.
+    /// Queues a delivery. This also works while closing, so that outstanding reports are still
+    /// sent.
     pub(super) fn add_delivery(
         &self,
         body: F::Ask,
@@ -169,7 +170,7 @@ impl<F: Frames> Shared<F> {
         Ok(tag)
     }
 
-    /// Queues a frame without an answer; the caller has taken room for it.
+    /// Queues a frame that needs no response. The caller has acquired its permit.
     pub(super) fn add_plain(&self, body: F::Ask) -> Result<(), SessionError> {
         let mut state = self.state.lock();
         if self.cancel.is_cancelled() {
@@ -183,7 +184,7 @@ impl<F: Frames> Shared<F> {
         Ok(())
     }
 
-    /// Gives a call up; tells whether it may have reached the coordinator.
+    /// Abandons a call. Returns whether it may have reached the coordinator.
     pub(super) fn abandon(&self, tag: u64) -> bool {
         let mut state = self.state.lock();
         let written = state.open.remove(&tag).is_some_and(|open| open.written > 0);
@@ -205,9 +206,9 @@ impl<F: Frames> Shared<F> {
         self.plain_permits.add_permits(freed);
     }
 
-    /// The opening answer came: `first` goes out first, then in the order of their
-    /// first sending the calls and deliveries that a former connection left
-    /// unanswered, then what was queued meanwhile.
+    /// Starts writing after the opening response. The frames in `first` are sent first, then the
+    /// unanswered calls and deliveries of earlier connections in their original order, then the
+    /// frames queued in the meantime.
     pub(super) fn go_live(&self, generation: u64, writable: &Arc<Notify>, first: Vec<F::Ask>) {
         let mut state = self.state.lock();
         let State {
@@ -222,7 +223,7 @@ impl<F: Frames> Shared<F> {
         for tag in again.into_iter().rev() {
             queue.push_front(Queued::Open(tag));
         }
-        // The role's own bound holds for these.
+        // These frames need no permits, because the role limits their number.
         *plain += first.len();
         for body in first.into_iter().rev() {
             queue.push_front(Queued::Plain {
@@ -238,7 +239,7 @@ impl<F: Frames> Shared<F> {
         writable.notify_one();
     }
 
-    /// The writer's next chunk.
+    /// Takes the writer's next batch of frames from the queue.
     pub(super) fn take(&self, generation: u64) -> Taken<F> {
         let mut state = self.state.lock();
         if state.live.as_ref().map(|live| live.generation) != Some(generation) {
@@ -257,7 +258,7 @@ impl<F: Frames> Shared<F> {
                     frames.push(F::request(0, body));
                 }
                 Queued::Open(tag) => {
-                    // Absent: the caller gave up before it was written.
+                    // The tag is missing if the caller abandoned the call before it was written.
                     if let Some(open) = state.open.get_mut(&tag) {
                         open.queued = false;
                         open.written += 1;
@@ -280,7 +281,7 @@ impl<F: Frames> Shared<F> {
         }
     }
 
-    /// An answer came.
+    /// Handles the response to the request with this tag.
     pub(super) fn answer(
         self: &Arc<Self>,
         role: &dyn Role<F>,
@@ -290,7 +291,8 @@ impl<F: Frames> Shared<F> {
         let result = F::refusal(answer);
         if let Ok(refusal) = &result {
             let keeps = match refusal.code() {
-                // Certainly not carried out: any request may be sent again elsewhere.
+                // The request was not executed, so it can be resent to another member even if it is
+                // not idempotent.
                 Code::NotLeader | Code::ShuttingDown => {
                     self.keep_for_later(tag);
                     return Next::TryAnotherMember(refusal.clone());
@@ -303,7 +305,7 @@ impl<F: Frames> Shared<F> {
             }
         }
         let Some(open) = self.remove(tag) else {
-            // The caller gave up meanwhile.
+            // The caller has abandoned the call.
             return Next::Continue;
         };
         match open.kind {
@@ -317,7 +319,7 @@ impl<F: Frames> Shared<F> {
                     }
                     Ok(refusal) => Err(SessionError::Refused(refusal)),
                 };
-                // The caller may have been dropped in this very moment.
+                // The caller may have been dropped just now.
                 drop(waiter.send(result));
             }
             Kind::Delivery { .. } => {
@@ -338,13 +340,13 @@ impl<F: Frames> Shared<F> {
 
     fn keep_for_later(&self, tag: u64) {
         if let Some(open) = self.state.lock().open.get_mut(&tag) {
-            // An earlier leader may have carried it out.
+            // Discount only this attempt, because an earlier leader may have executed the request.
             open.written = open.written.saturating_sub(1);
             open.not_executed = true;
         }
     }
 
-    /// Sends a delivery again after a pause; false when the tag is not a delivery's.
+    /// Resends a delivery after a delay. Returns false if the tag does not belong to a delivery.
     fn retry_delivery(self: &Arc<Self>, tag: u64, refusal: &Refusal) -> bool {
         let state = self.state.lock();
         let is_delivery = state
@@ -366,7 +368,8 @@ impl<F: Frames> Shared<F> {
         true
     }
 
-    /// Queues an unanswered delivery again; a new connection does that by itself.
+    /// Queues an unanswered delivery again, unless the connection has changed. A new connection
+    /// resends it anyway.
     fn queue_again(&self, tag: u64, generation: u64) {
         let mut state = self.state.lock();
         if state.live.as_ref().map(|live| live.generation) != Some(generation) {
@@ -379,8 +382,8 @@ impl<F: Frames> Shared<F> {
         state.push(Queued::Open(tag));
     }
 
-    /// The connection ended: calls that were written and must not be sent twice
-    /// end as unknown.
+    /// Handles a lost connection. Calls that were written and cannot be resent end with an unknown
+    /// outcome.
     pub(super) fn connection_lost(&self, reason: &str) {
         let mut state = self.state.lock();
         let Some(live) = state.live.take() else {
@@ -404,19 +407,19 @@ impl<F: Frames> Shared<F> {
             }
         }
         drop(state);
-        // Its writer sees that it is gone.
+        // Wake the writer, so that it sees that its connection has ended.
         live.writable.notify_one();
     }
 
-    /// From now on nothing new is taken.
+    /// Stops accepting new calls.
     pub(super) fn start_closing(&self) {
         let mut state = self.state.lock();
         state.closing = true;
         self.notify_if_drained(&state);
     }
 
-    /// The writer ends its stream, which tells the coordinator that no more comes.
-    /// Tells whether there is a writer.
+    /// Makes the writer end its stream, which tells the coordinator that no more requests follow.
+    /// Returns whether there is a writer.
     pub(super) fn finish(&self) -> bool {
         let mut state = self.state.lock();
         state.finishing = true;
@@ -431,7 +434,7 @@ impl<F: Frames> Shared<F> {
         state.open.is_empty() && state.queue.is_empty()
     }
 
-    /// The session's task has ended: nothing will be answered any more.
+    /// Fails all pending calls after the session's task has ended.
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
         state.closing = true;
@@ -467,7 +470,7 @@ impl<F: Frames> Shared<F> {
 }
 
 impl<F: Frames> Open<F> {
-    /// It may have been carried out and has no id that makes a repeat harmless.
+    /// Whether this is a non-idempotent call that may have been executed.
     fn must_not_repeat(&self) -> bool {
         let once = matches!(self.kind, Kind::Call { idempotent, .. } if !idempotent);
         once && !self.queued && !self.not_executed
@@ -481,7 +484,7 @@ impl<F: Frames> State<F> {
     }
 
     fn push(&mut self, queued: Queued<F>) {
-        // Calls that were given up leave their tags behind while nothing is written.
+        // Abandoned calls leave their tags in the queue while nothing is being written.
         if self.queue.len() > 2 * (self.open.len() + self.plain) + STALE_ENTRIES {
             let open = &self.open;
             self.queue.retain(|queued| match queued {
@@ -491,7 +494,7 @@ impl<F: Frames> State<F> {
         }
         let was_empty = self.queue.is_empty();
         self.queue.push_back(queued);
-        // A writer that has something to write looks again by itself.
+        // If the queue was not empty, the writer checks it again without being woken.
         if was_empty && let Some(live) = &self.live {
             live.writable.notify_one();
         }

@@ -29,7 +29,7 @@ pub(crate) fn listen() {
     ONCE.call_once(log);
 }
 
-/// The lines with this text.
+/// Returns the log lines that contain this text.
 pub(crate) fn lines(text: &str) -> Vec<String> {
     let log = String::from_utf8(LOG.lock().unwrap().clone()).unwrap();
     let lines = log.lines().filter(|line| line.contains(text));

@@ -33,7 +33,7 @@ async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
     let outside = OutgoingXid::new(client());
     let kept = scope(Some(xid.into()), async {
         let clone = || outside.clone();
-        // All of these are as they should be.
+        // These calls must not cause a warning.
         let inside = clone();
         post(clone(), "/lost/inside").await;
         suspend(post(inside.clone(), "/lost/suspended")).await;
@@ -41,7 +41,7 @@ async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
         task.unwrap().await.unwrap();
         let on_purpose = suspend(post(inside.clone(), "/lost/on-purpose"));
         tokio::spawn(on_purpose).await.unwrap();
-        // These are not.
+        // These calls lose the transaction.
         for _ in 0..2 {
             let stock = clone();
             tokio::spawn(async move { post(stock.clone(), "/lost/spawned").await })
@@ -51,7 +51,7 @@ async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
         inside
     })
     .await;
-    // The same task, outside again; and a task that outlives the transaction.
+    // No warning for the same task after its scope, or for a task that outlives the transaction.
     post(kept.clone(), "/lost/after").await;
     drop(open);
     tokio::spawn(post(kept, "/lost/outlived")).await.unwrap();
@@ -70,7 +70,7 @@ async fn strict_client_warns_about_writes_from_tasks_without_a_scope() {
     scope(Some(xid.into()), async {
         let shop = std::sync::Arc::new(strict.clone());
         post(strict.clone(), "/strict/inside").await;
-        // Nothing that is moved into it knows the transaction.
+        // The client is cloned only inside the new task, so it has no record of the transaction.
         tokio::spawn(async move { post((*shop).clone(), "/strict/spawned").await })
             .await
             .unwrap();

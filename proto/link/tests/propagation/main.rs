@@ -31,7 +31,7 @@ use tonic::{
 };
 use tower::{Layer, Service, ServiceBuilder, ServiceExt};
 
-/// Answers with the transaction that the handler runs in.
+/// A service that responds with the XID of the transaction in which its handler runs.
 struct Mirror;
 
 fn current_xid_bits() -> u64 {
@@ -48,7 +48,7 @@ impl Transactions for Mirror {
         &self,
         _: Request<Streaming<TransactionRequest>>,
     ) -> Result<Response<Events>, Status> {
-        // Made when the body is polled, after this function returned.
+        // The events are produced when the body is polled, after this function has returned.
         let mut left = 3;
         Ok(Response::new(Box::pin(futures_util::stream::poll_fn(
             move |_| {
@@ -141,7 +141,11 @@ async fn xid_and_deadline_propagate_from_tonic_to_tonic() {
 
     let context = context.with_remaining(std::time::Duration::from_secs(5));
     let deadline = scope(Some(context), client.begin(BeginRequest::default())).await;
-    assert_eq!(deadline.unwrap().into_inner().xid, 1, "it travels");
+    assert_eq!(
+        deadline.unwrap().into_inner().xid,
+        1,
+        "the deadline is sent"
+    );
 }
 
 #[tokio::test]
@@ -206,7 +210,7 @@ async fn axum_layer_reads_valid_xid_headers_and_refuses_invalid_ones() {
         reason.contains("\"nonsense\" is not a transaction id"),
         "{reason}"
     );
-    // A request without the header works for no transaction, whoever calls it.
+    // A request without the header runs outside any transaction, even if its caller is in one.
     let (status, body) = scope(Some(xid().into()), ask(&[])).await;
     assert_eq!((status, body.as_str()), (200, "none"));
 }

@@ -18,7 +18,7 @@ async fn log_lines_in_a_transaction_contain_the_xid_once() {
     log::listen();
     let xid = Xid::from_u64(0x5a5a).unwrap();
     let handler = tower::service_fn(|_: Request<()>| {
-        // As layers for traces do, before there is a future.
+        // Open a span before returning the future, as tracing layers do.
         let request = tracing::info_span!("request");
         let work = async {
             tracing::info!("spans: handled");

@@ -28,7 +28,7 @@ use tower::{Layer, Service, ServiceExt};
 
 use super::{Mirror, connect, listen};
 
-/// Each test has its own: what is doomed is known to the whole process.
+/// Each test uses its own XIDs, because doom marks are shared by the whole process.
 fn xid(number: u64) -> Xid {
     Xid::from_u64(0x57_0000 + number).unwrap()
 }
@@ -86,7 +86,7 @@ async fn strict_tonic_service_refuses_calls_without_a_transaction() {
     assert_eq!(inside.into_inner().xid, xid(2).as_u64());
 }
 
-/// A service that answers each path with the status that it names.
+/// A service that responds with the status in the request's path, such as 404 for `/404`.
 fn statuses() -> StrictOutgoingXid<
     impl Service<Request<()>, Response = Response<()>, Error = Infallible, Future: Send> + Clone,
 > {
@@ -137,7 +137,7 @@ async fn an_allowed_status_does_not_hide_that_the_called_service_is_doomed() {
     });
     let headers = response.await.unwrap().into_parts().0.headers;
 
-    // A process shares what is doomed, so the caller has another XID.
+    // Doom marks are shared by the whole process, so the caller uses a different XID.
     let replay = tower::service_fn(|_: Request<()>| {
         let mut response = Response::new(());
         (*response.status_mut(), *response.headers_mut()) =
@@ -157,7 +157,7 @@ async fn only_the_transaction_of_the_call_is_doomed() {
     scope(Some(xid(7).into()), async {
         scope(Some(xid(8).into()), call(Method::POST, "/409")).await;
         assert_eq!(outer.reason(), None);
-        // The answers of calls that are made at once come in any order, each to its own.
+        // Concurrent calls complete in any order, and each is checked against its own transaction.
         let calls = ["/200", "/500", "/201"].map(|path| call(Method::POST, path));
         futures_util::future::join_all(calls).await;
     })
@@ -190,7 +190,7 @@ async fn doomed_http_participant_replaces_success_with_an_error() {
     assert_eq!(ask("/careful").await, own);
 }
 
-/// Says yes, and dooms the transaction.
+/// A layer that dooms the transaction and then lets the call succeed.
 #[derive(Clone)]
 struct Dooming<S>(S);
 

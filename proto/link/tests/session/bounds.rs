@@ -28,7 +28,7 @@ async fn open_calls_deliveries_and_frames_are_bounded() {
         ..quick()
     };
     let role = Arc::new(Recorder::default());
-    // Nobody reads: a coordinator that never accepts the session.
+    // A coordinator that never accepts the session, so no frame is read.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = silent.local_addr().expect("bound").to_string();
     let session = connect(&[address], &role, limits);
@@ -39,7 +39,7 @@ async fn open_calls_deliveries_and_frames_are_bounded() {
             .call(register(2), Call::once(Duration::from_millis(20)))
             .await
             .expect_err("nobody answers");
-        // Until the first call's task has run, this one takes its place.
+        // Until the first call's task has run, this call gets the only slot.
         if !matches!(error, SessionError::NotSent { .. }) {
             break error;
         }
@@ -93,7 +93,7 @@ async fn slow_reader_applies_backpressure_without_losing_frames() {
             ..Default::default()
         })
     };
-    // More than windows, buffers and queue can hold.
+    // More data than the flow-control windows, buffers and queue can hold.
     let count = 600;
     let sender = {
         let session = session.clone();
@@ -103,7 +103,7 @@ async fn slow_reader_applies_backpressure_without_losing_frames() {
             }
         })
     };
-    // It gets stuck: the queue stays full for as long as nobody reads.
+    // The sender blocks: the queue stays full while the coordinator does not read.
     soon(async {
         let mut full = 0;
         while full < 50 {

@@ -18,7 +18,7 @@ async fn close_waits_for_pending_requests_and_refuses_new_calls() {
         .await
         .expect_err("closing");
     assert!(matches!(refused, SessionError::Closed), "{refused:?}");
-    // What is owed still goes out.
+    // A delivery whose slot was reserved earlier is still sent.
     slot.deliver(done(3)).expect("queued");
     connection.answer(request.tag, granted(1)).await;
     assert_eq!(soon(open).await.expect("ran").expect("granted"), granted(1));
@@ -50,7 +50,7 @@ async fn close_timeout_ends_pending_calls_with_an_unknown_outcome() {
 async fn dropping_the_last_handle_ends_the_session() {
     let (_coordinator, session, mut connection, _) = opened(quick(), Recorder::default()).await;
     drop(session);
-    // The stream ends or is reset, at once.
+    // The stream ends or is reset immediately.
     let end = soon(connection.requests.message()).await;
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
 }
@@ -71,7 +71,7 @@ async fn keepalive_detects_a_silent_peer() {
             copied = tokio::io::copy_bidirectional(&mut client, &mut server) => panic!("{copied:?}"),
             _ = is_cut => {}
         }
-        // Both sockets stay open and nothing moves any more.
+        // Keep both sockets open, but forward no more data.
         std::future::pending::<()>().await;
     });
     let limits = SessionLimits {

@@ -25,7 +25,7 @@ async fn session_started_before_the_coordinator_connects_once_it_is_up() {
     let impatient = session
         .call(register(1), Call::once(Duration::from_millis(30)))
         .await
-        .expect_err("nobody there");
+        .expect_err("no coordinator");
     assert!(
         matches!(
             &impatient,
@@ -42,7 +42,7 @@ async fn session_started_before_the_coordinator_connects_once_it_is_up() {
     let mut coordinator = Coordinator::on(listener);
     let mut connection = coordinator.session().await;
     connection.open().await;
-    // The first call was given up before it was written: it must not appear.
+    // The first call timed out before it was written, so it must not be sent.
     let request = connection.next().await;
     assert_eq!(xid(&request), 2);
     connection.answer(request.tag, granted(1)).await;
@@ -121,7 +121,7 @@ async fn other_cluster_is_refused_with_both_cluster_ids() {
         cluster: Some(ClusterId::from_bytes([9; 16])),
         limits: quick(),
     };
-    let session = Session::start(&options, role).expect("sound options");
+    let session = Session::start(&options, role).expect("valid options");
     let mut connection = coordinator.session().await;
     let open = connection.open().await;
     assert_eq!(open.cluster_id.as_ref(), [9; 16]);
@@ -147,7 +147,7 @@ async fn other_cluster_is_refused_with_both_cluster_ids() {
         text.contains("07070707-0707") && text.contains("09090909-0909"),
         "{text}"
     );
-    // The coordinator may notice it first.
+    // The coordinator may be the first to notice the mismatch.
     let mut connection = coordinator.session().await;
     connection
         .refuse(Code::OtherCluster, "this is cluster 0707")
@@ -172,7 +172,7 @@ async fn session_switches_cluster_only_if_its_role_agrees_and_all_addresses_chan
         cluster: Some(ClusterId::from_bytes([9; 16])),
         limits: quick(),
     };
-    let session = Session::start(&options, Arc::clone(&role) as _).expect("sound options");
+    let session = Session::start(&options, Arc::clone(&role) as _).expect("valid options");
     let opened_by = async |coordinator: &mut Coordinator| {
         let open = coordinator.session().await.open().await;
         open.cluster_id.to_vec()
@@ -181,7 +181,8 @@ async fn session_switches_cluster_only_if_its_role_agrees_and_all_addresses_chan
         assert_eq!(opened_by(&mut one).await, [9; 16]);
         assert_eq!(opened_by(&mut two).await, [9; 16]);
     }
-    // By now it was asked about the whole round. One that is down may be the right one.
+    // The role has now refused to leave after a full round. Even once it agrees, the session stays
+    // while an address is down, because that may be the right cluster.
     assert_eq!(opened_by(&mut one).await, [9; 16]);
     drop(two);
     *role.leaves.lock() = true;
@@ -196,10 +197,13 @@ async fn session_switches_cluster_only_if_its_role_agrees_and_all_addresses_chan
         addresses: vec![only.url()],
         ..options
     };
-    let session = Session::start(&options, role).expect("sound options");
+    let session = Session::start(&options, role).expect("valid options");
     assert_eq!(opened_by(&mut only).await, [9; 16]);
     let mut connection = only.session().await;
-    assert!(connection.open().await.cluster_id.is_empty(), "whichever");
+    assert!(
+        connection.open().await.cluster_id.is_empty(),
+        "no cluster is pinned"
+    );
     wait_for(&session, SessionStatus::is_connected).await;
 }
 
@@ -215,7 +219,7 @@ async fn session_moves_to_the_next_member_after_not_leader() {
     connection.open().await;
     assert_eq!(*role.opening_refused.lock(), [Code::NotLeader]);
 
-    // It stops to lead while a call is open: certainly not carried out there.
+    // The leader steps down during a call. It did not execute the call, so the call is resent.
     let open = call(&session, 5, Call::once(SOON));
     let request = connection.next().await;
     connection

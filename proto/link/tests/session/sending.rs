@@ -78,7 +78,7 @@ async fn reconnect_sends_role_frames_then_deliveries_then_new_calls() {
     connection.next().await;
     connection.next().await;
     connection.answer(first.tag, accepted()).await;
-    // A later answer proves that the acknowledgement was seen.
+    // The response to a later call proves that the session has processed the acknowledgment.
     let probe = call(&session, 50, Call::once(SOON));
     let request = connection.next().await;
     connection.answer(request.tag, granted(1)).await;
@@ -159,15 +159,14 @@ async fn refusals_and_notifications_reach_the_caller_or_the_role() {
     assert_eq!(*role.refused.lock(), ["too late"]);
 }
 
-/// Cuts the connection at random moments: every delivery arrives in the end, and
-/// always in order.
+/// Breaks the connection at random moments. Every delivery must arrive eventually, and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_arrive_in_order_despite_random_disconnects() {
     const COUNT: u64 = 400;
     let seed: u64 = rand::random();
     let mut random = seed;
     let mut chance = move |of: u64| {
-        // Knuth's multiplier: enough randomness to choose moments with.
+        // A linear congruential generator with Knuth's multiplier is random enough here.
         random = random
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);

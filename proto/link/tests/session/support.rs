@@ -48,7 +48,7 @@ pub(crate) fn xid(request: &BranchRequest) -> u64 {
     }
 }
 
-/// A role that writes down what it is told.
+/// A role that records the callbacks that it receives.
 #[derive(Default)]
 pub(crate) struct Recorder {
     pub(crate) news: Mutex<Vec<Body>>,
@@ -58,7 +58,7 @@ pub(crate) struct Recorder {
     pub(crate) discard: bool,
     pub(crate) rejects: Option<String>,
     pub(crate) disconnects: Mutex<u32>,
-    /// Nothing belongs to the cluster any more.
+    /// Whether the role agrees to leave its cluster.
     pub(crate) leaves: Mutex<bool>,
 }
 
@@ -111,7 +111,7 @@ impl Role<BranchFrames> for Recorder {
     }
 }
 
-/// Limits that do not keep a test waiting.
+/// Returns limits with short backoffs, to keep the tests fast.
 pub(crate) fn quick() -> SessionLimits {
     SessionLimits {
         backoff_first: Duration::from_millis(5),
@@ -131,10 +131,10 @@ pub(crate) fn connect(
         limits,
     };
     let role: Arc<Recorder> = Arc::clone(role);
-    Session::start(&options, role).expect("sound options")
+    Session::start(&options, role).expect("valid options")
 }
 
-/// Waits until the status is as wanted.
+/// Waits until the session's status satisfies `wanted`.
 pub(crate) async fn wait_for(
     session: &Session<BranchFrames>,
     wanted: impl FnMut(&SessionStatus) -> bool,

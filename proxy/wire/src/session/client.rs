@@ -8,20 +8,20 @@ use crate::{
     queue::{Effect, Owner, ends_with_ready},
 };
 
-/// What happens to a message.
+/// What to do with a message from the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Pass,
-    /// It is ignored, or the proxy answers it.
+    /// The message is ignored, or the proxy answers it.
     Drop,
-    /// It waits for the server's answers.
+    /// The message waits for the server's outstanding responses.
     Wait,
-    /// More of it must arrive first.
+    /// More of the message must arrive first.
     Incomplete,
 }
 
 impl<R: Rules> Session<R> {
-    /// Handles the next message. Returns false if it cannot yet.
+    /// Handles the client's next message. Returns false if the message is incomplete or must wait.
     pub(super) fn next_from_client(&mut self) -> Result<bool, ErrorResponse> {
         self.is_blocked = false;
         let io = &mut self.io;
@@ -79,7 +79,7 @@ impl<R: Rules> Session<R> {
                 self.expect(tag, Owner::Client, Effect::None);
             }
             TERMINATE | FLUSH => {}
-            // What is left of a COPY that has failed.
+            // These are leftovers of a failed COPY.
             COPY_DATA | COPY_DONE | COPY_FAIL => return Ok(Verdict::Drop),
             _ if self.is_skipping => return Ok(Verdict::Drop),
             _ => return self.request_from_client(header),
@@ -91,7 +91,8 @@ impl<R: Rules> Session<R> {
         match tag {
             COPY_DATA | FLUSH | TERMINATE => {}
             COPY_DONE | COPY_FAIL => (self.is_copying, self.needs_flush) = (false, true),
-            // The server ignores it, unless the COPY has already failed. Nobody could tell which.
+            // The server ignores a Sync unless the COPY has already failed. The proxy could not
+            // tell whether to expect a response, so it drops the message.
             SYNC => return Ok(Verdict::Drop),
             _ => {
                 return Err(damaged(
@@ -106,7 +107,7 @@ impl<R: Rules> Session<R> {
         let Some(last) = self.unanswered.back() else {
             return self.commit.is_some();
         };
-        // Whether a transaction is open decides what the next statement needs.
+        // The handling of the next statement depends on whether a transaction is still open.
         let may_end = ends_with_ready(last.tag) || last.ends_transaction() && tag != SYNC;
         self.commit.is_some()
             || last.may_copy()
@@ -129,7 +130,7 @@ impl<R: Rules> Session<R> {
             Statement::Outside { refusal, .. } if self.scope.is_guarded() => {
                 return Ok(self.refuse(tag, &refusal));
             }
-            // An earlier transaction's end may still be on its way, and would reset the mark.
+            // An earlier transaction may still be ending, which would reset `is_outside`.
             Statement::Outside { .. } if !self.is_up_to_date() => return Ok(Verdict::Wait),
             Statement::Outside { then, .. } => {
                 self.step_outside(tag);
@@ -143,7 +144,7 @@ impl<R: Rules> Session<R> {
         };
         let statement = match statement {
             Statement::SetXid(xid) => Statement::SetScope(xid.into()),
-            // Wrapping it in a transaction would cost a round trip.
+            // Wrapping a read in a transaction would cost a round trip.
             Statement::Read if self.scope == Scope::Local && !self.is_in_block() => Statement::Read,
             Statement::Read => Statement::Work,
             statement => statement,
@@ -221,14 +222,16 @@ impl<R: Rules> Session<R> {
     /// Puts the rest of the transaction in [`Scope::Local`].
     fn step_outside(&mut self, tag: u8) {
         if self.transaction.joined.is_guarded() {
-            // It must leave that scope first, which fails if it has written there.
+            // The transaction must leave its guarded scope first, which fails if it has written in
+            // that scope.
             self.join(tag, None);
         }
         self.transaction.is_outside = true;
         self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
     }
 
-    /// Notes the name in the Parse that was just sent, whose answer may have to be discarded.
+    /// Records the statement name in the Parse that was just sent, in case its response has to be
+    /// discarded.
     fn note_created(&mut self, header: Header) {
         let head = header.body(&self.io.from_client, limits::HEAD_BYTES);
         let name = head.map(|head| string(head).0);
@@ -237,8 +240,8 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// The statement that a message is about, and the name that it defines. `None` if too little of
-    /// it has arrived.
+    /// Returns the statement that a message refers to, and the name that the message defines.
+    /// Returns `None` if too little of the message has arrived.
     fn inspect(&self, header: Header) -> Option<(Statement, Option<Change>)> {
         let is_read_whole = matches!(header.tag, QUERY | PARSE) && self.is_involved();
         let is_too_long = is_read_whole && header.length > limits::MAX_STATEMENT_BYTES;
@@ -289,8 +292,9 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Whether a commit that the proxy cannot step into is refused. A client that has only emptied
-    /// `accede.xid` on the server may end that transaction in any way, and then does not wait.
+    /// Whether a commit that the proxy cannot intercept is refused. A client that has only cleared
+    /// `accede.xid` on the server may end that transaction in any way, and then skips the wait for
+    /// undecided rows.
     fn must_intercept_commit(&self) -> bool {
         let target = self
             .transaction
@@ -299,7 +303,7 @@ impl<R: Rules> Session<R> {
         self.scope != Scope::Plain || target.is_some()
     }
 
-    /// Adds the parameters of a Bind. `None` if they have not arrived.
+    /// Adds the parameters of a Bind to a search. Returns `None` if they have not arrived.
     fn with_values(&self, search: Search, header: Header) -> Option<Statement> {
         if self.scope() == Scope::Plain {
             return Some(Statement::Work);
@@ -347,7 +351,7 @@ impl<R: Rules> Session<R> {
             };
             self.send_statement(request, &owner, effect);
         }
-        // The process id is needed while the statement waits for a lock.
+        // Flush, because the backend's process id is needed while the statement waits for a lock.
         self.send_flush();
         self.transaction.target = Some(scope);
         self.transaction.must_rejoin = false;
@@ -367,7 +371,7 @@ impl<R: Rules> Session<R> {
     }
 }
 
-/// Gives a search its text.
+/// Adds the SQL text to a statement, if it is a search.
 fn with_text(statement: Statement, text: &[u8]) -> Statement {
     match statement {
         Statement::Search(search) => search

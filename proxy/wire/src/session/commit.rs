@@ -1,4 +1,4 @@
-//! Lends the server's connection to the caller, who checks or commits a branch on it.
+//! Lets the caller use the server connection to check or commit a branch.
 
 use bytes::Bytes;
 
@@ -12,16 +12,16 @@ use crate::{
 /// The rows of all statements of one [`ask`](Session::ask), in text format.
 pub type Rows = Vec<Vec<String>>;
 
-/// What the client waits for.
+/// The response that the client is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trigger {
-    /// The answer to COMMIT in a Query.
+    /// The response to COMMIT in a Query.
     Query,
-    /// The answer to COMMIT in an Execute.
+    /// The response to COMMIT in an Execute.
     Execute,
     /// The ReadyForQuery after statements in autocommit mode.
     Autocommit,
-    /// A ReadyForQuery after answers that are in doubt. Nothing commits.
+    /// A ReadyForQuery after responses that must be confirmed. Nothing is committed.
     Doubts,
 }
 
@@ -29,7 +29,7 @@ pub(super) enum Trigger {
 #[derive(Debug)]
 pub(super) struct Commit {
     trigger: Trigger,
-    /// The caller has heard of it.
+    /// The commit has been returned to the caller.
     is_taken: bool,
     /// `None` for a transaction without an XID.
     branch: Option<Branch>,
@@ -40,7 +40,8 @@ pub(super) struct Commit {
 }
 
 impl<R: Rules> Session<R> {
-    /// Starts the commit if the transaction is one that the caller checks, and can commit.
+    /// Starts a commit if the caller checks this transaction and it can commit. Returns whether a
+    /// commit was started.
     pub(super) fn start_commit(&mut self, trigger: Trigger) -> bool {
         let can_commit = self.transaction.status == Status::Open || trigger == Trigger::Doubts;
         self.commit = (can_commit && self.is_checked()).then(|| Commit {
@@ -61,15 +62,15 @@ impl<R: Rules> Session<R> {
         (!std::mem::replace(&mut commit.is_taken, true)).then_some(branch)
     }
 
-    /// The same for a transaction without an XID. Returns its scope, and whether the capture has
-    /// announced a change.
+    /// Like [`commit_wanted`](Self::commit_wanted), for a transaction without an XID. Returns its
+    /// scope, and whether the capture has announced a change.
     pub fn check_wanted(&mut self) -> Option<(Scope, bool)> {
         let commit = self.commit.as_mut().filter(|it| it.branch.is_none())?;
         let wanted = (self.transaction.joined, self.transaction.has_changes);
         (!std::mem::replace(&mut commit.is_taken, true)).then_some(wanted)
     }
 
-    /// Whether the branch is only to be checked, and stays as it is.
+    /// Whether the branch is only to be checked, not committed.
     pub fn only_checks(&self) -> bool {
         matches!(&self.commit, Some(commit) if commit.trigger == Trigger::Doubts)
     }
@@ -87,8 +88,8 @@ impl<R: Rules> Session<R> {
         self.send_sync(&Owner::Commit);
     }
 
-    /// The same, and has the server infer the parameter types of a search, for
-    /// [`ask_with`](Self::ask_with).
+    /// Like [`ask`](Self::ask), but also makes the server infer the parameter types of a search,
+    /// for [`ask_with`](Self::ask_with).
     pub fn ask_and_describe(&mut self, requests: &[Request], search: &Search) {
         self.send_requests(requests);
         self.send_parse(NAME, (search.sql(), &search.types), &Owner::Commit);
@@ -136,8 +137,9 @@ impl<R: Rules> Session<R> {
         rows.map(std::mem::take).unwrap_or_default()
     }
 
-    /// Answers the client. After an error the transaction is rolled back, as after a failed COMMIT.
-    /// One that was only checked fails, as after a failed statement.
+    /// Ends the commit and responds to the client. After an error, the transaction is rolled back,
+    /// as after a failed COMMIT. A transaction that was only checked is aborted, as after a failed
+    /// statement.
     pub fn end_commit(&mut self, result: Result<(), ErrorResponse>) {
         let Some(Commit { trigger, .. }) = self.commit.take() else {
             return;

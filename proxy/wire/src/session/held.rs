@@ -1,7 +1,8 @@
-//! Holds answers back while they may still have to become an error.
+//! Holds responses back while they may still have to be replaced with an error.
 //!
-//! In autocommit mode the commit comes after the statement's answer, and many drivers return as soon
-//! as they see a row or a command tag. The same goes for an answer that is in doubt.
+//! In autocommit mode, the commit comes after the statement's response, and many drivers return as
+//! soon as they see a row or a command tag. Responses that must be confirmed are held for the same
+//! reason.
 
 use bytes::BytesMut;
 
@@ -12,16 +13,18 @@ use crate::{
     queue::Owner,
 };
 
-/// The answers from the first result that the client must not see yet.
+/// The held responses, starting with the first result that the client must not see yet.
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// While it is not empty, all further answers are appended, to keep their order.
+    /// While this buffer is not empty, all further responses are appended to it, to keep their
+    /// order.
     pub(super) bytes: BytesMut,
-    /// The client has sent a Flush and no Sync since, so it goes on only after it has read them.
+    /// The client has sent a Flush and no Sync since, so it cannot continue until it has read the
+    /// held responses.
     pub(super) is_awaited: bool,
-    /// The client's scope before the first of them.
+    /// The client's scope before the first held response.
     scope: Scope,
-    /// The statements whose ParseComplete is among them.
+    /// The names of the statements whose ParseComplete is held.
     pub(super) parsed: Vec<Box<[u8]>>,
 }
 
@@ -32,7 +35,7 @@ impl Held {
 }
 
 impl<R> Session<R> {
-    /// Where an answer with this type and length of its body goes.
+    /// Returns the buffer for a response with this type and body length.
     pub(super) fn output_for(&mut self, tag: u8, length: usize) -> &mut BytesMut {
         use backend::*;
         let transaction = &self.transaction;
@@ -68,8 +71,8 @@ impl<R> Session<R> {
         }
     }
 
-    /// An error takes their place. The client then believes that the server has skipped the messages
-    /// after it, so what those did outside the transaction is taken back.
+    /// Discards the held responses, which an error replaces. The client then believes that the
+    /// server skipped the later messages, so their effects outside the transaction are undone too.
     pub(super) fn discard_held(&mut self) {
         if !std::mem::take(&mut self.held.bytes).is_empty() {
             self.scope = self.held.scope;

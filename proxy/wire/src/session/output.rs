@@ -13,15 +13,15 @@ use crate::{
 /// The name of the proxy's statement and portal. The client may still need the unnamed ones.
 pub(super) const NAME: &[u8] = b"accede\0";
 
-/// A syntax error, which fails the transaction as a refused statement must. It shows in the
-/// server's log.
+/// Invalid SQL that aborts the transaction, as a refused statement must. It appears in the server's
+/// log.
 const REFUSED: &[u8] = b"accede proxy refused a statement";
 
 /// The length up to which a text without parameters is a fixed command, such as `SAVEPOINT accede`.
 const COMMAND_BYTES: usize = 32;
 
 impl<R> Session<R> {
-    /// Notes that the server owes an answer to a message.
+    /// Records that the server owes a response to a message.
     pub(super) fn expect(&mut self, tag: u8, owner: Owner, effect: Effect) {
         self.needs_flush = !ends_with_ready(tag);
         self.unanswered.push_back(Sent {
@@ -56,7 +56,7 @@ impl<R> Session<R> {
         }
     }
 
-    /// `types` is the list of parameter types.
+    /// Prepares a statement, replacing any with this name. `types` lists the parameter types.
     pub(super) fn send_parse(&mut self, name: &[u8], (sql, types): (&[u8], &[u8]), owner: &Owner) {
         self.request(frontend::CLOSE, &[b"S", name], owner);
         self.request(frontend::PARSE, &[name, sql, b"\0", types], owner);
@@ -109,7 +109,7 @@ impl<R: Rules> Session<R> {
             values.put_u32(u32::try_from(parameter.len()).unwrap_or(u32::MAX));
             values.put_slice(parameter.as_bytes());
         }
-        // The other texts may have values in them, and so never come again.
+        // Longer texts without parameters may contain literal values, so they are not reused.
         let recurs = !parameters.is_empty() || sql.len() <= COMMAND_BYTES;
         let name = match recurs && self.rules.keeps_statements() {
             true => self.prepare(sql, owner),
@@ -121,7 +121,7 @@ impl<R: Rules> Session<R> {
         self.send_execute(&name, &values, owner, effect);
     }
 
-    /// Returns the name of the statement, which it prepares unless the server has it.
+    /// Returns the statement's name, and prepares it unless the server already has it.
     fn prepare(&mut self, sql: &str, owner: &Owner) -> Vec<u8> {
         let known = self.prepared.iter().position(|known| known == sql);
         let name = format!("accede_{}\0", known.unwrap_or(self.prepared.len())).into_bytes();

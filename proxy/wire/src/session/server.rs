@@ -11,7 +11,7 @@ use crate::{
     queue::{Effect, Owner, Sent, ends_with_ready},
 };
 
-/// The command tags of statements that tell the client about rows even without a DataRow.
+/// The command tags of statements that reveal information about rows even without a DataRow.
 const READS: [&[u8]; 3] = [b"SELECT", b"FETCH", b"COPY"];
 
 impl<R: Rules> Session<R> {
@@ -28,7 +28,8 @@ impl<R: Rules> Session<R> {
         let Some(header) = Header::read(&io.from_server)? else {
             return Ok(false);
         };
-        // Taken out for a moment, so that the body can be read while the session changes.
+        // Move the buffer out temporarily, so that the body can be borrowed while the session
+        // changes.
         let mut input = std::mem::take(&mut self.io.from_server);
         let handled = self.take_message(header, &input);
         input.advance(*handled.as_ref().unwrap_or(&0));
@@ -36,7 +37,8 @@ impl<R: Rules> Session<R> {
         Ok(handled? > 0)
     }
 
-    /// Returns how much of the input it has used. What is left of the message is streamed.
+    /// Handles a message and returns the number of input bytes consumed. The rest of the message is
+    /// streamed.
     fn take_message(&mut self, header: Header, input: &[u8]) -> Result<usize, ErrorResponse> {
         let Header { tag, length } = header;
         if !self.is_only_relayed(header) {
@@ -47,7 +49,7 @@ impl<R: Rules> Session<R> {
         }
         let mut is_dropped = false;
         if tag == NOTICE_RESPONSE {
-            // It may quote a long statement, but its code comes first.
+            // A notice may quote a long statement, but its code comes first.
             let Some(head) = header.body(input, limits::HEAD_BYTES) else {
                 return Ok(0);
             };
@@ -86,7 +88,8 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Notes the capture's announcement, if the notice is that.
+    /// Returns whether the notice is the capture's announcement of a first change, and records it
+    /// if so.
     fn is_first_change(&mut self, notice: &[u8]) -> bool {
         let is_announcement = field(notice, b'C') == Some(codes::FIRST_CHANGE);
         self.transaction.has_changes |= is_announcement;
@@ -109,7 +112,7 @@ impl<R: Rules> Session<R> {
         let sent = self.unanswered.front();
         let is_join = sent.is_some_and(|sent| matches!(sent.effect, Effect::Joined(_)));
         match (sent.map_or(&Owner::Client, |sent| &sent.owner), tag) {
-            // They belong to no statement, so they are never held or discarded.
+            // These messages belong to no statement, so they are never held or discarded.
             (_, NOTICE_RESPONSE | NOTIFICATION_RESPONSE | PARAMETER_STATUS) => {
                 message::write(&mut self.io.to_client, tag, &[body]);
             }
@@ -151,7 +154,7 @@ impl<R: Rules> Session<R> {
         Ok(())
     }
 
-    /// Looks at a command tag or an error on its way to the client.
+    /// Inspects a command tag or an error for the client, and records reads and doubts.
     fn examine(&mut self, tag: u8, body: &[u8]) {
         if matches!(body, b"DEALLOCATE ALL\0" | b"DISCARD ALL\0") {
             self.prepared.clear();
@@ -185,8 +188,8 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Has doubts cleared up, and ends a wrapped transaction, before the client hears that the
-    /// server is ready.
+    /// Sends ReadyForQuery to the client, after any doubts are confirmed and a wrapped transaction
+    /// has ended.
     pub(super) fn ready_for_client(&mut self) {
         let (is_wrapped, has_failed) = (
             self.transaction.is_wrapped,
@@ -200,9 +203,10 @@ impl<R: Rules> Session<R> {
         if is_wrapped && self.start_commit(Trigger::Autocommit) {
             self.transaction.is_wrapped = false;
         } else if has_doubts && self.start_commit(Trigger::Doubts) {
-            // Its end leads here again.
+            // `end_commit` calls this method again.
         } else if is_wrapped {
-            // It has failed, in which case this rolls it back, or nobody checks its scope.
+            // Either the transaction has failed, and COMMIT rolls it back, or its scope needs no
+            // checks.
             self.transaction.is_wrapped = false;
             self.send_command("COMMIT", &Owner::Ahead { of_query: false }, Effect::None);
             self.send_sync(&Owner::Client);
@@ -211,7 +215,8 @@ impl<R: Rules> Session<R> {
         }
     }
 
-    /// Updates what is known about the server. The body is needed for two messages only.
+    /// Updates the tracked state of the server. Only ReadyForQuery and CommandComplete need the
+    /// body.
     fn follow(&mut self, tag: u8, body: &[u8]) {
         match (tag, body) {
             (READY_FOR_QUERY, b"I") | (COMMAND_COMPLETE, b"PREPARE TRANSACTION\0") => {
@@ -227,7 +232,7 @@ impl<R: Rules> Session<R> {
             return;
         };
         let is_complete = sent.is_completed_by(tag);
-        // A Query ends with ReadyForQuery also if it has failed, and may hold a further COPY.
+        // A Query ends with ReadyForQuery even if it fails, and may contain another COPY.
         let has_succeeded = match ends_with_ready(sent.tag) {
             true => tag == COMMAND_COMPLETE && !sent.may_copy(),
             false => is_complete,
@@ -252,7 +257,8 @@ impl<R: Rules> Session<R> {
                 (transaction.joined, transaction.status) = (scope, Status::Open)
             }
             Effect::Ran(Statement::Begin) => {
-                // As in PostgreSQL, the statements before it become part of the explicit block.
+                // As in PostgreSQL, the statements before the BEGIN become part of the explicit
+                // block.
                 transaction.is_wrapped = false;
                 transaction.status = Status::Open;
             }
@@ -282,7 +288,8 @@ impl<R: Rules> Session<R> {
             return;
         };
         let skips_query = failed.owner == Owner::Ahead { of_query: true };
-        // One of the proxy's statements may be missing on the server, or is not prepared after all.
+        // One of the proxy's statements may be missing on the server, or its Parse may be skipped
+        // now.
         if self
             .unanswered
             .iter()

@@ -21,9 +21,10 @@ pub(super) struct Group {
     consumer: Arc<Client<StreamConsumer>>,
     topic: String,
     name: String,
-    /// Not until messages are wanted: to join the group takes partitions from its other members.
+    /// The consumer joins the group only when messages are requested, because joining takes
+    /// partitions away from other members.
     has_joined: bool,
-    /// Of each partition: the offset behind what was received since the last acknowledgement.
+    /// For each partition, the offset after the last record received since the last acknowledgment.
     received: HashMap<(String, i32), Offset>,
     position: Option<Position>,
 }
@@ -67,7 +68,7 @@ impl Group {
         })
     }
 
-    /// A question about the topic, which blocks.
+    /// Runs a blocking query about the topic on a blocking thread.
     async fn ask<T: Send + 'static>(
         &self,
         question: impl FnOnce(&StreamConsumer, &str) -> KafkaResult<T> + Send + 'static,
@@ -77,7 +78,7 @@ impl Group {
         answer.map_err(unavailable)?.map_err(unavailable)
     }
 
-    /// The offsets that a partition has.
+    /// Returns the range of offsets that Kafka retains for a partition.
     async fn retained(&self, partition: i32) -> Result<Range<i64>, Error> {
         let ends = self.ask(move |consumer, topic| {
             consumer.fetch_watermarks(topic, partition, limits::REQUEST)
@@ -122,7 +123,7 @@ impl Receiver for Group {
             let (partition, offset) = (record.partition(), record.offset());
             self.received
                 .insert((self.topic.clone(), partition), Offset::Offset(offset + 1));
-            // The markers of Kafka's transactions leave holes, too.
+            // A gap may mean deleted records, but Kafka's transaction markers also leave gaps.
             let expected = self.position.as_ref().and_then(|read| read.next(partition));
             let mut retained = None;
             if expected.is_some_and(|next| next < offset) && !compared.contains(&partition) {
@@ -144,8 +145,8 @@ impl Receiver for Group {
         Ok(messages)
     }
 
-    /// The client commits what is stored, soon and until it works. A commit that is waited for can block
-    /// for ever when the broker dies.
+    /// Only stores the offsets. The client commits them in the background and retries on failure. A
+    /// synchronous commit can block forever if the broker dies.
     async fn acknowledge(&mut self) -> Result<(), Error> {
         let offsets = TopicPartitionList::from_topic_map(&std::mem::take(&mut self.received));
         offsets

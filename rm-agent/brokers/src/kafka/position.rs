@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, ops::Range};
 
 #[derive(Debug)]
 pub(super) struct Position {
-    /// The id of the cluster, and the topic. Offsets mean nothing elsewhere.
+    /// The cluster id and the topic. The offsets are valid only for this source.
     source: String,
     subscription: String,
     partitions: BTreeMap<i32, PartitionPosition>,
@@ -18,12 +18,13 @@ pub(super) struct Position {
 struct PartitionPosition {
     /// The offset of the next record.
     next: i64,
-    /// The newest timestamp before it. A newer record at a lower offset is of a topic that was created again.
+    /// The newest timestamp of the records before `next`. A newer record at a lower offset means
+    /// that the topic was recreated.
     newest_ms: i64,
 }
 
 impl Position {
-    /// Takes from `stored` what is of this source.
+    /// Restores the position from `stored`, if that belongs to this source.
     pub(super) fn new(source: String, subscription: &str, stored: Option<&str>) -> Self {
         let read = |word: &str| {
             let mut numbers = word.split(':');
@@ -49,7 +50,8 @@ impl Position {
         self.partitions.get(&partition).map(|read| read.next)
     }
 
-    /// Compares with the offsets that Kafka has. `otherwise`: where an unknown partition is read from.
+    /// Adjusts the position to the offsets that Kafka retains, and logs lost records. A partition
+    /// without a position starts at `default_offset`.
     pub(super) fn compare(&mut self, partition: i32, retained: Range<i64>, default_offset: i64) {
         let fresh = PartitionPosition {
             next: default_offset,
@@ -86,7 +88,7 @@ impl Position {
         }
     }
 
-    /// Notes a record. False: it was handled before.
+    /// Advances past a record. Returns false if the record was already handled.
     pub(super) fn advance(&mut self, partition: i32, offset: i64, time_ms: i64) -> bool {
         let known = self.partitions.get(&partition);
         if known.is_some_and(|read| offset < read.next && time_ms <= read.newest_ms) {
@@ -139,7 +141,7 @@ mod tests {
     fn stored_position_skips_only_handled_records_of_the_same_topic() {
         assert_eq!(of("c/t").to_string(), STORED);
         assert!(!of("c/t").advance(0, 4, 1000));
-        assert!(of("c/t").advance(0, 5, 10), "behind it");
+        assert!(of("c/t").advance(0, 5, 10), "at the stored position");
         assert!(of("c/t").advance(0, 0, 1001), "the topic was created again");
         assert!(of("c/t").advance(1, 0, 10), "another partition");
         for other in ["d/t", "c/tt", "c/"] {

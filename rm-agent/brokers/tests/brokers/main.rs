@@ -40,7 +40,7 @@ struct Stock {
 }
 
 impl Stock {
-    /// Stuck if a message comes twice or too early.
+    /// Fails permanently on a duplicate or out-of-order message, so that the message gets stuck.
     #[subscriber(topic = "order.placed", name = "stock.reserve")]
     async fn reserve(
         &self,
@@ -70,13 +70,13 @@ impl Stock {
     }
 }
 
-/// A service that sends to itself through a broker.
+/// A service that sends messages to itself through a broker.
 struct Shop {
     broker: Broker,
     url: String,
     pool: PgPool,
     stock: Arc<Stock>,
-    /// Where no coordinator answers: these messages need none.
+    /// A coordinator address that never responds. These messages do not need a coordinator.
     silent_coordinator: TcpListener,
 }
 
@@ -117,7 +117,7 @@ impl Shop {
     }
 
     async fn is_refused(&self, part: &str) -> Result<()> {
-        // A broker takes a moment until a change shows.
+        // Retry, because a broker takes a moment to apply a configuration change.
         until(async || {
             let error = self
                 .agent()
@@ -153,7 +153,8 @@ impl Shop {
         holds.await
     }
 
-    /// Messages take effect once and in order: with two agents, handlers that fail, and a broker that is killed.
+    /// Checks that messages take effect once and in order, with two agents, failing handlers and a
+    /// broker that is killed.
     async fn check_delivery_guarantees(&self, server: &mut Server) -> Result<()> {
         self.check_unacknowledged_redelivered_first().await?;
         self.stock.refuses_ann.store(true, Ordering::SeqCst);
@@ -216,7 +217,7 @@ impl Shop {
         Ok(())
     }
 
-    /// What the broker says to messages of these topics and sizes, sent together.
+    /// Sends one batch of messages with these topics and sizes, and returns the result for each.
     async fn send_results(&self, messages: &[(&str, usize)]) -> Result<Vec<&str>> {
         let messages: Vec<_> = (10..)
             .zip(messages)

@@ -56,7 +56,8 @@ fn admin(server: &Server) -> Result<Admin> {
         .create()?)
 }
 
-/// After a week without a consumer, both Kafka and the inbox have forgotten.
+/// Simulates a week without a consumer, after which Kafka has dropped the group's offsets and the
+/// inbox has dropped its entries.
 async fn expired_offsets_replay_nothing(shop: &Shop, admin: &Admin) -> Result<()> {
     until(async || {
         let deleted = admin

@@ -86,7 +86,7 @@ async fn delivers_once_in_order_and_refuses_lossy_streams() -> Result<()> {
     shop.check_delivery_guarantees(&mut server).await
 }
 
-/// After a loss of power, its files are as they were two minutes before.
+/// Simulates a power loss, after which the files of NATS can be two minutes old.
 #[tokio::test]
 async fn confirmed_messages_lost_by_the_broker_are_resent_before_later_ones() -> Result<()> {
     let (mut server, shop, nats) = start().await?;

@@ -38,7 +38,7 @@ async fn unacknowledged_messages_of_a_closed_receiver_are_redelivered_first() ->
     let broker = Broker::new(&format!("amqp://{}", server.address()))?;
     let mut leaving = until(async || Ok(broker.receiver(TOPIC, "notes").await?)).await?;
     let mut staying = broker.receiver(TOPIC, "notes").await?;
-    // More than a receiver is given, so that the queue has later ones to hand out.
+    // Send more than one receiver prefetches, so that later messages remain in the queue.
     let sizes: Vec<_> = (1..=RECEIVE_BATCH + 10).collect();
     let sent: Vec<_> = sizes.iter().map(|size| note(TOPIC, 1, *size)).collect();
     let outcomes = broker.sender().await?.send(&sent).await?;

@@ -58,7 +58,7 @@ async fn missing_permission_error_lists_the_required_grants() -> Result<()> {
     let _agent = shop.agent().await?;
     shop.place(1..=3).await?;
     shop.until("SELECT min(version) = 3 FROM heard").await?;
-    // Only after an acknowledgment does the reader go on.
+    // The reader continues only after an acknowledgment, so this checks that permission too.
     shop.place(4..=4).await?;
     shop.until("SELECT min(version) = 4 FROM heard").await
 }
@@ -82,7 +82,8 @@ async fn messages_are_sent_again_when_a_replica_without_them_takes_over() -> Res
     shop.until("SELECT count(*) = 1 FROM accede_unsettled")
         .await?;
     until(async || has_entries(4).await).await?;
-    // As after a failover: the server drops its data for the other's, and later leads again.
+    // Simulate a failover: the server replaces its data with the other's, then becomes primary
+    // again.
     run_command(&of_replica, "CONFIG SET repl-diskless-sync-delay 0").await?;
     run_command(
         &url,

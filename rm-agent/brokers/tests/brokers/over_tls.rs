@@ -36,7 +36,7 @@ fn write_certificates(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs the test in its own process. `None` in the process that has started that one.
+/// Reruns the test in a child process. Returns the server in the child, and `None` in the parent.
 async fn server(kind: &'static str) -> Result<Option<Server>> {
     if std::env::var_os(FOLDER).is_some() {
         return Server::new(kind).await.map(Some);
@@ -98,12 +98,12 @@ async fn nats() -> Result<()> {
     };
     let url = format!("nats://{}/SHOP?tls=required&durable=true", server.address());
     Shop::new(&url).await?.is_refused("has no stream").await?;
-    // Only now, for the test's own client.
+    // Install a provider only now, because the test's own client needs it.
     let installed = rustls::crypto::ring::default_provider().install_default();
     ensure!(installed.is_ok(), "the application can still choose");
     let nats = async_nats::jetstream::new(async_nats::connect(server.address()).await?);
     nats.create_stream(on_nats::stream()).await?;
-    // A server that demands TLS gets it without the option too.
+    // TLS is also used without the option if the server requires it.
     Broker::new(&url.replace("tls=required&", ""))?
         .sender()
         .await?;
@@ -128,7 +128,7 @@ async fn kafka() -> Result<()> {
     config.extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let admin: AdminClient<DefaultClientContext> =
         config.set("bootstrap.servers", server.address()).create()?;
-    // The broker compresses too, as if another producer had.
+    // The broker compresses the records too, as another producer might.
     let topic = NewTopic::new(TOPIC, 1, TopicReplication::Fixed(1)).set("compression.type", "zstd");
     admin.create_topics([&topic], &AdminOptions::new()).await?;
     let query = settings

@@ -76,7 +76,7 @@ where
         );
         assert_eq!(contents(&plain).await?, before, "{name}");
     }
-    // The same inside one local transaction, whose own rollback is enough.
+    // Run the same cases inside one local transaction, whose own rollback undoes them.
     for (name, case) in statements::all() {
         let tx = db.begin().await?;
         case(&tx)

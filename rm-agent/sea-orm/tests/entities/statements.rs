@@ -49,7 +49,7 @@ async fn ann(db: &impl ConnectionTrait) -> Result<author::Model, DbErr> {
 
 macro_rules! cases {
     ($db:ident: $($name:literal => $body:block)*) => {
-        /// Each one changes the tables.
+        /// Returns all cases. Each case changes the tables.
         pub(crate) fn all<C: Db>() -> Vec<(&'static str, Case<C>)> {
             vec![$(($name, |$db| Box::pin(async move { $body; Ok(()) }))),*]
         }

@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{play::retry_until_done, report::Rule};
 
-/// A saga that is under way.
+/// A saga that is running.
 pub(super) struct RunningSaga {
     pub(super) script: Script,
     pub(super) xid: Xid,
-    /// Orders for steps so far.
+    /// The number of orders to run a step so far.
     pub(super) ordered: u32,
     pub(super) branches: BTreeMap<u32, Branch>,
 }
@@ -27,26 +27,26 @@ pub(super) struct Branch {
     pub(super) progress: Progress,
     pub(super) run: Order,
     pub(super) back: Option<Order>,
-    /// The coordinator has heard that it is compensated.
+    /// The compensation has been reported to the coordinator.
     pub(super) is_closed: bool,
 }
 
-/// How far a step is.
+/// The progress of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// It did nothing.
+    /// The step has had no effect.
     Untouched,
-    /// Something was begun.
+    /// A call has started, and its effect is unknown.
     Unknown,
-    /// It is done and returned this.
+    /// The step completed with this result.
     Done(Vec<u8>),
-    /// It was taken back.
+    /// The step was compensated.
     Compensated,
-    /// It was taken back before it did anything.
+    /// The step was compensated before it had any effect.
     CompensatedBeforeRun,
 }
 
-/// An order that is to be carried out.
+/// An order that is waiting to be executed.
 #[derive(Clone)]
 pub(super) struct DueOrder {
     pub(super) saga: usize,
@@ -62,7 +62,7 @@ impl DueOrder {
         (self.saga, self.order.branch) == (other.saga, other.order.branch)
     }
 
-    /// For people.
+    /// Describes the call, for reports.
     pub(super) fn call(&self) -> String {
         let step = self.order.step.as_deref().map_or("", |step| &step.name);
         let what = match self.runs() {
@@ -73,13 +73,14 @@ impl DueOrder {
     }
 }
 
-/// Until it is carried out.
+/// Retries an order until it succeeds.
 pub(super) async fn attempts(participant: &Participant, due: &DueOrder) -> Result<Ended, Rule> {
     let ended = retry_until_done(|| participant.execute(&due.order)).await;
     ended.map_err(|reason| Rule::Finishes(format!("{}: {reason}", due.call())))
 }
 
-/// A step that is ordered to be done: its place in the plan, if all it should get is there.
+/// Checks that an order to run a step includes the results of its dependencies. Returns the step's
+/// index in the plan.
 pub(super) fn started(
     live: &RunningSaga,
     plan: &[StepPlan],
@@ -110,7 +111,7 @@ pub(super) fn started(
     }
 }
 
-/// For people.
+/// Describes the result of an order, for reports.
 pub(super) fn describe(ended: &Ended) -> String {
     match ended {
         Ended::Ran(result) if result.is_empty() => "done".to_owned(),

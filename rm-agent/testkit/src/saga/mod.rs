@@ -26,7 +26,7 @@ use crate::{
     trial::Trial,
 };
 
-/// Sagas in one case at most.
+/// Maximum number of sagas in one case.
 const MAX_SAGAS: u64 = 2;
 
 /// The saga steps under test, indexed by action name or URL.
@@ -38,7 +38,7 @@ pub struct Steps {
 /// The plans of the sagas of a case, by their numbers.
 type Plans = Vec<Vec<StepPlan>>;
 
-/// What these steps leave when nothing disturbs them.
+/// Caches the state that each set of steps produces without faults.
 type Expected = BTreeMap<Vec<(u64, usize)>, String>;
 
 impl Trial<Steps> {
@@ -117,7 +117,7 @@ impl Trial<Steps> {
             seed,
             story: story.clone(),
         };
-        // What was seen first that should not be, whatever came of it.
+        // Report the first wrong observation, even if the case later failed for another reason.
         for observation in observations {
             let expected = self.expected(plans, expected, observation.done).await?;
             if expected != observation.seen {
@@ -157,7 +157,7 @@ impl Trial<Steps> {
         Ok(left)
     }
 
-    /// What these steps leave, done one after the other.
+    /// Returns the state that these steps produce when they run sequentially without faults.
     async fn without_faults(&self, plans: &Plans, done: &[(u64, usize)]) -> Result<String, Rule> {
         self.reset_data().await?;
         let mut open = Vec::new();
@@ -210,7 +210,7 @@ impl Trial<Steps> {
         Ok(())
     }
 
-    /// What is left of a saga is nobody's concern any more.
+    /// Ends a saga in the coordinator without running its remaining steps or its compensations.
     fn abandon(&self, xid: Xid) {
         self.coordinator.decide(xid, Decision::RollBack);
         loop {
@@ -225,7 +225,7 @@ impl Trial<Steps> {
     }
 }
 
-/// Something is wrong with what is not disturbed.
+/// Reports a violation that occurred without any injected faults.
 fn baseline_failure(rule: Rule) -> Broken {
     Broken {
         rule,

@@ -2,41 +2,40 @@
 
 use crate::report::{Call, Rule};
 
-/// What the call was.
+/// The kind of call that preceded an observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A step came to an end of its own.
+    /// A step completed or was refused.
     Effect,
-    /// It took back a step.
+    /// A step was compensated.
     Compensated,
-    /// It should take back a step that did nothing.
+    /// A step that had no effect was compensated.
     NeverDone,
-    /// The same came before.
+    /// The call was a duplicate.
     Repeated,
-    /// A step came after its compensation.
+    /// A step arrived after its compensation.
     TooLate,
-    /// All is over.
+    /// The case has ended.
     End,
 }
 
-/// What was seen when nothing was under way.
+/// The state observed while no call was in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Observation {
     pub(super) kind: Kind,
     pub(super) call: String,
-    /// The steps that are done and not compensated, by the numbers of their sagas and their places
-    /// in the plans.
+    /// The completed, uncompensated steps, each as its saga's number and its index in the plan.
     pub(super) done: Vec<(u64, usize)>,
     pub(super) seen: String,
 }
 
 impl Kind {
-    /// It must change nothing.
+    /// Whether this kind of call must leave the state unchanged.
     pub(super) const fn is_idle(self) -> bool {
         matches!(self, Self::NeverDone | Self::Repeated | Self::TooLate)
     }
 
-    /// What is broken if it is found otherwise.
+    /// Returns the rule that is violated if the state after such a call is not as expected.
     pub(super) fn rule(self, call: String, expected: String, found: String) -> Rule {
         let of_call = |call, expected, found| Call {
             call,

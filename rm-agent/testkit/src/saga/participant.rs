@@ -60,7 +60,7 @@ impl StepAnswer {
 
 type Service = Box<dyn Fn(Call) -> BoxFuture<'static, StepAnswer> + Send + Sync>;
 
-/// Who does a step.
+/// The agent or callback service that runs a step.
 pub(super) enum Participant {
     Agent(Step),
     Callback(Service),
@@ -75,22 +75,22 @@ impl fmt::Debug for Participant {
     }
 }
 
-/// What came of an order that did not fail.
+/// The result of an order that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// The step is done and returned this.
+    /// The step completed with this result.
     Ran(Vec<u8>),
-    /// It cannot be done.
+    /// The step was refused permanently.
     Refused(String),
-    /// It is compensated.
+    /// The step was compensated.
     Compensated,
 }
 
-/// Services have few moments at which they can die.
+/// Maximum number of polls before a callback service crashes. Callbacks have few await points.
 const MAX_CALLBACK_POLLS: usize = 4;
 
 impl Participant {
-    /// After how many polls one dies that was to die after so many of an agent's.
+    /// Converts a crash point, given in polls of an agent, to one that suits this participant.
     pub(super) fn polls(&self, polls: usize) -> usize {
         match self {
             Self::Agent(_) => polls,
@@ -98,7 +98,7 @@ impl Participant {
         }
     }
 
-    /// Carries an order out.
+    /// Runs or compensates the step that an order names.
     pub(super) async fn execute(&self, order: &Order) -> Result<Ended, Trouble> {
         let Some(step) = order.step.as_deref() else {
             return Err(Trouble::Stuck("the order names no step".to_owned()));
@@ -120,7 +120,7 @@ async fn by_agent(
     step: &StepOrder,
     runs: bool,
 ) -> Result<Ended, Trouble> {
-    let xid = Xid::from_u64(order.xid.get()).expect("it is the same number");
+    let xid = Xid::from_u64(order.xid.get()).expect("both XID types have the same range");
     let (branch, input) = (order.branch.0, &order.payload[..]);
     let output = |r: &accede_core::StepResult| v1::StepOutput {
         step: (*r.step).to_owned(),
@@ -164,7 +164,7 @@ fn call(order: &Order, step: &StepOrder, runs: bool) -> Call {
     }
 }
 
-/// As the coordinator reads it.
+/// Interprets a callback's response as the coordinator does.
 fn read(StepAnswer { status, body }: StepAnswer, runs: bool) -> Result<Ended, Trouble> {
     let said = format!("the response was {status}: {body}");
     let most = limits::MAX_STEP_RESULT_BYTES;

@@ -6,7 +6,7 @@ use accede_tm_client::Saga;
 
 use super::Steps;
 
-/// Reads a plan; an error says which step nobody does.
+/// Converts a plan. An error names the step that the trial cannot run.
 pub(super) fn read(saga: &Saga, steps: &Steps) -> Result<Vec<StepPlan>, String> {
     saga.plan()
         .iter()
@@ -50,7 +50,7 @@ fn read_step(step: &SagaStepPlan, steps: &Steps) -> Result<StepPlan, String> {
     })
 }
 
-/// The names of all steps that a step follows, directly or not, in the order of the plan.
+/// Returns the names of a step's direct and indirect dependencies, in plan order.
 pub(super) fn before(plan: &[StepPlan], at: usize) -> Vec<&str> {
     let mut follows = vec![false; plan.len()];
     follows[at] = true;

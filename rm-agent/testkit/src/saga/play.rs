@@ -18,25 +18,25 @@ use crate::{
     trial::Trial,
 };
 
-/// In a hundred: a call of before comes again, or late.
+/// The probability, in percent, that an earlier call is repeated or delivered late.
 const REPEAT_PERCENT: u32 = 25;
-/// In a hundred: two orders are carried out side by side.
+/// The probability, in percent, that two orders run concurrently.
 const CONCURRENT_PERCENT: u32 = 25;
-/// In a hundred: the coordinator dies and comes back.
+/// The probability, in percent, that the coordinator crashes and restarts.
 const RESTART_PERCENT: u32 = 4;
-/// In a hundred: when all is over, a call comes once more.
+/// The probability, in percent, that a call is repeated after all sagas have ended.
 const FINAL_REPEAT_PERCENT: u32 = 50;
 
-/// A case that is played.
+/// Runs one case.
 pub(super) struct CaseRunner<'a> {
     trial: &'a Trial<Steps>,
     plans: &'a Plans,
     generator: EventGenerator,
     sagas: Vec<RunningSaga>,
     due: Vec<DueOrder>,
-    /// A call is under way, so that nothing is certain.
+    /// A call is in flight, so the state cannot be checked.
     in_flight: bool,
-    /// What was seen last, if it is still so unless something is wrong.
+    /// The last observed state, or `None` if a call may legitimately have changed it since.
     seen: Option<String>,
     pub(super) observations: Vec<Observation>,
     pub(super) story: Vec<String>,
@@ -59,7 +59,7 @@ impl<'a> CaseRunner<'a> {
         }
     }
 
-    /// Plays it from the start to its end; how the transactions ended.
+    /// Runs the case and returns the decision of each transaction.
     pub(super) async fn play(&mut self) -> Result<Vec<Decision>, Rule> {
         self.trial.reset_data().await?;
         self.seen = Some(self.trial.observe_state().await?);
@@ -120,7 +120,7 @@ impl<'a> CaseRunner<'a> {
         Ok(())
     }
 
-    /// Lets time pass if a saga is not over; false if all are.
+    /// Advances time if a saga has not ended. Returns false if all have ended.
     fn wait(&self) -> Result<bool, Rule> {
         let coordinator = &self.trial.coordinator;
         let open = self.sagas.iter().find(|l| !coordinator.has_ended(l.xid));
@@ -131,7 +131,7 @@ impl<'a> CaseRunner<'a> {
         }
     }
 
-    /// Takes what the coordinator has to order.
+    /// Fetches the coordinator's pending orders.
     fn collect(&mut self) -> Result<(), Rule> {
         for saga in 0..self.sagas.len() {
             for order in self.trial.coordinator.orders(self.sagas[saga].xid) {
@@ -192,14 +192,14 @@ impl<'a> CaseRunner<'a> {
         for delivery in self.generator.deliveries(due.runs()) {
             self.deliver(&due, delivery).await?;
             if let Delivery::TimesOut(_) = delivery {
-                // It is ordered again, or given up.
+                // The coordinator will either resend the order or give up on the step.
                 return Ok(());
             }
         }
         self.finish_one(&due).await
     }
 
-    /// Until it is done, and the coordinator has heard of it.
+    /// Retries an order until it succeeds, and reports the result to the coordinator.
     async fn finish_one(&mut self, due: &DueOrder) -> Result<(), Rule> {
         let ended = self.retry_until_done(due).await?;
         self.story
@@ -218,7 +218,7 @@ impl<'a> CaseRunner<'a> {
         .await;
         let text = format!("{} and {}, concurrently", one.call(), other.call());
         self.story.push(text);
-        // Both have ended, so that one look serves both.
+        // Both calls have ended, so observe the state only once, after both results are recorded.
         self.in_flight = true;
         let first = first?;
         self.report_to_coordinator(one, &first);
@@ -309,7 +309,7 @@ impl<'a> CaseRunner<'a> {
                 if ended.is_some() {
                     return self.record_result_if_any(&due, ended).await;
                 }
-                // The compensations and the rest of the step, side by side.
+                // Run the compensations concurrently with the rest of the step.
                 self.in_flight = true;
                 let (compensated, _) = join(self.finish(due.saga), work).await;
                 self.in_flight = false;
@@ -320,7 +320,7 @@ impl<'a> CaseRunner<'a> {
         Ok(())
     }
 
-    /// Carries out all that one saga still asks for.
+    /// Executes all remaining orders of one saga.
     async fn finish(&mut self, saga: usize) -> Result<(), Rule> {
         loop {
             self.collect()?;
@@ -332,7 +332,7 @@ impl<'a> CaseRunner<'a> {
         }
     }
 
-    /// A call of before comes again, or one that was left lying comes late.
+    /// Repeats an earlier call, or delivers a call that was never executed.
     async fn repeat_one(&mut self) -> Result<(), Rule> {
         let mut known = Vec::new();
         for (saga, live) in self.sagas.iter().enumerate() {
@@ -357,7 +357,7 @@ impl<'a> CaseRunner<'a> {
         self.again(DueOrder { saga, order }).await
     }
 
-    /// When all is over, what came before comes once more.
+    /// Repeats some of the earlier calls after all sagas have ended.
     async fn repeat_at_end(&mut self) -> Result<(), Rule> {
         let mut known = Vec::new();
         for (saga, live) in self.sagas.iter().enumerate() {
@@ -388,7 +388,7 @@ impl<'a> CaseRunner<'a> {
         self.record_result_if_any(&due, Some(ended)).await
     }
 
-    /// An answer that the coordinator does not get.
+    /// Records a result, if there is one, without reporting it to the coordinator.
     async fn record_result_if_any(
         &mut self,
         due: &DueOrder,
@@ -403,10 +403,10 @@ impl<'a> CaseRunner<'a> {
     fn branch(&mut self, due: &DueOrder) -> &mut Branch {
         let branches = &mut self.sagas[due.saga].branches;
         let known = branches.get_mut(&due.order.branch.0);
-        known.expect("what was ordered was taken down")
+        known.expect("every ordered branch was recorded")
     }
 
-    /// It is begun: from here on it may have an effect.
+    /// Records that a call has started, so the step's effect is unknown from now on.
     fn mark_started(&mut self, due: &DueOrder) {
         let runs = due.runs();
         let progress = &mut self.branch(due).progress;
@@ -434,7 +434,8 @@ impl<'a> CaseRunner<'a> {
         self.trial.coordinator.answered(&due.order, outcome);
     }
 
-    /// What came of a call, and what it should have come to.
+    /// Records the result of a call, and checks it and the observed state against the step's
+    /// progress.
     async fn record_result(&mut self, due: &DueOrder, ended: Ended) -> Result<(), Rule> {
         let branch = self.branch(due);
         let before = mem::replace(&mut branch.progress, Progress::Unknown);

@@ -4,43 +4,44 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::script::MAX_POLLS;
 
-/// How a saga is kept from its end.
+/// An event that keeps a saga from completing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
-    /// The step cannot be done: nobody has begun it.
+    /// The step is refused without being run.
     Refused,
-    /// It is rolled back before the step is begun.
+    /// The saga is rolled back before the step starts.
     RolledBack,
-    /// It is rolled back when the step is done, which nobody has heard.
+    /// The saga is rolled back after the step completes, but before its response arrives.
     ResponseOvertaken,
-    /// It is rolled back while the step is under way, at this moment: the compensation overtakes
-    /// the step or meets it.
+    /// The saga is rolled back after this many polls of the step, so the compensation overtakes the
+    /// step or runs concurrently with it.
     Overtaken(usize),
 }
 
-/// One saga.
+/// The script of one saga.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Script {
-    /// Which plan it has.
+    /// The index of the saga's plan.
     pub(super) number: u64,
-    /// What happens when a step is ordered, as so many were before it.
+    /// The disruption, if any, and how many orders to run a step precede it.
     pub(super) disruption: Option<(u32, Disruption)>,
 }
 
-/// How an order comes before it is answered.
+/// A faulty delivery of an order, which precedes the delivery that succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
-    /// Whoever has it dies at this moment.
+    /// The participant crashes after this many polls.
     Dies(usize),
-    /// It is carried out, and nobody hears the answer.
+    /// The order is executed, but the response is lost.
     Lost,
-    /// It comes to two at the same time.
+    /// The order is delivered twice concurrently.
     Twice,
-    /// Whoever has it dies at this moment, and the time for an answer passes. Of steps only.
+    /// The participant crashes after this many polls, and the attempt times out. Not used for
+    /// compensations.
     TimesOut(usize),
 }
 
-/// Draws what happens.
+/// Generates the random events of a case.
 pub(super) struct EventGenerator(StdRng);
 
 impl EventGenerator {
@@ -73,7 +74,7 @@ impl EventGenerator {
         self.0.random_range(1..=MAX_POLLS)
     }
 
-    /// What happens to an order before it is answered.
+    /// Generates the faulty deliveries of an order.
     pub(super) fn deliveries(&mut self, runs: bool) -> Vec<Delivery> {
         let count = self.0.random_range(0..=2);
         let drawn = (0..count).map(|_| match self.0.random_range(0..8) {
@@ -85,12 +86,12 @@ impl EventGenerator {
         drawn.collect()
     }
 
-    /// One of so many.
+    /// Returns a random index below `count`.
     pub(super) fn pick_index(&mut self, count: usize) -> usize {
         self.0.random_range(0..count.max(1))
     }
 
-    /// So often in a hundred.
+    /// Returns true with this probability.
     pub(super) fn percent(&mut self, percent: u32) -> bool {
         self.0.random_range(0..100) < percent
     }

@@ -8,25 +8,25 @@ use std::{
 use accede_testkit::{Broken, Direction, Report, Rule, StepAnswer, StepCall, TestKit};
 use accede_tm_client::{Saga, Step};
 
-/// What is wrong with the service.
+/// The bug that is planted in the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
-    /// Sends a letter each time it is asked to.
+    /// Sends another letter for each duplicate call.
     Repeats,
-    /// Says something else when it is asked again.
+    /// Returns a different response to a duplicate call.
     ChangesResponse,
-    /// Refuses what it has done already.
+    /// Refuses a duplicate of a call that succeeded.
     RefusesRepeats,
-    /// Takes back letters that were never sent.
+    /// Compensates letters that were never sent.
     CompensatesUnsent,
-    /// Does not note that a letter must not be sent any more.
+    /// Sends a letter even after its step was compensated.
     SendsLate,
-    /// Says that a letter is taken back before it is.
+    /// Reports a compensation as done before it has taken effect.
     CompensatesLate,
 }
 
-/// A service that sends letters, and knows which step sent which.
+/// A service that sends letters, and records which step sent each of them.
 #[derive(Clone)]
 struct Letters {
     fault: Fault,
@@ -35,9 +35,9 @@ struct Letters {
 
 #[derive(Default)]
 struct State {
-    /// What became of each step: letters that it sent.
+    /// The state of each step, by XID and branch.
     steps: BTreeMap<(String, u32), StepState>,
-    /// By box.
+    /// The number of letters sent, by step name.
     sent: BTreeMap<String, i64>,
     answers: i64,
 }
@@ -60,7 +60,7 @@ impl Letters {
     }
 
     fn send(&self, call: &StepCall) -> StepAnswer {
-        let mut state = self.state.lock().expect("nobody panicked");
+        let mut state = self.state.lock().expect("not poisoned");
         let state = &mut *state;
         let key = (call.xid.clone(), call.branch);
         let before = state.steps.get(&key).copied();
@@ -100,7 +100,7 @@ impl Letters {
     }
 
     fn compensate_now(&self, call: &StepCall) {
-        let mut state = self.state.lock().expect("nobody panicked");
+        let mut state = self.state.lock().expect("not poisoned");
         let key = (call.xid.clone(), call.branch);
         let before = state.steps.insert(key, StepState::Compensated);
         let was_sent = before == Some(StepState::Sent)
@@ -113,7 +113,7 @@ impl Letters {
 
 const URL: &str = "http://127.0.0.1:8080/steps/letter";
 
-/// One letter, then two side by side, then one more.
+/// A saga of four steps, of which the middle two run concurrently.
 fn diamond_saga(_: u64) -> Saga {
     let saga = Saga::builder("letters")
         .step(Step::callback("a", URL))
@@ -121,7 +121,7 @@ fn diamond_saga(_: u64) -> Saga {
         .step(Step::callback("c", URL).after("a").retry_forward())
         .step(Step::callback("d", URL).after("b").after("c"))
         .build();
-    saga.expect("sound")
+    saga.expect("a valid plan")
 }
 
 async fn run_trial(fault: Fault) -> Result<Report, Broken> {
@@ -135,11 +135,11 @@ async fn run_trial(fault: Fault) -> Result<Report, Broken> {
         .expect("none is bound")
         .callback(URL, move |call| letters.clone().step(call))
         .reset(move || {
-            *reset.lock().expect("nobody panicked") = State::default();
+            *reset.lock().expect("not poisoned") = State::default();
             async { Ok(()) }
         })
         .observe(move || {
-            let state = look.lock().expect("nobody panicked");
+            let state = look.lock().expect("not poisoned");
             let sent = state.sent.iter().filter(|(_, letters)| **letters != 0);
             let sent: Vec<_> = sent
                 .map(|(name, letters)| format!("{name}={letters}"))
@@ -184,7 +184,7 @@ async fn different_response_to_a_duplicate_call_is_detected() {
         let broken = violation(fault).await;
         match &broken.rule {
             Rule::Repeated(call) => assert!(call.call.ends_with("gets a different response")),
-            // The first answer was never heard.
+            // The first response was lost, so the refusal looks like a step without an effect.
             Rule::SameAsUndisturbed { .. } => assert_eq!(fault, Fault::RefusesRepeats),
             _ => panic!("{broken}"),
         }
@@ -210,7 +210,7 @@ async fn step_that_runs_after_its_compensation_is_detected() {
 
 #[tokio::test]
 async fn compensation_that_responds_before_it_finishes_is_detected() {
-    // Else an earlier step's compensation would overtake it.
+    // The kit must detect this, because an earlier step's compensation could overtake the late one.
     let broken = violation(Fault::CompensatesLate).await;
     assert!(matches!(broken.rule, Rule::Compensated(_)), "{broken}");
 }

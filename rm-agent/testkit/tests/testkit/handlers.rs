@@ -15,19 +15,19 @@ use accede_testkit::{BoxError, Broken, Calls, Report, Rule, TestKit, Trial};
 use serde::{Deserialize, Serialize};
 use sqlx::PgPool;
 
-/// What is wrong with the handlers.
+/// The bug that is planted in the handlers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
-    /// Cancel gives back, but forgets what is frozen.
+    /// Cancel refunds the amount, but does not unfreeze it.
     CancelForgets,
-    /// Confirm counts in a row outside of its local transaction.
+    /// Confirm updates the account outside its local transaction.
     ConfirmCountsOutside,
-    /// Confirm books twice what was frozen.
+    /// Confirm charges twice the frozen amount.
     ConfirmTwice,
-    /// Confirm refuses.
+    /// Confirm fails permanently.
     ConfirmRefuses,
-    /// The try writes before anybody knows of it.
+    /// The try writes outside its local transaction, before its branch is registered.
     TryOutside,
 }
 
@@ -128,7 +128,7 @@ async fn trial(fault: Fault) -> Trial<Calls<Amount, AccountError, i64>> {
     observed(kit.tcc(&freeze).expect("bound"), pool)
 }
 
-/// With the accounts as what is reset and looked at.
+/// Makes the trial reset and observe the accounts.
 fn observed<O: 'static>(
     trial: Trial<Calls<Amount, AccountError, O>>,
     pool: PgPool,
@@ -152,7 +152,7 @@ fn observed<O: 'static>(
         })
 }
 
-/// The first takes from one account, the second from another: both are possible together.
+/// The two transactions use different accounts, so both can succeed.
 fn amounts(number: u64) -> Amount {
     Amount {
         account: 1 + i64::from(number == 1),
@@ -225,13 +225,13 @@ async fn permanently_failing_confirm_is_detected() {
 
 #[tokio::test]
 async fn consistently_wrong_handler_is_detected_only_by_the_invariant() {
-    // The kit cannot know that it is wrong.
+    // Without an invariant, the kit cannot detect a handler that is wrong even without faults.
     let trial_of = async |fault| trial(fault).await.cases(30);
     trial_of(Fault::ConfirmTwice)
         .await
         .run(amounts)
         .await
-        .expect("nothing is compared with what should be");
+        .expect("the trial has no invariant");
     let invariant = |seen: &str| {
         let numbers = seen.split(|c: char| !c.is_ascii_digit());
         let numbers: Vec<i64> = numbers.filter_map(|n| n.parse().ok()).collect();
@@ -264,7 +264,7 @@ async fn misconfigured_trial_is_reported_and_refused_try_rolls_back() {
         "{error}"
     );
 
-    // Nobody has so much money.
+    // No account has this much money, so every try fails.
     let much = |_| Amount {
         account: 1,
         amount: 1_000,
@@ -276,7 +276,7 @@ async fn misconfigured_trial_is_reported_and_refused_try_rolls_back() {
 
 /// A participant of 3PC.
 struct Promise {
-    /// Takes its promise back, but forgets what is frozen.
+    /// Abort refunds the amount, but does not unfreeze it.
     careless: bool,
 }
 
@@ -373,7 +373,7 @@ async fn correct_3pc_participant_passes_and_incomplete_abort_is_detected() {
         report.committed > 50 && report.rolled_back > 50,
         "{report:?}"
     );
-    let broken = promise(true).await.expect_err("it forgets");
+    let broken = promise(true).await.expect_err("the abort is incomplete");
     assert!(
         matches!(broken.rule, Rule::SameAsUndisturbed { .. }),
         "{broken}"
@@ -383,11 +383,11 @@ async fn correct_3pc_participant_passes_and_incomplete_abort_is_detected() {
 /// Amounts by transaction and branch.
 type Ledger = Arc<Mutex<BTreeMap<(u64, u32), (i64, State)>>>;
 
-/// A service without a database of this library's: it counts what was tried, and by whom.
+/// A TCC action without a fence, which tracks the state of each branch in memory.
 #[derive(Clone)]
 struct Counter {
     ledger: Ledger,
-    /// Takes every confirm for a new one.
+    /// Counts a duplicate confirm again.
     careless: bool,
 }
 
@@ -411,8 +411,8 @@ impl TccAction for Counter {
     async fn try_it(&self, tx: &mut Unfenced, amount: i64) -> Result<(), AccountError> {
         tokio::task::yield_now().await;
         let key = (tx.xid().as_u64(), tx.branch());
-        let mut ledger = self.ledger.lock().expect("nobody panicked");
-        // A cancel may have come before.
+        let mut ledger = self.ledger.lock().expect("not poisoned");
+        // The cancel may have arrived first.
         match ledger.entry(key).or_insert((amount, State::Tried)).1 {
             State::Tried => Ok(()),
             _ => Err(AccountError::NotEnough),
@@ -421,7 +421,7 @@ impl TccAction for Counter {
 
     async fn confirm(&self, tx: &mut Unfenced, amount: i64) -> Result<(), HandlerError> {
         let key = (tx.xid().as_u64(), tx.branch());
-        if let Some(entry) = self.ledger.lock().expect("nobody panicked").get_mut(&key) {
+        if let Some(entry) = self.ledger.lock().expect("not poisoned").get_mut(&key) {
             entry.1 = match entry.1 {
                 State::Confirmed(before) if self.careless => State::Confirmed(before + amount),
                 _ => State::Confirmed(amount),
@@ -433,7 +433,7 @@ impl TccAction for Counter {
 
     async fn cancel(&self, tx: &mut Unfenced, amount: i64) -> Result<(), HandlerError> {
         let key = (tx.xid().as_u64(), tx.branch());
-        let mut ledger = self.ledger.lock().expect("nobody panicked");
+        let mut ledger = self.ledger.lock().expect("not poisoned");
         ledger.insert(key, (amount, State::Cancelled));
         Ok(())
     }
@@ -450,11 +450,11 @@ async fn count(careless: bool) -> Result<Report, Broken> {
     kit.tcc(&action)
         .expect("bound")
         .reset(move || {
-            again.lock().expect("nobody panicked").clear();
+            again.lock().expect("not poisoned").clear();
             async { Ok(()) }
         })
         .observe(move || {
-            let ledger = ledger.lock().expect("nobody panicked");
+            let ledger = ledger.lock().expect("not poisoned");
             let counted = ledger.values().map(|(_, state)| match state {
                 State::Confirmed(amount) => *amount,
                 State::Tried | State::Cancelled => 0,

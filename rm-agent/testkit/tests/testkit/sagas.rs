@@ -13,23 +13,23 @@ use serde_json::json;
 use travel::{Booking, Fault, on_each_database, postgres};
 
 fn flight(number: u64) -> Step {
-    // Not the same number of seats twice.
+    // Each saga books a different number of seats.
     let seats = 2 + number as i64;
     let step = Step::new("flight", "flight.book").input(&Booking { seats });
     step.expect("small")
 }
 
-/// One after the other.
+/// A saga whose steps run one after the other.
 fn sequential_saga(number: u64) -> Saga {
     let saga = Saga::builder("trip")
         .step(flight(number))
         .step(Step::new("hotel", "hotel.book"))
         .step(Step::new("car", "car.rent").retry_backward(1))
         .build();
-    saga.expect("sound")
+    saga.expect("a valid plan")
 }
 
-/// The flight and the car at once, the hotel when both are there.
+/// A saga that books the flight and the car concurrently, and then the hotel.
 fn concurrent_saga(number: u64) -> Saga {
     let saga = Saga::builder("trip")
         .step(flight(number))
@@ -40,7 +40,7 @@ fn concurrent_saga(number: u64) -> Saga {
                 .after("car"),
         )
         .build();
-    saga.expect("sound")
+    saga.expect("a valid plan")
 }
 
 fn assert_passed(database: &str, played: Result<Report, Broken>) -> Report {
@@ -53,7 +53,7 @@ fn assert_passed(database: &str, played: Result<Report, Broken>) -> Report {
     report
 }
 
-/// What is found on each database.
+/// Returns the violation that the kit reports for this fault on each database.
 async fn violation(fault: Fault) -> Vec<Broken> {
     let mut all = Vec::new();
     for (database, trial) in on_each_database(fault).await {
@@ -80,7 +80,7 @@ async fn correct_sequential_steps_pass() {
 #[tokio::test]
 async fn correct_concurrent_steps_pass() {
     for (database, trial) in on_each_database(Fault::None).await {
-        // What is taken is given back or used: a flight's seats are beds, too.
+        // Each seat comes with a bed, so both are either booked or released together.
         let trial = trial.cases(100).invariant(|seen| {
             let numbers = seen.split(|c: char| !c.is_ascii_digit());
             let numbers: Vec<i64> = numbers.filter_map(|n| n.parse().ok()).collect();
@@ -105,7 +105,8 @@ async fn incomplete_compensation_is_detected() {
 
 #[tokio::test]
 async fn write_outside_the_local_transaction_is_detected() {
-    // What a dead handler had sent may take effect while a later call is looked at.
+    // A statement that a crashed handler sent may take effect during a later call, so several rules
+    // can fail.
     for broken in violation(Fault::BooksOutside).await {
         assert!(
             matches!(
@@ -146,16 +147,16 @@ async fn step_that_uses_process_state_instead_of_results_is_detected() {
 
 #[tokio::test]
 async fn invalid_plan_is_detected_before_faults_are_injected() {
-    // The hotel asks for the flight's result, and does not wait for it.
+    // The hotel step reads the flight's result, but does not depend on that step.
     let saga = |number| {
         let saga = Saga::builder("trip")
             .step(flight(number))
             .step(Step::new("hotel", "hotel.book").at_once())
             .build();
-        saga.expect("sound")
+        saga.expect("a valid plan")
     };
     let broken = postgres::trial(Fault::None).await.run(saga).await;
-    let broken = broken.expect_err("nobody gives it the result");
+    let broken = broken.expect_err("the step lacks the result");
     assert!(matches!(broken.rule, Rule::Completes(_)), "{broken}");
     assert!(
         broken
@@ -169,7 +170,7 @@ async fn invalid_plan_is_detected_before_faults_are_injected() {
             .input(&json!(1))
             .expect("small");
         let saga = Saga::builder("trip").step(step).build();
-        saga.expect("sound")
+        saga.expect("a valid plan")
     };
     let broken = postgres::trial(Fault::None).await.run(saga).await;
     let text = broken.expect_err("there is no boat").to_string();

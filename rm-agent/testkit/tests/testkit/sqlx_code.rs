@@ -1,4 +1,4 @@
-//! Code that was written for sqlx, in global transactions.
+//! Tests that code written for sqlx works in global transactions.
 
 use accede_rm_agent::{
     Error, any,
@@ -125,7 +125,7 @@ on_each_database! {
         };
     on_mariadb: sqlx::MySql, async |_| accede_test_servers::mariadb::database().await,
         async |_: &mut accede_rm_agent::mariadb::AtTransaction, other: &sqlx::MySqlPool| {
-            // At this level, a plain read locks its rows.
+            // At the serializable level, a plain read locks its rows.
             query("SELECT n FROM stock FOR UPDATE NOWAIT").execute(other).await.expect_err("locked");
             Ok::<_, sqlx::Error>(())
         };
@@ -134,7 +134,7 @@ on_each_database! {
         async |_: &mut accede_rm_agent::sqlite::AtTransaction, _| Ok::<_, sqlx::Error>(());
 }
 
-/// As another crate would write them.
+/// This function and the next use only sqlx's types, as a third-party crate would.
 async fn takes_acquire(on: impl Acquire<'_, Database = Postgres>) -> sqlx::Result<()> {
     let mut tx = on.begin().await?;
     takes_transaction(&mut tx).await?;

@@ -3,19 +3,19 @@
 use accede_testkit::{Steps, Trial};
 use serde::{Deserialize, Serialize};
 
-/// What is wrong with the steps.
+/// The bug that is planted in the steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
-    /// The hotel's compensation gives nothing back.
+    /// The hotel's compensation releases no beds.
     Forgets,
     /// The flight is booked outside of the step's local transaction.
     BooksOutside,
-    /// The flight is given back outside of it.
+    /// The flight is canceled outside the compensation's local transaction.
     CancelsOutside,
-    /// The hotel does not take anything back.
+    /// The hotel's compensation fails permanently.
     Refuses,
-    /// The hotel is booked for whoever flew last.
+    /// The hotel step uses the most recent flight of any saga, instead of its own saga's result.
     Remembers,
 }
 
@@ -24,13 +24,13 @@ pub(crate) struct Booking {
     pub(crate) seats: i64,
 }
 
-/// Steps on every database, each with its database's name.
+/// Returns a trial for each database, with the database's name.
 pub(crate) async fn on_each_database(fault: Fault) -> Vec<(&'static str, Trial<Steps>)> {
     let mut trials = vec![
         ("PostgreSQL", postgres::trial(fault).await),
         ("MariaDB", mariadb::trial(fault).await),
     ];
-    // What is done beside the local transaction waits for that on a SQLite, in vain.
+    // On SQLite, a write outside the local transaction would deadlock with that transaction.
     if !matches!(fault, Fault::BooksOutside | Fault::CancelsOutside) {
         trials.push(("SQLite", sqlite::trial(fault).await));
     }
@@ -69,7 +69,7 @@ macro_rules! travel {
                     Fault::BooksOutside => take.execute(&self.pool).await?,
                     _ => take.execute(&mut *tx).await?,
                 };
-                *self.last_flight.lock().expect("nobody panicked") = seats;
+                *self.last_flight.lock().expect("not poisoned") = seats;
                 match taken.rows_affected() {
                     0 => Err(HandlerError::definite("no flight has so many free seats")),
                     _ => Ok(seats),
@@ -92,7 +92,7 @@ macro_rules! travel {
                 Ok(())
             }
 
-            /// As many beds as seats, which only the flight knows.
+            /// Books one bed per seat. The number of seats comes from the flight step's result.
             #[saga_step(resource = "hotel.book", compensate = cancel_hotel)]
             async fn book_hotel(
                 &self,
@@ -100,7 +100,7 @@ macro_rules! travel {
                 step: StepInput<()>,
             ) -> Result<i64, HandlerError> {
                 let beds: i64 = match self.fault {
-                    Fault::Remembers => *self.last_flight.lock().expect("nobody panicked"),
+                    Fault::Remembers => *self.last_flight.lock().expect("not poisoned"),
                     _ => step.result("flight")?,
                 };
                 take(tx, "hotel", beds).await?;
@@ -188,7 +188,7 @@ macro_rules! travel {
                     }
                 })
                 .observe(move || {
-                    // It goes with the trial.
+                    // The closure owns the directory, so that it lives as long as the trial.
                     let _folder = &folder;
                     let pool = look.clone();
                     async move { Ok(sqlx::query_scalar(ALL).fetch_one(&pool).await?) }
